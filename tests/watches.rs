@@ -22,7 +22,13 @@ async fn follow(
         for _ in 0..20 {
             let response = watch.next().await.unwrap();
             options.cursor = response.cursor;
-            events.extend(response.events);
+            // Cursors name the state from which they were read, so equal events may have different ones.
+            events.extend(
+                response
+                    .events
+                    .into_iter()
+                    .map(|event| Event { cursor: Default::default(), ..event }),
+            );
             if events
                 .last()
                 .and_then(|event| event.record.as_ref())

@@ -43,6 +43,7 @@ const LINK: u8 = 0x1d;
 const UPGRADE: u8 = 0x2c;
 const CHUNK: u8 = 0x45;
 const CHUNK_LIST: u8 = 0x46;
+const COLLECTED_EXPIRY: u8 = 0xa3;
 const LOG: u8 = 0x52;
 const ACCOUNT: u8 = 0x60;
 const INCOMING: u8 = 0x62;
@@ -237,6 +238,14 @@ impl Count<'_> {
     }
 
     fn add_changes(&mut self) -> Result<()> {
+        for_each_row(self.view, Family::Meta, &[COLLECTED_EXPIRY], |key, _| {
+            let row = self.row(LAYER, &key[..8])?.context("an expiry has outlasted its layer")?;
+            let layer: Layer = stored::decode(&row)?;
+            let namespace =
+                self.namespace_of(layer.collection_id)?.context("nobody is charged an expiry")?;
+            // Its deadline of 16 bytes is free.
+            self.add(&namespace, key.len() as u64 - 16)
+        })?;
         self.add_layers(Family::Changes, |count, index_and_key, row| {
             let ChangeGroup { earlier_keys: mut keys, change } = stored::decode(row)?;
             let (index, last) =

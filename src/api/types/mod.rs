@@ -18,6 +18,7 @@ mod status;
 mod store_url;
 mod subject;
 mod token;
+mod watch_cursor;
 mod write;
 mod write_limits;
 
@@ -42,9 +43,9 @@ pub use read::{
     ScanShow,
 };
 pub use release::{
-    BOUNDED_METADATA, COMPRESSED_PACKS, COUNTED_RESTORE_POINTS, EXACT_QUOTAS, FAIR_AUDIT,
-    FeatureLevel, FeatureLevels, GROUPED_CHANGES, LAYERED_DIGEST, OWNED_COPIES, PUSHED_MIRRORS,
-    RIVAL_TAKE_OVERS, Release, STRICT_IDENTITY, UNREAD_PACKS,
+    BOUNDED_METADATA, COMPRESSED_PACKS, COUNTED_RESTORE_POINTS, EXACT_QUOTAS, EXPIRY_EVENTS,
+    FAIR_AUDIT, FeatureLevel, FeatureLevels, GROUPED_CHANGES, LAYERED_DIGEST, OPTIONAL_FILES,
+    OWNED_COPIES, PUSHED_MIRRORS, RIVAL_TAKE_OVERS, Release, STRICT_IDENTITY, UNREAD_PACKS,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};
@@ -52,6 +53,7 @@ pub use status::REPAIR_COMPLETED;
 pub use store_url::validate_store_url;
 pub use subject::Subject;
 pub use token::JoinToken;
+pub use watch_cursor::{parse_watch_cursor, watch_cursor_text};
 pub use write::{Action, Condition, Expiry, LOCK_ALIVE, LOCK_HELD, Write, WriteBatch};
 pub use write_limits::{
     at_write, batch_too_large, validate_content_type, validate_key, validate_value, validate_writes,

@@ -27,6 +27,12 @@ pub const STRICT_IDENTITY: FeatureLevel = 3;
 /// From this level on, a source can push to a mirror, and failed pushes are stored. Since 0.4.0.
 pub const PUSHED_MIRRORS: FeatureLevel = 3;
 
+/// From this level on, a link can leave files out, and stores the size of its source's files. Since 0.4.0.
+pub const OPTIONAL_FILES: FeatureLevel = 3;
+
+/// From this level on, records are indexed by their expiry, and watches report it. Since 0.4.0.
+pub const EXPIRY_EVENTS: FeatureLevel = 3;
+
 /// A take-over at this level recognizes other take-overs of its cluster, and then refuses writes. Since 0.4.0.
 pub const RIVAL_TAKE_OVERS: FeatureLevel = 3;
 

@@ -6,7 +6,7 @@
 //!
 //! The time of day can go back. Its difference to the monotonic clock is constant within an *era*.
 
-use crate::codec::stored::{Applied, Cluster, Commit, CommitTime, TimeRow};
+use crate::codec::stored::{Applied, Cluster, Commit, CommitTime, RunningTime, TimeRow};
 use crate::kv::{Cursor, Family, View};
 use crate::types::{Code, Failure, Index, ShownTime};
 
@@ -95,6 +95,36 @@ pub fn last_of_age(
         }
     }
     Ok(last)
+}
+
+/// The first index at which a deadline is known to have passed.
+pub fn first_index_past(
+    view: &dyn View,
+    deadline: RunningTime,
+) -> Result<Option<Index>, StateError> {
+    let mut cursor = view.cursor(Family::Times);
+    let mut first = None;
+    // A binary search. Its first probe is right, unless a clock has stepped.
+    let mut low = deadline.ms;
+    let mut high = u64::MAX;
+    let mut probe = low;
+    while low < high {
+        cursor.seek(&Key::Time(probe).encode());
+        match commit_at(cursor.as_ref())? {
+            Some((commit, _)) if !deadline.has_passed(commit.time) => {
+                low = commit.time.monotonic_ms.saturating_add(1);
+            }
+            found => {
+                first = found.or(first);
+                high = probe;
+            }
+        }
+        probe = low + high.saturating_sub(low) / 2;
+    }
+    let Some((first, _)) = first else { return Ok(None) };
+    // A row has only the last index of its millisecond.
+    let before = last_commit(view, first.time.monotonic_ms.saturating_sub(1))?;
+    Ok(Some(before.map_or(first.index, |before| before.index + 1)))
 }
 
 /// The oldest commit time that is still stored.

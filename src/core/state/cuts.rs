@@ -239,6 +239,7 @@ impl Execution<'_> {
         let type_charge = self.type_charge(index, record.type_bytes())?;
         layer.type_bytes.0 = layer.type_bytes.0.saturating_sub(type_charge);
         self.transaction.single_delete(Family::Records, row);
+        self.unindex_expiry(id, &key, index, &record);
         self.remove_change(id, layer, index, &key)?;
         Ok(bytes)
     }

@@ -6,7 +6,8 @@ use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use crate::kv::View;
 use crate::types::{
-    Code, EXACT_QUOTAS, FAIR_AUDIT, Failure, FeatureLevel, NodeId, Release, Reply, STRICT_IDENTITY,
+    Code, EXACT_QUOTAS, EXPIRY_EVENTS, FAIR_AUDIT, Failure, FeatureLevel, NodeId, Release, Reply,
+    STRICT_IDENTITY,
 };
 
 /// Fails unless `release` can continue a state at this level.
@@ -44,6 +45,9 @@ impl Execution<'_> {
             self.begin_strict_identity();
             self.convert_guest_grants()?;
             self.revoke_credentials_of_disabled_clients();
+        }
+        if new_levels.contains(&EXPIRY_EVENTS) {
+            self.begin_indexing_expiries()?;
         }
         if new_levels.contains(&FAIR_AUDIT) {
             self.count_audit_shares()?;

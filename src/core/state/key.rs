@@ -23,6 +23,7 @@ use crate::types::{
 };
 
 use super::error::StateError;
+use super::expiries::{ExpiryKey, ExpiryTable};
 use super::links::PushTarget;
 
 /// Ends an escaped user key.
@@ -88,6 +89,10 @@ pub const INCOMING: u8 = 0x62;
 pub const UPLOAD: u8 = 0x63;
 pub const UPLOAD_ORDER: u8 = 0x64;
 pub const CHUNK_USE: u8 = 0x68;
+pub const UNINDEXED_EXPIRIES: u8 = 0xa0;
+pub const TRIMMED_EXPIRIES: u8 = 0xa1;
+pub const STORED_EXPIRY: u8 = 0xa2;
+pub const COLLECTED_EXPIRY: u8 = 0xa3;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -234,6 +239,12 @@ pub enum Key {
         since_ms: u64,
         digest: Bytes,
     },
+    /// A version of a record, by its deadline.
+    Expiry(ExpiryKey),
+    /// The upgrade before which the versions of this layer got no `Expiry`.
+    UnindexedExpiries(LayerId),
+    /// The index up to which expiries of this layer are forgotten.
+    TrimmedExpiries(LayerId),
     /// A version of a record.
     Record {
         layer: LayerId,
@@ -449,6 +460,9 @@ impl Key {
             Key::Change { layer, index, key } => {
                 [&layer.to_be_bytes()[..], &index.to_be_bytes(), key].concat()
             }
+            Key::Expiry(expiry) => expiry.encode(),
+            Key::UnindexedExpiries(layer) => tagged(UNINDEXED_EXPIRIES, &[&layer.to_be_bytes()]),
+            Key::TrimmedExpiries(layer) => tagged(TRIMMED_EXPIRIES, &[&layer.to_be_bytes()]),
             Key::Time(monotonic_ms) => monotonic_ms.to_be_bytes().to_vec(),
         }
     }
@@ -612,6 +626,10 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         DESCRIPTOR => two_numbers(rest)
             .map(|(collection_id, index)| Key::Descriptor { collection_id, index: !index }),
         LAYER => number(rest).map(Key::Layer),
+        STORED_EXPIRY => ExpiryKey::decode(ExpiryTable::Stored, rest).map(Key::Expiry),
+        COLLECTED_EXPIRY => ExpiryKey::decode(ExpiryTable::Collected, rest).map(Key::Expiry),
+        UNINDEXED_EXPIRIES => number(rest).map(Key::UnindexedExpiries),
+        TRIMMED_EXPIRIES => number(rest).map(Key::TrimmedExpiries),
         DROPPED => {
             let (rest, collection_id) = rest.split_last_chunk::<8>()?;
             let name = collection_name(rest.strip_suffix(&[0])?)?;

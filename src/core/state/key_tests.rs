@@ -76,6 +76,8 @@ fn any_key() -> impl Strategy<Value = Key> {
         number().prop_map(Key::MergeBase),
         Just(Key::PrefixLengths),
         number().prop_map(Key::Incoming),
+        number().prop_map(Key::UnindexedExpiries),
+        number().prop_map(Key::TrimmedExpiries),
         "[a-z]{1,3}\\*?|\\*".prop_map(|pattern| Key::Account(pattern.parse().unwrap())),
         (collection_name(), any::<[u8; 32]>())
             .prop_map(|(name, digest)| Key::Upload(name.name, digest.to_vec().into())),
@@ -206,6 +208,18 @@ pub fn examples() -> Vec<(&'static str, Key, &'static str)> {
             "range",
             Key::Range { layer, start: key.clone(), index },
             "00000000000000066100ff620001fffffffffffffff8",
+        ),
+        (
+            "expiry",
+            Key::Expiry(ExpiryKey {
+                table: ExpiryTable::Stored,
+                layer,
+                ahead_ms: 1,
+                ms: 2,
+                version: index,
+                key: key.clone(),
+            }),
+            "a20000000000000006000000000000000100000000000000020000000000000007610062",
         ),
         ("change", Key::Change { layer, index, key }, "00000000000000060000000000000007610062"),
         ("time", Key::Time(8), "0000000000000008"),

@@ -170,6 +170,7 @@ impl Survey<'_> {
             // These describe the past that is kept, or derive from other rows.
             Key::Applied | Key::Counters | Key::Cut { .. } | Key::Window { .. } | Key::Event { .. }
             | Key::MergeOutcome(_) | Key::Audit(..) | Key::AuditShare(..) | Key::StrictSince
+            | Key::Expiry(_) | Key::UnindexedExpiries(_) | Key::TrimmedExpiries(_)
             | Key::PrefixLengths | Key::FileStorage | Key::Change { .. } | Key::Time(_) => return SKIP,
         }
         Ok(ControlFlow::Continue(()))

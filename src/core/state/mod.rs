@@ -12,6 +12,7 @@
 //! | try a command without changing anything | `rehearsal.rs` |
 //! | write records | `write/` |
 //! | find the keys that a version has written | `change_log.rs` |
+//! | find the records that expire at an index | `expiries/` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, materialize, retain and drop collections | `collections/` |
 //! | merge, update and reset them | `merge/` |
@@ -43,6 +44,7 @@ mod deadlines;
 mod digest;
 pub mod epochs;
 mod error;
+mod expiries;
 mod feature_level;
 pub mod files;
 mod gc;

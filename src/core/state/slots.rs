@@ -241,8 +241,12 @@ impl Execution<'_> {
     }
 
     /// Marks the slots that needed changes which the layer no longer has.
-    pub fn mark_lost_slots(&mut self, slots: &Slots, layer: &Layer) -> Result<(), StateError> {
-        let lost_to = layer.changes.trimmed_to;
+    pub fn mark_lost_slots(
+        &mut self,
+        slots: &Slots,
+        layer: &Layer,
+        lost_to: Index,
+    ) -> Result<(), StateError> {
         for (name, slot) in slots.of(&self.transaction, layer)? {
             if slot.index.max(slot.lost_to) < lost_to {
                 self.transaction.put(&Key::Slot(name.clone()), &Slot { lost_to, ..slot.clone() });

@@ -1,8 +1,8 @@
 //! A watch as server-sent events.
 //!
-//! A browser continues a broken stream after the id of the last event that it has received. The feed has
-//! cursors only between its responses, so an id is a cursor and the number of events after it. From one
-//! cursor, every node sends the same events in the same order.
+//! A browser continues a broken stream after the id of the last event that it has received. That id is the
+//! cursor of the event. A node before 0.4.0 sends the cursor of an earlier event instead, with the number of
+//! events to skip after it, and a browser may bring such an id here.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use futures::stream::{self, BoxStream};
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
 use ratoon_core::proto::v1::{self, event::Kind};
-use ratoon_core::types::{Code, Failure, Name, Retry};
+use ratoon_core::types::{Code, Failure, Name, Retry, watch_cursor_text};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ pub(super) struct WatchQuery {
     from: Option<String>,
     /// Begin with all records, as puts.
     content: bool,
-    /// Add to each put and deletion the record that it replaces.
+    /// Add to each put, deletion and expiry the record that it replaces.
     previous: bool,
     /// Like the header `Last-Event-ID`, which takes precedence.
     after: Option<String>,
@@ -55,8 +55,8 @@ pub(super) struct WatchQuery {
 /// The `data` of an event.
 #[derive(Serialize, JsonSchema)]
 struct Event {
-    /// `put`, `delete` or `delete_range`; for a whole collection `create`, `enter`, `drop`, `truncate`, `rename`
-    /// or `configure`.
+    /// `put`, `delete`, `expire` or `delete_range`; for a whole collection `create`, `enter`, `drop`, `truncate`,
+    /// `rename` or `configure`.
     op: String,
     /// The log index. The changes of one batch or merge have the same.
     index: u64,
@@ -97,6 +97,7 @@ impl Event {
 }
 
 /// What the client has received: all events before a cursor, and some after it.
+#[derive(Default)]
 pub(super) struct Position {
     cursor: Bytes,
     events_after: usize,
@@ -120,11 +121,10 @@ impl Position {
         namespace: &Name,
         budget: &Budget,
     ) -> Handled<Bytes> {
-        let start = cursor_text(&self.cursor).unwrap_or_default();
         let count = response.events.len();
         let mut text = budget.answer_buffer();
-        for (number, event) in response.events.into_iter().enumerate().skip(self.events_after) {
-            let head = format!("id: {start}.{}\ndata: ", number + 1);
+        for event in response.events.into_iter().skip(self.events_after) {
+            let head = format!("id: {}\ndata: ", watch_cursor_text(&event.cursor));
             write_json(&mut text, &head, &Event::of(event, namespace), "\n\n")?;
         }
         let mut text = text.finish();
@@ -153,19 +153,18 @@ pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Even
     };
     let last_id =
         call.header(Header::LastEventId)?.filter(|id| !id.is_empty()).or(query.after.as_deref());
-    let received = last_id.map(Position::parse).transpose()?;
+    let mut position = last_id.map(Position::parse).transpose()?.unwrap_or_default();
     let request = v1::WatchRequest {
         scope,
         from: call.moment(query.from.as_deref()).await?,
-        cursor: received.as_ref().map(|position| position.cursor.clone()).unwrap_or_default(),
+        cursor: position.cursor.clone(),
         with_content: query.content,
         prefix: query.prefix.into(),
         with_previous: query.previous,
         ..v1::WatchRequest::default()
     };
-    let (cursor, responses) =
-        call.services().changes.open_watch(call.caller.clone(), request).await?;
-    let mut position = received.unwrap_or(Position { cursor, events_after: 0 });
+    let responses = call.services().changes.open_watch(call.caller.clone(), request).await?;
+
     let budget = call.caller.budget;
     let rendered = responses.map(move |response| position.render(response?, &namespace, &budget));
     let until_failure = stream::unfold(Some(rendered), async |rendered| {
@@ -233,8 +232,11 @@ mod tests {
         let mut text = String::new();
         while let [first @ ..7] = position.cursor[..] {
             let end = 7.min(first + per_response);
-            let events =
-                (first..end).map(|index| v1::Event { index: index.into(), ..Default::default() });
+            let events = (first..end).map(|index| v1::Event {
+                index: index.into(),
+                cursor: vec![index + 1].into(),
+                ..Default::default()
+            });
             let response = v1::WatchResponse {
                 events: events.collect(),
                 cursor: vec![end].into(),
@@ -254,7 +256,8 @@ mod tests {
     #[test]
     fn a_stream_continues_after_any_id_however_the_next_node_cuts_its_responses() {
         let start = format!("{}.0", cursor_text(&[1]).unwrap());
-        for (id, received) in read(&start, 4) {
+        let of_older_node = (start.replace(".0", ".3"), 3);
+        for (id, received) in read(&start, 4).into_iter().chain([of_older_node]) {
             for per_response in 1..5 {
                 let rest = read(&id, per_response);
                 let indexes: Vec<u64> =

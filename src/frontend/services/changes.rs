@@ -1,6 +1,5 @@
 //! Change feeds, slots, diffs and merges.
 
-use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
 use ratoon_core::proto::internal::v1 as internal;
@@ -28,21 +27,20 @@ pub(crate) struct ChangesService {
 }
 
 impl ChangesService {
-    /// Returns the cursor before the first response, and all responses.
     pub async fn open_watch(
         &self,
         client: Caller,
         request: WatchRequest,
-    ) -> Result<(Bytes, Messages<WatchResponse>), Failure> {
+    ) -> Result<Messages<WatchResponse>, Failure> {
         let mut watcher =
             Watcher::start(self.reads.clone(), self.feeds.clone(), client, request).await?;
-        let start = watcher.cursor();
+
         // A client tries another node if the first response fails.
         let first = watcher.next().await?;
         let rest = stream::try_unfold(watcher, async |mut watcher| {
             Ok(Some((watcher.next().await?, watcher)))
         });
-        Ok((start, self.reads.until_shutdown(stream::iter([Ok(first)]).chain(rest))))
+        Ok(self.reads.until_shutdown(stream::iter([Ok(first)]).chain(rest)))
     }
 }
 
@@ -131,7 +129,7 @@ impl Changes for ChangesService {
         client: Caller,
         request: WatchRequest,
     ) -> Result<Messages<WatchResponse>, Failure> {
-        Ok(self.open_watch(client, request).await?.1)
+        self.open_watch(client, request).await
     }
 
     async fn set_slot(

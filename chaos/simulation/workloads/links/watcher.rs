@@ -29,6 +29,8 @@ pub struct Watcher {
     index: Index,
     vouched: Index,
     last_event: Option<v1::Event>,
+    /// The watch has begun after the upgrade that brings these events.
+    expects_expiries: bool,
     /// Polls that it skips.
     pause: u64,
 }
@@ -49,6 +51,7 @@ impl Watcher {
             index: Default::default(),
             vouched: Default::default(),
             last_event: Default::default(),
+            expects_expiries: false,
             pause: Default::default(),
         }
     }
@@ -82,6 +85,7 @@ impl Watcher {
                     .any(|slot| slot.name == "watch")
             {
                 self.cursor = read::start_watch(&*view, &self.scope, &Moment::Now, true).ok();
+                self.expects_expiries = read::reports_all_expiries(&*view)?;
                 self.content = Default::default();
                 self.index = Default::default();
                 self.vouched = Default::default();
@@ -144,7 +148,11 @@ impl Watcher {
             let is_equal = expected.len() == self.content.len()
                 && expected.iter().all(|(name, it)| {
                     self.content.get(&it.id).is_some_and(|(own, records)| {
-                        own == *name && is_similar(records, &it.records)
+                        let has_expired_key =
+                            records.keys().any(|key| !it.records.contains_key(key));
+                        own == *name
+                            && is_similar(records, &it.records)
+                            && !(self.expects_expiries && has_expired_key)
                     })
                 });
             ensure!(is_equal, "at index {index} it has {:?} instead of {expected:?}", self.content);
@@ -167,7 +175,7 @@ impl Watcher {
             |other: &Bytes| *other >= key && (event.end.is_empty() || *other < event.end);
         match kind {
             Kind::Put => drop(records.insert(key, value)),
-            Kind::Delete => drop(records.remove(&key)),
+            Kind::Delete | Kind::Expire => drop(records.remove(&key)),
             Kind::DeleteRange | Kind::Truncate => records.retain(|other, _| !is_in_range(other)),
             Kind::Drop => drop(self.content.remove(&id)),
             _ => {}

@@ -25,6 +25,7 @@ use crate::types::{
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
+use crate::state::expiries::ExpiryKey;
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
 use crate::state::quotas::legacy::Growth;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
@@ -124,6 +125,7 @@ impl Execution<'_> {
         let mut originals =
             MergeIterator::new(&self.transaction, &below, &keys, false, ScanBudget::UNLIMITED)?;
         let mut copies = Vec::new();
+        let mut expiries = Vec::new();
         let mut bytes = 0;
         while let Next::Record(original) = originals.next()? {
             bytes += original.bytes();
@@ -139,8 +141,19 @@ impl Execution<'_> {
                 value: original.value,
             };
             copies.push((row, stored::encode(&copy), crate::state::files::references(&copy)?));
+            if let Some(deadline) = original.expires {
+                expiries.push(ExpiryKey::stored(
+                    step.layer,
+                    &original.key,
+                    original.version,
+                    deadline,
+                ));
+            }
         }
         drop(originals);
+        for row in expiries {
+            self.put_expiry(row);
+        }
         layer.stored.versions += copies.len() as u64;
         layer.stored.bytes += bytes;
         let progress = &mut layer.copies;

@@ -24,6 +24,7 @@ use super::change_log::{self, GroupSummary, change_bytes};
 use super::commits::{last_commit, last_of_age};
 use super::cuts::{next_cut, oldest_readable, published_at};
 use super::error::{RequestError, StateError};
+use super::expiries;
 use super::key::{Key, RetainedBy, version_row, versions_of};
 use super::links::Holds;
 use super::read::lookup::Lookup;
@@ -78,6 +79,7 @@ impl Execution<'_> {
             self.collect_key(oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
         }
         self.delete_pending(&mut removed);
+        self.collect_expiries(purge.layer, &mut layer, &keys, &decisions, &deletions)?;
         let has_ended = purge.to.is_empty()
             && !(pass.everything
                 && first_to_trim(&self.transaction, purge.layer, &layer)?.is_some());
@@ -89,6 +91,7 @@ impl Execution<'_> {
         } else if pass.everything {
             self.remove_layer(purge.layer, &layer, &deletions)?;
         } else {
+            self.end_indexing_expiries(purge.layer, &pass)?;
             self.end_pass(purge.layer, layer, &pass, &deletions)?;
         }
         Ok(removed.reply(has_ended))
@@ -312,6 +315,7 @@ impl Execution<'_> {
         deletions: &[RangeDeletion],
     ) -> Result<(), StateError> {
         deletions.iter().for_each(|deletion| self.remove_range_deletion(id, deletion));
+        self.remove_expiry_index(id, layer);
         self.release_all(id, &layer.below)?;
         let collection_id = layer.collection_id;
         // Only references that end with the collection are left.
@@ -381,7 +385,10 @@ impl Execution<'_> {
             let window = staging::window_at(&self.transaction, id, &layer, index)?;
             layer.changes.trimmed_to =
                 window.map_or(published.unwrap_or(index), |window| window.end);
-            self.mark_lost_slots(&slots, &layer)?;
+            self.mark_lost_slots(&slots, &layer, layer.changes.trimmed_to)?;
+        }
+        if let Some(lost_to) = self.trim_expiries(id, &mut layer, to)? {
+            self.mark_lost_slots(&slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
         }
         for group in groups {
             removed.add(group.row_bytes);
@@ -470,14 +477,15 @@ impl Removed {
     }
 }
 
-/// The lowest index up to which trimming the changes of a layer would delete a change or a cut.
+/// The lowest index up to which trimming the changes of a layer would delete a change, a cut or an expiry.
 fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
     let change = change_log::first_version(view, id, change_log::version_floor(layer))?;
     let cut = match layer.changes.first_cut {
         0 => None,
         first => next_cut(view, id, first)?,
     };
-    Ok(change.into_iter().chain(cut).min())
+    let expiry = expiries::first_to_trim(view, id, layer)?;
+    Ok(change.into_iter().chain(cut).chain(expiry).min())
 }
 
 /// The keys of a step, in order. For the first key, earlier steps processed the versions above

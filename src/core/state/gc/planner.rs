@@ -44,6 +44,7 @@ use crate::state::commits::last_of_age;
 use crate::state::cuts::cut_at;
 use crate::state::deadlines;
 use crate::state::error::StateError;
+use crate::state::expiries;
 use crate::state::key::Key;
 use crate::state::links::Holds;
 use crate::state::merge::first_to_advance;
@@ -433,10 +434,6 @@ struct Inspector<'a> {
 
 impl Inspector<'_> {
     /// Whether a record that is visible through a layer has expired, or may have.
-    ///
-    /// A layer does not track the expiry of records that expired below its GC horizon. If a clone
-    /// extended the life of such a record beyond the history of its source, no step is planned for
-    /// it, and the record expires with the next entry of any kind.
     fn has_expired(&mut self, layer: &Layer) -> Result<bool, StateError> {
         let now = self.now;
         if layer.stored.next_expiry.is_some_and(|expiry| expiry.has_passed(now)) {
@@ -452,6 +449,14 @@ impl Inspector<'_> {
             };
             if below.shifted(expiry).is_some_and(|expiry| expiry.has_passed(now)) {
                 return Ok(true);
+            }
+            // A clone of an earlier moment may extend the life of a record beyond the history of its source,
+            // whose `next_expiry` then no longer covers it.
+            if below.shift != RunningTime::default() {
+                let next = expiries::next_deadline(self.view, below, self.applied.time)?;
+                if next.is_some_and(|deadline| deadline.has_passed(now)) {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)
@@ -521,6 +526,9 @@ impl Inspector<'_> {
     }
 
     fn is_pass_due(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<bool, StateError> {
+        if layer.stored.has_expiry && expiries::is_unindexed(self.view, id)? {
+            return Ok(true);
+        }
         let elapsed_ms = self.now.monotonic_ms.saturating_sub(layer.passed_ms);
         if elapsed_ms < PASS_INTERVAL_MS_MIN {
             return Ok(false);

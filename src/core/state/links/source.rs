@@ -478,7 +478,7 @@ impl Source<'_> {
             return;
         }
         let kind = match kind {
-            Event::Put | Event::Delete => {
+            Event::Put | Event::Delete | Event::Expire => {
                 page.rows.push(self.row(collection_id, key, value));
                 return;
             }

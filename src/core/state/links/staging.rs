@@ -228,7 +228,7 @@ impl Execution<'_> {
         for event in page.events {
             let Some(id) = source_ids.get(&event.collection_id) else { continue };
             let (kind, end) = match event.kind {
-                Event::Put | Event::Delete => (Kind::Copy, key_after(&event.key)),
+                Event::Put | Event::Delete | Event::Expire => (Kind::Copy, key_after(&event.key)),
                 Event::DeleteRange | Event::Truncate => (Kind::Copy, event.end),
                 Event::Create | Event::Enter | Event::Rename => (Kind::Compare, event.end),
                 Event::Configure | Event::Drop | Event::Unspecified => continue,

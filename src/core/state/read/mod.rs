@@ -59,7 +59,7 @@ pub use describe::{
     list_tags, list_tags_up_to, recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
-pub use feed::{open_watch, start_watch, watch};
+pub use feed::{open_watch, reports_all_expiries, start_watch, watch};
 pub use history::history;
 pub use log::log;
 pub use merge_iterator::ScanBudget;

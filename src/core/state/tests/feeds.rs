@@ -1,5 +1,7 @@
 //! Feeds: the events that each kind of change causes, and the cursors that are refused.
 
+use prost::Message;
+
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::{self, event::Kind};
 use crate::state::read::{self, ScanBudget};
@@ -7,24 +9,24 @@ use crate::state::testing::*;
 
 const HISTORY_MS: u64 = 60_000;
 
-struct Watch {
-    scope: Scope,
-    cursor: FeedCursor,
-    is_latest: bool,
+pub struct Watch {
+    pub scope: Scope,
+    pub cursor: FeedCursor,
+    pub is_latest: bool,
 }
 
 impl Watch {
-    fn start(replica: &Replica, scope: &str, from: Moment, with_content: bool) -> Watch {
+    pub fn start(replica: &Replica, scope: &str, from: Moment, with_content: bool) -> Watch {
         let scope: Scope = scope.parse().unwrap();
         let cursor = read::start_watch(&replica.view(), &scope, &from, with_content).unwrap();
         Watch { scope, cursor, is_latest: false }
     }
 
-    fn now(replica: &Replica, scope: &str) -> Watch {
+    pub fn now(replica: &Replica, scope: &str) -> Watch {
         Watch::start(replica, scope, Moment::Now, false)
     }
 
-    fn read_in_pages(
+    pub fn read_in_pages(
         &self,
         replica: &Replica,
         rows: usize,
@@ -33,7 +35,7 @@ impl Watch {
         let size = ScanBudget { rows, bytes: 10_000 };
         let mut cursor = self.cursor.clone();
         let mut events = Vec::new();
-        for _ in 0..100 {
+        for _ in 0..1_000 {
             let page = read::watch(&view, &self.scope, &mut cursor, self.is_latest, size)?;
             assert!(page.events.len() <= rows);
             events.extend(page.events);
@@ -44,13 +46,36 @@ impl Watch {
         panic!("the feed never catches up");
     }
 
-    /// The events since the last call.
-    fn poll(&mut self, replica: &Replica) -> Result<String, Failure> {
+    /// The events since the last call. Checks that a watch can stop and resume anywhere among them.
+    pub fn events(&mut self, replica: &Replica) -> Result<Vec<v1::Event>, Failure> {
         let (events, cursor) = self.read_in_pages(replica, 100)?;
-        assert_eq!(self.read_in_pages(replica, 1)?.0, events, "pages may end anywhere");
+        let expected = without_cursors(&events);
+        assert_eq!(
+            without_cursors(&self.read_in_pages(replica, 1)?.0),
+            expected,
+            "pages may end anywhere"
+        );
+        // The watch of a dropped collection has ended.
+        for (position, event) in
+            events.iter().enumerate().filter(|(_, event)| event.kind() != Kind::Drop)
+        {
+            self.cursor = FeedCursor::decode(event.cursor.clone()).unwrap();
+            assert_eq!(
+                without_cursors(&self.read_in_pages(replica, 100)?.0),
+                expected[position + 1..]
+            );
+        }
         self.cursor = cursor;
-        Ok(events.iter().map(shown).collect::<Vec<_>>().join(", "))
+        Ok(events)
     }
+
+    pub fn poll(&mut self, replica: &Replica) -> Result<String, Failure> {
+        Ok(self.events(replica)?.iter().map(shown).collect::<Vec<_>>().join(", "))
+    }
+}
+
+fn without_cursors(events: &[v1::Event]) -> Vec<v1::Event> {
+    events.iter().map(|event| v1::Event { cursor: Default::default(), ..event.clone() }).collect()
 }
 
 fn shown(event: &v1::Event) -> String {
@@ -59,6 +84,7 @@ fn shown(event: &v1::Event) -> String {
     match event.kind() {
         Kind::Put => format!("{key}={}", escape(&record.value)),
         Kind::Delete => format!("{key}-"),
+        Kind::Expire => format!("{key} expired"),
         Kind::DeleteRange => format!("{key}..{}", escape(&event.end)),
         Kind::Rename => format!("Rename {} {}", event.previous_name, event.collection),
         kind => format!("{kind:?} {}", event.collection),
@@ -189,5 +215,32 @@ fn the_previous_value_is_what_a_reader_saw_before_the_change() {
     let events = watch.read_in_pages(&replica, 2).unwrap().0;
     let previous: Vec<_> =
         events.iter().map(|event| previous(event).unwrap_or("-".into())).collect();
-    assert_eq!(previous, ["-", "1", "-", "1", "2", "-"]);
+    assert_eq!(events[0].kind(), Kind::Expire);
+    assert_eq!(previous, [r#"{"v":1}"#, "-", "1", "-", "1", "2", "-"]);
+}
+
+#[test]
+fn every_event_has_a_cursor_that_continues_after_it() {
+    let mut replica = Replica::with_history(HISTORY_MS);
+    replica.run(expiring("c", "a", 100)).unwrap();
+    replica.run(expiring("c", &"b".repeat(crate::limits::KEY_BYTES_MAX), 100)).unwrap();
+    let mut watch = Watch::start(&replica, "default", Moment::Now, true);
+    replica.run(clone_now("c", "d")).unwrap();
+    replica.clock_ms += 1_000;
+    replica.write(vec![put("x", "1"), put("y", "1")]).unwrap();
+    let kinds: Vec<_> =
+        watch.events(&replica).unwrap().iter().map(|event| format!("{:?}", event.kind())).collect();
+    assert_eq!(kinds.join(" "), "Enter Put Put Enter Put Put Expire Expire Put Put Expire Expire");
+}
+
+#[test]
+fn the_cursor_of_the_last_event_outlasts_the_history_of_that_event() {
+    let mut replica = Replica::with_history(0);
+    let mut watch = Watch::now(&replica, "default/c");
+    replica.edit("c", "a=1");
+    let event = watch.events(&replica).unwrap().remove(0);
+    replica.run_steps_after(60_000);
+    replica.edit("c", "b=1");
+    watch.cursor = FeedCursor::decode(event.cursor).unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "b=1");
 }

@@ -499,6 +499,7 @@ impl Execution<'_> {
             stored.next_expiry = earliest(stored.next_expiry, expires);
             stored.has_expiry |= expires.is_some();
         }
+        self.index_expiry(layer, key, index, &record);
         let chunks = super::files::references(&record)?;
         let file_bytes = self.count_references(Some(row.collection_id), &chunks, 1)?;
         stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);

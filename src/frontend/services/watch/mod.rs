@@ -83,11 +83,6 @@ impl Watcher {
         Ok(Watcher { reads, feeds, client, consistency, scope, is_latest, cursor, progress })
     }
 
-    /// Continues after the last response.
-    pub fn cursor(&self) -> Bytes {
-        self.cursor.encode_to_vec().into()
-    }
-
     /// The next events, or a heartbeat.
     pub async fn next(&mut self) -> Result<WatchResponse, Failure> {
         let heartbeat_due = Instant::now() + HEARTBEAT;
@@ -168,12 +163,13 @@ impl Watcher {
             return Ok(None);
         }
         self.reads.confirm(&self.client, self.consistency_of(events.is_empty())).await?;
-        let cursor = self.cursor();
+        let cursor = self.cursor.encode_to_vec().into();
         Ok(Some(WatchResponse {
             events,
             cursor,
             index: self.cursor.index - 1,
             caught_up: !has_ended,
+            start_cursor: Bytes::new(),
         }))
     }
 }

@@ -60,6 +60,16 @@ impl Delivery {
         self.events.retain(|event| event.index >= cursor.index);
         let FeedCursor { prefix, with_content, .. } = std::mem::take(cursor);
         *cursor = FeedCursor { prefix, with_content, ..self.position.clone() };
+        // The events have the cursors of the shared feed, which has no prefix.
+        for event in &mut self.events {
+            let shared =
+                FeedCursor::decode(event.cursor.clone()).expect("this node has encoded it");
+            let own = FeedCursor { prefix: cursor.prefix.clone(), with_content, ..shared };
+            event.cursor = own.encode_to_vec().into();
+        }
+        if let Some(last) = self.events.last_mut() {
+            last.cursor = cursor.encode_to_vec().into();
+        }
         std::mem::take(&mut self.events)
     }
 }
@@ -124,7 +134,10 @@ impl Subscribers {
     /// number of subscribers that it wakes.
     pub fn publish(&mut self, events: &[Event], next: FeedCursor) -> usize {
         // The other events concern every prefix, and may be followed by content.
-        if events.iter().any(|event| !matches!(event.kind(), Kind::Put | Kind::Delete)) {
+        if events
+            .iter()
+            .any(|event| !matches!(event.kind(), Kind::Put | Kind::Delete | Kind::Expire))
+        {
             return self.end_all();
         }
         let matched = self.match_prefixes(events);

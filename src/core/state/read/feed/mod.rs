@@ -12,18 +12,22 @@
 //! and the index up to which it is complete come from the same view, so a response never claims an index
 //! before it has sent the events up to it.
 
+mod expiries;
 mod reader;
 mod spans;
 
 use bytes::Bytes;
 
 use crate::codec::stored::{Cluster, Placement};
-use crate::kv::View;
+use crate::kv::{Family, View};
 use crate::limits::KEY_BYTES_MAX;
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::{self, event::Kind};
-use crate::types::{Code, CollectionId, CollectionName, Digest, Failure, Index, Moment, Scope};
+use crate::types::{
+    Code, CollectionId, CollectionName, Digest, EXPIRY_EVENTS, Failure, Index, Moment, Scope,
+};
 
+use self::expiries::Position;
 use self::spans::Spans;
 use super::lookup::Value;
 use super::merge_iterator::ScanBudget;
@@ -31,7 +35,7 @@ use super::page_cursor::invalid;
 use super::read_view::{require_applied, tag_row};
 use crate::state::commits::{index_at, may_have_committed};
 use crate::state::error::{RequestError, StateError};
-use crate::state::key::Key;
+use crate::state::key::{Key, UNINDEXED_EXPIRIES};
 use crate::state::{catalog, epochs, namesakes, read, rows};
 
 /// A change. `changes.proto` explains the fields.
@@ -46,6 +50,16 @@ pub struct FeedEvent {
     pub previous: Option<Value>,
     pub end: Bytes,
     pub previous_name: String,
+    /// Only for a watch: the encoded cursor after this event.
+    pub cursor: Bytes,
+}
+
+#[derive(Clone, Copy)]
+struct FeedOptions {
+    /// Only the last change of each key is reported, with its present value.
+    is_latest: bool,
+    /// Only a watch gets expiries, and a cursor for each event. The receiver of a link expires records itself.
+    is_watch: bool,
 }
 
 pub struct FeedPage {
@@ -96,6 +110,13 @@ pub fn cursor_after(
         min_ms: if index == applied.index { applied.time.monotonic_ms } else { 0 },
         ..FeedCursor::default()
     })
+}
+
+/// Whether the cluster has the feature level for the events of expiries, and has indexed its older records.
+pub fn reports_all_expiries(view: &dyn View) -> Result<bool, StateError> {
+    let unindexed = rows::KeyRange::of_prefix(Family::Meta, vec![UNINDEXED_EXPIRIES]);
+    let is_indexed = unindexed.rows(view).next().transpose()?.is_none();
+    Ok(is_indexed && read::feature_level(view)? >= EXPIRY_EVENTS)
 }
 
 /// The cursor with which a watch begins.
@@ -183,10 +204,11 @@ pub fn open_watch(
     is_latest: bool,
     size: ScanBudget,
 ) -> Result<v1::WatchResponse, RequestError> {
+    let start_cursor = prost::Message::encode_to_vec(cursor).into();
     // This comes first: a replica that is behind must say so, instead of missing the namespace.
     let response = watch(view, scope, cursor, is_latest, size)?;
     catalog::require_namespace(view, &scope.namespace)?;
-    Ok(response)
+    Ok(v1::WatchResponse { start_cursor, ..response })
 }
 
 /// A later response of a watch.
@@ -198,7 +220,8 @@ pub fn watch(
     size: ScanBudget,
 ) -> Result<v1::WatchResponse, RequestError> {
     refuse_earlier_namespace(view, scope, cursor)?;
-    let page = feed(view, scope, cursor, is_latest, size)?;
+    let options = FeedOptions { is_latest, is_watch: true };
+    let page = read_feed(view, scope, cursor, options, size, Spans::load)?;
     let now = read::time(view)?;
     *cursor = page.cursor;
     let events = page.events.into_iter().map(|event| {
@@ -212,9 +235,10 @@ pub fn watch(
             previous,
             end,
             previous_name,
+            cursor,
         } = event;
         let previous = previous.map(|value| value.into_record(key.clone(), now));
-        let record = matches!(kind, Kind::Put | Kind::Delete | Kind::DeleteRange)
+        let record = matches!(kind, Kind::Put | Kind::Delete | Kind::Expire | Kind::DeleteRange)
             .then(|| value.unwrap_or_default().into_record(key, now));
         v1::Event {
             kind: kind.into(),
@@ -225,9 +249,11 @@ pub fn watch(
             end,
             previous_name,
             previous,
+            cursor,
         }
     });
     Ok(v1::WatchResponse {
+        start_cursor: Bytes::new(),
         events: events.collect(),
         cursor: prost::Message::encode_to_vec(cursor).into(),
         index: if cursor.is_initial { 0 } else { cursor.index - 1 },
@@ -246,7 +272,8 @@ pub fn feed(
     is_latest: bool,
     size: ScanBudget,
 ) -> Result<FeedPage, RequestError> {
-    read_feed(view, scope, cursor, is_latest, size, Spans::load)
+    let options = FeedOptions { is_latest, is_watch: false };
+    read_feed(view, scope, cursor, options, size, Spans::load)
 }
 
 /// Like `feed`, for a reader of one collection that needs only its records. It does not depend on the
@@ -257,22 +284,24 @@ pub fn record_feed(
     cursor: &FeedCursor,
     size: ScanBudget,
 ) -> Result<FeedPage, RequestError> {
-    let is_latest = false;
-    read_feed(view, scope, cursor, is_latest, size, Spans::of_layers)
+    let options = FeedOptions { is_latest: false, is_watch: false };
+    read_feed(view, scope, cursor, options, size, Spans::of_layers)
 }
 
 fn read_feed(
     view: &dyn View,
     scope: &Scope,
     cursor: &FeedCursor,
-    is_latest: bool,
+    options: FeedOptions,
     size: ScanBudget,
     load_spans: fn(&dyn View, &Scope, &FeedCursor) -> Result<Spans, RequestError>,
 ) -> Result<FeedPage, RequestError> {
     if cursor.scope_hash != own_hash(view, scope)? {
         return Err(invalid("belongs to another scope or cluster").into());
     }
-    if cursor.index == 0 || cursor.key.len().max(cursor.prefix.len()) > KEY_BYTES_MAX {
+    let key_bytes_max = KEY_BYTES_MAX + Position::OVERHEAD_BYTES;
+    if cursor.index == 0 || cursor.key.len() > key_bytes_max || cursor.prefix.len() > KEY_BYTES_MAX
+    {
         return Err(invalid("is malformed").into());
     }
     // The refusal must be temporary, so that the reader goes on to the cluster that has taken over.
@@ -301,7 +330,7 @@ fn read_feed(
         scope,
         &FeedCursor { epoch, ..cursor.clone() },
         applied,
-        is_latest,
+        options,
         size,
         load_spans(view, scope, cursor)?,
     )

@@ -8,7 +8,7 @@
 //! 1. the opening event, if a span begins there;
 //! 2. all records (the *content*), if the collection *enters* the feed with records, as a clone
 //!    does;
-//! 3. otherwise, the writes that became visible at that index.
+//! 3. otherwise, the records that expired at that index, and then the writes that became visible there.
 //!
 //! The *version* of a write is the log index at which it was stored. The feed reports it at the index at
 //! which readers first saw it, which can be later:
@@ -26,18 +26,21 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use prost::Message;
 
 use crate::codec::stored::{Applied, Change, Layer, Record as Row};
 use crate::kv::{Family, View};
 use crate::limits::{RANGE_CACHE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::event::Kind;
-use crate::types::{BOUNDED_METADATA, CollectionId, Index, Scope};
+use crate::types::{BOUNDED_METADATA, CollectionId, EXPIRY_EVENTS, Index, Scope};
 
+use super::expiries::{Candidate, Candidates, EXTRA_SERIES_MAX, Position};
 use super::spans::{Span, Spans};
-use super::{FeedEvent, FeedPage, gap};
+use super::{FeedEvent, FeedOptions, FeedPage, gap};
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
+use crate::state::expiries::{self, LayerClock};
 use crate::state::key::Key;
 use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
@@ -49,6 +52,8 @@ use crate::state::{catalog, cuts, read, rows, staging};
 const OPENING: Index = 0;
 /// The `version` of a cursor within the content of a collection. No record has this version.
 const CONTENT: Index = 1;
+/// The same within its expiries. At one index, a collection never has both.
+const EXPIRIES: Index = CONTENT;
 /// A page reads at most this many rows for each event that it may return.
 const ROWS_READ_PER_EVENT: usize = 8;
 
@@ -58,7 +63,7 @@ pub fn read_page(
     scope: &Scope,
     cursor: &FeedCursor,
     applied: Applied,
-    is_latest: bool,
+    FeedOptions { is_latest, is_watch }: FeedOptions,
     size: ScanBudget,
     spans: Spans,
 ) -> Result<FeedPage, RequestError> {
@@ -68,6 +73,9 @@ pub fn read_page(
         scope,
         applied,
         is_latest,
+        is_watch,
+        reports_expiries: is_watch && read::feature_level(view)? >= EXPIRY_EVENTS,
+        series_left: EXTRA_SERIES_MAX,
         space_left: size,
         reads_left: ScanBudget {
             rows: size.rows * ROWS_READ_PER_EVENT,
@@ -83,6 +91,7 @@ pub fn read_page(
         setup_bytes: 0,
     };
     let caught_up = reader.read(spans)? == Progress::Finished;
+    reader.complete_last_event();
     let cost_bytes = SCAN_PAGE_READ_BYTES_MAX - reader.reads_left.bytes
         + (reader.catalog_rows * ROW_COST_BYTES) as u64
         + reader.range_bytes()?;
@@ -106,6 +115,9 @@ struct Reader<'a> {
     applied: Applied,
     /// Only the last change of each key is reported, with its present value.
     is_latest: bool,
+    is_watch: bool,
+    reports_expiries: bool,
+    series_left: usize,
     /// What the page may still return.
     space_left: ScanBudget,
     /// What the page may still read.
@@ -116,6 +128,20 @@ struct Reader<'a> {
     setup_bytes: u64,
     cursor: FeedCursor,
     events: Vec<FeedEvent>,
+}
+
+/// What a span has not reported yet.
+struct Pending<'a> {
+    /// The next index with its opening event, or with writes.
+    commit: Option<Index>,
+    expiries: Option<Candidates<'a>>,
+}
+
+impl Pending<'_> {
+    fn next_index(&self) -> Option<Index> {
+        let expiry = self.expiries.as_ref().and_then(Candidates::next_index);
+        self.commit.into_iter().chain(expiry).min()
+    }
 }
 
 /// How a part of the reading has ended.
@@ -135,13 +161,18 @@ impl Reader<'_> {
         // Has one entry for each unfinished span: the next index at which it has something to
         // report, its collection, and its position in `spans`.
         let mut queue = BTreeSet::new();
+        let mut all_pending = Vec::with_capacity(spans.len());
         for (number, span) in spans.iter().enumerate() {
             // The kind is `Unspecified` if the span began before the cursor.
-            let first = match span.opening.kind {
+            let commit = match span.opening.kind {
                 Kind::Unspecified => self.next_commit(span, &layers[number], span.opening.index)?,
                 _ => Some(span.opening.index),
             };
-            queue.extend(first.map(|index| (index, span.opening.collection_id, number)));
+            let pending = Pending { commit, expiries: self.expiries_of(span, &layers[number])? };
+            queue.extend(
+                pending.next_index().map(|index| (index, span.opening.collection_id, number)),
+            );
+            all_pending.push(pending);
         }
         // The feed of a dropped namespace reports only the drops: its name may have a new owner already.
         if queue.iter().any(|(_, _, number)| layers[*number].is_some()) {
@@ -150,6 +181,7 @@ impl Reader<'_> {
         while let Some((index, collection_id, number)) = queue.pop_first() {
             let span = &spans[number];
             let layer = &layers[number];
+            let pending = &mut all_pending[number];
             let position = (self.cursor.index, self.cursor.collection_id);
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
@@ -158,11 +190,13 @@ impl Reader<'_> {
                 }
             }
             let is_already_sent = (index, collection_id) < position;
-            if !is_already_sent && self.read_commit(span, layer)? == Progress::PageFull {
+            if !is_already_sent && self.read_commit(span, layer, pending)? == Progress::PageFull {
                 return Ok(Progress::PageFull);
             }
-            let next = self.next_commit(span, layer, index + 1)?;
-            queue.extend(next.map(|index| (index, collection_id, number)));
+            if pending.commit == Some(index) {
+                pending.commit = self.next_commit(span, layer, index + 1)?;
+            }
+            queue.extend(pending.next_index().map(|index| (index, collection_id, number)));
         }
         self.move_to(self.applied.index + 1, 0);
         Ok(Progress::Finished)
@@ -229,6 +263,7 @@ impl Reader<'_> {
         &mut self,
         span: &Span,
         layer: &Option<Layer>,
+        pending: &mut Pending<'_>,
     ) -> Result<Progress, RequestError> {
         let index = self.cursor.index;
         let is_opening = index == span.opening.index && span.opening.kind != Kind::Unspecified;
@@ -237,6 +272,12 @@ impl Reader<'_> {
                 return Ok(Progress::PageFull);
             }
             self.cursor.version = CONTENT;
+        }
+        if let (Some(layer), Some(expiries)) = (layer, &mut pending.expiries) {
+            let progress = self.read_expiries(span, layer, expiries)?;
+            if progress == Progress::PageFull || pending.commit != Some(index) {
+                return Ok(progress);
+            }
         }
         let is_entering = is_opening && span.opening.kind == Kind::Enter;
         match layer {
@@ -330,8 +371,13 @@ impl Reader<'_> {
             Change::Put => Some(self.written_value(span, layer, &key, version)?),
             Change::Delete => None,
         };
-        let kind = if value.is_some() { Kind::Put } else { Kind::Delete };
-        let mut event = span.event(kind, index, key, value);
+        let mut event = match value {
+            Some(value) if self.is_published_too_late(span, layer, &value)? => {
+                span.event(Kind::Expire, index, key, None)
+            }
+            Some(value) => span.event(Kind::Put, index, key, Some(value)),
+            None => span.event(Kind::Delete, index, key, None),
+        };
         if self.cursor.with_previous {
             event.previous = self.replaced_value(span, layer, &event.key)?;
         }
@@ -434,14 +480,171 @@ impl Reader<'_> {
     /// The first event of a page is always accepted, so that the cursor moves.
     fn push(&mut self, event: FeedEvent) -> Progress {
         let values: usize = event.value.iter().chain(&event.previous).map(Value::size).sum();
-        let bytes = event.key.len() + event.end.len() + values;
+        let cursor_bytes = if self.is_watch { self.cursor.encoded_len() } else { 0 };
+        let bytes = event.key.len() + event.end.len() + values + cursor_bytes;
         if !self.events.is_empty()
             && (self.space_left.rows == 0 || bytes as u64 > self.space_left.bytes)
         {
             return Progress::PageFull;
         }
         self.space_left = self.space_left.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
+        self.complete_last_event();
         self.events.push(event);
         Progress::Finished
+    }
+
+    /// Gives the last event its cursor, once the reader is at the next one or at the end of the page. So a watch
+    /// that resumes after a whole commit does not need the history of that commit.
+    fn complete_last_event(&mut self) {
+        if self.is_watch
+            && let Some(last) = self.events.last_mut()
+        {
+            last.cursor = self.cursor.encode_to_vec().into();
+        }
+    }
+}
+
+/// Which value, expired or not, the key of a candidate has.
+#[derive(PartialEq, Eq)]
+enum Holder {
+    Nothing,
+    Candidate,
+    Other,
+}
+
+/// The events of expiries.
+impl<'a> Reader<'a> {
+    /// The deadlines that pass in a span, from the cursor on. Fails if some of them are no longer known.
+    fn expiries_of<'l>(
+        &mut self,
+        span: &Span,
+        layer: &'l Option<Layer>,
+    ) -> Result<Option<Candidates<'l>>, RequestError>
+    where
+        'a: 'l,
+    {
+        let Some(layer) = layer else { return Ok(None) };
+        if !self.reports_expiries {
+            return Ok(None);
+        }
+        let FeedEvent { kind, index, collection_id, .. } = span.opening;
+        let own_place = (index, collection_id, EXPIRIES);
+        let cursor_place = (self.cursor.index, self.cursor.collection_id, self.cursor.version);
+        let had_records = matches!(kind, Kind::Unspecified | Kind::Rename | Kind::Configure);
+        let first = if had_records && own_place >= cursor_place { index } else { index + 1 };
+        let start = if had_records && own_place == cursor_place {
+            Position::decode(&self.cursor.key)
+        } else {
+            None
+        };
+        let indexes = first..=self.applied.index.min(span.until - 1);
+        let clock = LayerClock { view: self.view, id: span.layer, layer };
+        let Some(candidates) = Candidates::open(clock, indexes, start, &mut self.series_left)?
+        else {
+            return Ok(None);
+        };
+
+        let is_trimmed = expiries::trimmed_to(self.view, span.layer)? >= first;
+        let lacks_times = candidates.is_approximate && !self.is_latest;
+        if is_trimmed || lacks_times || layer.is_out_of_history() {
+            return Err(self.gap(layer.gc_horizon.index));
+        }
+        Ok(Some(candidates))
+    }
+
+    /// Reads the expiries at the index of the cursor.
+    fn read_expiries(
+        &mut self,
+        span: &Span,
+        layer: &Layer,
+        candidates: &mut Candidates<'_>,
+    ) -> Result<Progress, RequestError> {
+        let index = self.cursor.index;
+        while let Some(candidate) = candidates.pop_at(index)? {
+            self.cursor.version = EXPIRIES;
+            self.cursor.key = candidate.position.encode();
+            if self.reads_left.minus_bytes(self.lookup.reread_bytes).is_spent() {
+                return Ok(Progress::PageFull);
+            }
+            self.reads_left.rows -= 1;
+            let key = &candidate.position.key;
+            if !key.starts_with(&self.cursor.prefix) || !self.is_expiry(span, layer, &candidate)? {
+                continue;
+            }
+            let mut event = span.event(Kind::Expire, index, key.clone(), None);
+            if self.cursor.with_previous {
+                let before = readable_at(self.view, span.layer, layer, index - 1)?;
+                let before = before.ok_or_else(|| self.gap(layer.gc_horizon.index))?;
+                event.previous = self.lookup.value(&before, key)?;
+            }
+            let progress = self.push(event);
+            if progress == Progress::PageFull {
+                return Ok(Progress::PageFull);
+            }
+        }
+        Ok(Progress::Finished)
+    }
+
+    /// Whether the candidate was the value of its key until the index of the cursor. For the latest changes:
+    /// whether its key has had no value since.
+    fn is_expiry(
+        &mut self,
+        span: &Span,
+        layer: &Layer,
+        candidate: &Candidate,
+    ) -> Result<bool, RequestError> {
+        if self.is_latest {
+            let expected = if candidate.is_collected { Holder::Nothing } else { Holder::Candidate };
+            let newest = self.newest(span, layer);
+            return Ok(self.holder(&newest, candidate)? == expected);
+        }
+        let clock = LayerClock { view: self.view, id: span.layer, layer };
+        let before = clock.timeless_view(self.cursor.index - 1)?;
+        if candidate.is_collected {
+            let own = before.layers[0];
+            let version = candidate.position.version;
+            return Ok(version <= own.max_version && own.hidden != Some(version));
+        }
+        if self.holder(&before, candidate)? != Holder::Candidate {
+            return Ok(false);
+        }
+        // Below the GC horizon, a version that had replaced the candidate in time may be gone.
+        let horizon = layer.gc_horizon.index;
+        if self.cursor.index <= horizon
+            && self.holder(&clock.timeless_view(horizon)?, candidate)? != Holder::Candidate
+        {
+            return Err(self.gap(horizon));
+        }
+        Ok(true)
+    }
+
+    fn holder(
+        &mut self,
+        read_view: &ReadView,
+        candidate: &Candidate,
+    ) -> Result<Holder, StateError> {
+        let found =
+            self.lookup.find(read_view, &candidate.position.key, |_, value| value.len() as u64)?;
+        let Some(found) = found else { return Ok(Holder::Nothing) };
+        self.reads_left = self.reads_left.minus_bytes(found.taken);
+        let is_candidate = found.version == candidate.position.version
+            && candidate.layers.contains(&read_view.layers[found.depth].layer);
+        Ok(if is_candidate { Holder::Candidate } else { Holder::Other })
+    }
+
+    /// Whether a value has expired while it was staged, so that no reader ever saw it.
+    fn is_published_too_late(
+        &self,
+        span: &Span,
+        layer: &Layer,
+        value: &Value,
+    ) -> Result<bool, StateError> {
+        match value.expires {
+            Some(deadline) if self.reports_expiries && !self.is_latest => {
+                LayerClock { view: self.view, id: span.layer, layer }
+                    .has_passed(deadline, self.cursor.index)
+            }
+            _ => Ok(false),
+        }
     }
 }

@@ -1,0 +1,186 @@
+//! The *expiry index*: the versions of each layer in the order of their deadlines.
+//!
+//! No entry expires a record: reads compare its deadline with the commit time. So the change log knows nothing
+//! of an expiry, and a watch derives the event from this index instead (`read/feed/expiries.rs`). That needs
+//! no write at the deadline, and so it also works for the records that a clone inherits, and in a mirror.
+//!
+//! ```text
+//!   put              deadline         GC deletes the version      changes are trimmed
+//!    |------------ table Stored ---------------|------ table Collected ------|
+//! ```
+//!
+//! Only a version that has expired before it was replaced moves to the second table. There it counts as a
+//! change of its layer, so slots keep it, within their limits.
+//!
+//! A deadline passes when two clocks have reached it (`clock.rs`), so deadlines have no common order. But those
+//! with the same distance between the clocks pass in order. They form a *series*. Only a step of the time of
+//! day begins a new one.
+
+mod layer_clock;
+mod upkeep;
+
+use bytes::Bytes;
+
+use super::error::StateError;
+use super::key::{self, Key, after_prefix, tagged};
+use super::rows::{self, KeyRange};
+use crate::codec::stored::{AtIndex, CommitTime, LayerRef, RunningTime};
+use crate::kv::{Family, View};
+use crate::types::{Index, LayerId};
+
+pub use layer_clock::LayerClock;
+pub use upkeep::first_to_trim;
+
+/// The planner looks at this many series of a layer, so that no layer can stall it.
+const PLANNED_SERIES_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ExpiryTable {
+    /// The rows are empty.
+    Stored,
+    /// Each row has the GC horizon at which its version was deleted.
+    Collected,
+}
+
+/// The fields are encoded in this order.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ExpiryKey {
+    pub table: ExpiryTable,
+    pub layer: LayerId,
+    /// Identifies the series.
+    pub ahead_ms: i64,
+    /// The deadline by the monotonic clock.
+    pub ms: u64,
+    pub version: Index,
+    pub key: Bytes,
+}
+
+impl ExpiryTable {
+    fn range(self, layer: LayerId) -> KeyRange {
+        KeyRange::of_prefix(Family::Meta, tagged(self.tag(), &[&layer.to_be_bytes()]))
+    }
+
+    fn tag(self) -> u8 {
+        match self {
+            ExpiryTable::Stored => key::STORED_EXPIRY,
+            ExpiryTable::Collected => key::COLLECTED_EXPIRY,
+        }
+    }
+
+    /// The first row of each series of a layer, up to a number of them.
+    pub fn series(
+        self,
+        view: &dyn View,
+        layer: LayerId,
+        count_max: usize,
+    ) -> Result<Vec<ExpiryKey>, StateError> {
+        let mut range = self.range(layer);
+        let mut series = Vec::new();
+        while series.len() < count_max
+            && let Some(first) = first_in(view, &range)?
+        {
+            range.start = after_prefix(&first.series_prefix());
+            series.push(first);
+        }
+        Ok(series)
+    }
+}
+
+impl ExpiryKey {
+    pub fn stored(layer: LayerId, key: &[u8], version: Index, deadline: RunningTime) -> ExpiryKey {
+        ExpiryKey {
+            table: ExpiryTable::Stored,
+            layer,
+            ahead_ms: deadline.assumed_ahead_ms,
+            ms: deadline.ms,
+            version,
+            key: Bytes::copy_from_slice(key),
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let prefix = self.series_prefix();
+        [&prefix[..], &self.ms.to_be_bytes(), &self.version.to_be_bytes(), &self.key].concat()
+    }
+
+    /// `bytes` follow the tag.
+    pub fn decode(table: ExpiryTable, bytes: &[u8]) -> Option<ExpiryKey> {
+        let (layer, rest) = bytes.split_first_chunk()?;
+        let (ahead_ms, rest) = rest.split_first_chunk()?;
+        let (ms, rest) = rest.split_first_chunk()?;
+        let (version, key) = rest.split_first_chunk()?;
+        Some(ExpiryKey {
+            table,
+            layer: u64::from_be_bytes(*layer),
+            ahead_ms: i64::from_be_bytes(*ahead_ms),
+            ms: u64::from_be_bytes(*ms),
+            version: u64::from_be_bytes(*version),
+            key: Bytes::copy_from_slice(key),
+        })
+    }
+
+    /// For a reader that sees the layer with this `LayerRef::shift`.
+    pub fn deadline(&self, shift: RunningTime) -> RunningTime {
+        RunningTime { ms: self.ms, assumed_ahead_ms: self.ahead_ms }.after(shift)
+    }
+
+    /// The lowest key of this series whose deadline has not passed at a time.
+    pub fn bound_at(&self, time: CommitTime, shift: RunningTime) -> ExpiryKey {
+        let by_monotonic = i128::from(time.monotonic_ms) - i128::from(shift.ms);
+        let by_assumed = i128::from(time.assumed_ms)
+            - i128::from(shift.assumed_ms())
+            - i128::from(self.ahead_ms);
+        let ms = (by_monotonic.min(by_assumed) + 1).clamp(0, u64::MAX.into()) as u64;
+        ExpiryKey { ms, version: 0, key: Bytes::new(), ..*self }
+    }
+
+    /// The lowest key after this one.
+    pub fn successor(&self) -> ExpiryKey {
+        ExpiryKey { key: [&self.key[..], &[0]].concat().into(), ..*self }
+    }
+
+    /// The first row of this series from this key on.
+    pub fn seek(&self, view: &dyn View) -> Result<Option<ExpiryKey>, StateError> {
+        let series = KeyRange::of_prefix(Family::Meta, self.series_prefix());
+        first_in(view, &KeyRange { start: self.encode(), ..series })
+    }
+
+    fn series_prefix(&self) -> Vec<u8> {
+        tagged(self.table.tag(), &[&self.layer.to_be_bytes(), &self.ahead_ms.to_be_bytes()])
+    }
+}
+
+/// Whether a layer has versions from before feature level 3 that the index still lacks.
+pub fn is_unindexed(view: &dyn View, layer: LayerId) -> Result<bool, StateError> {
+    Ok(rows::find::<AtIndex>(view, &Key::UnindexedExpiries(layer))?.is_some())
+}
+
+/// The expiries after this index are all known.
+pub fn trimmed_to(view: &dyn View, layer: LayerId) -> Result<Index, StateError> {
+    Ok(rows::find::<AtIndex>(view, &Key::TrimmedExpiries(layer))?.map_or(0, |row| row.index))
+}
+
+/// A time that has passed as soon as one more version of a layer has expired than at `time`.
+pub fn next_deadline(
+    view: &dyn View,
+    layer: &LayerRef,
+    time: CommitTime,
+) -> Result<Option<RunningTime>, StateError> {
+    let mut deadlines = Vec::new();
+    for series in ExpiryTable::Stored.series(view, layer.layer, PLANNED_SERIES_MAX)? {
+        let next = series.bound_at(time, layer.shift).seek(view)?;
+        deadlines.extend(next.map(|row| row.deadline(layer.shift)));
+    }
+    Ok(deadlines.into_iter().reduce(RunningTime::earliest))
+}
+
+fn first_in(view: &dyn View, range: &KeyRange) -> Result<Option<ExpiryKey>, StateError> {
+    range.map(view, |row, _| decode_key(row)).next().transpose()
+}
+
+fn decode_key(row: &[u8]) -> Result<ExpiryKey, StateError> {
+    match Key::decode(Family::Meta, row)? {
+        Key::Expiry(key) => Ok(key),
+        _ => Err(StateError::corrupt("the expiry index has another table's row")),
+    }
+}

@@ -1,0 +1,198 @@
+//! Keeps the expiry index in step with the versions of a layer.
+//!
+//! An upgrade cannot read all records in one entry. So it only marks the layers that may have some with an
+//! expiry, and a pass of garbage collection, which is then due at once, indexes them.
+
+use super::{ExpiryKey, ExpiryTable, LayerClock, decode_key, is_unindexed, trimmed_to};
+use crate::codec::stored::{AtIndex, Encoded, Layer, Pass, Record};
+use crate::kv::View;
+use crate::limits::GARBAGE_STEP_ROWS_MAX;
+use crate::state::apply::Execution;
+use crate::state::change_log::change_bytes;
+use crate::state::cuts::{oldest_readable, published_at};
+use crate::state::error::StateError;
+use crate::state::gc::rules::{GcDecision, KeyVersions};
+use crate::state::key::Key;
+use crate::state::read::range_deletions::RangeDeletion;
+use crate::state::rows;
+use crate::state::staging::window_at;
+use crate::types::{EXPIRY_EVENTS, Index, LayerId};
+
+/// The lowest index up to which `trim_expiries` would delete a row.
+pub fn first_to_trim(
+    view: &dyn View,
+    id: LayerId,
+    layer: &Layer,
+) -> Result<Option<Index>, StateError> {
+    if !layer.stored.has_expiry {
+        return Ok(None);
+    }
+    Ok(collected(view, id).next().transpose()?.map(|(_, index)| index))
+}
+
+/// The methods that get a layer's row change it in memory, and the caller stores it.
+impl Execution<'_> {
+    /// Call it for each version that is stored.
+    pub fn index_expiry(&mut self, id: LayerId, key: &[u8], version: Index, record: &Record<'_>) {
+        if let Record::Value { expires: Some(deadline), .. } = record {
+            self.put_expiry(ExpiryKey::stored(id, key, version, *deadline));
+        }
+    }
+
+    /// Call it for a version that is deleted before any reader has seen it.
+    pub fn unindex_expiry(&mut self, id: LayerId, key: &[u8], version: Index, record: &Record<'_>) {
+        if let Record::Value { expires: Some(deadline), .. } = record
+            && self.indexes_expiries()
+        {
+            self.transaction.delete(&Key::Expiry(ExpiryKey::stored(id, key, version, *deadline)));
+        }
+    }
+
+    pub fn put_expiry(&mut self, row: ExpiryKey) {
+        if self.indexes_expiries() {
+            self.transaction.put(&Key::Expiry(row), &Encoded(Vec::new()));
+        }
+    }
+
+    /// Follows the decisions of one step of garbage collection.
+    pub fn collect_expiries(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        keys: &[KeyVersions],
+        decisions: &[Vec<GcDecision>],
+        deletions: &[RangeDeletion],
+    ) -> Result<(), StateError> {
+        if !self.indexes_expiries() || !layer.stored.has_expiry {
+            return Ok(());
+        }
+        let is_unindexed = is_unindexed(&self.transaction, id)?;
+        let horizon = oldest_readable(&self.transaction, id, layer)?;
+        for (key, decisions) in keys.iter().zip(decisions) {
+            for (position, version) in key.versions.iter().enumerate() {
+                let Some(deadline) = version.expires else { continue };
+                let row = ExpiryKey::stored(id, &key.key, version.index, deadline);
+                if decisions[position] != GcDecision::Delete {
+                    if is_unindexed {
+                        self.put_expiry(row);
+                    }
+                    continue;
+                }
+                self.transaction.delete(&Key::Expiry(row.clone()));
+                let is_copy = version.index <= layer.copies_to();
+                if is_copy || layer.is_out_of_history() || !deadline.has_passed(horizon.time) {
+                    continue;
+                }
+                let clock = LayerClock { view: &self.transaction, id, layer };
+                let has_expired = match replaced_at(clock, key, position, deletions)? {
+                    Some(index) if index < horizon.index => clock.has_passed(deadline, index)?,
+                    _ => true,
+                };
+                if has_expired {
+                    layer.changes.bytes += change_bytes(&key.key);
+                    let row = ExpiryKey { table: ExpiryTable::Collected, ..row };
+                    self.transaction.put(&Key::Expiry(row), &AtIndex { index: horizon.index });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the first expiries that were collected up to an index. Returns the new `trimmed_to`, unless there
+    /// were none.
+    pub fn trim_expiries(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        to: Index,
+    ) -> Result<Option<Index>, StateError> {
+        let mut obsolete = Vec::new();
+        let mut index = trimmed_to(&self.transaction, id)?;
+        for row in collected(&self.transaction, id).take(GARBAGE_STEP_ROWS_MAX) {
+            let (row, collected_at) = row?;
+            if collected_at > to {
+                break;
+            }
+            index = index.max(collected_at);
+            obsolete.push(row);
+        }
+        if obsolete.is_empty() {
+            return Ok(None);
+        }
+        for row in obsolete {
+            layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&row.key));
+            self.transaction.delete(&Key::Expiry(row));
+        }
+        self.transaction.put(&Key::TrimmedExpiries(id), &AtIndex { index });
+        Ok(Some(index))
+    }
+
+    /// Call it in the entry that raises the feature level.
+    pub fn begin_indexing_expiries(&mut self) -> Result<(), StateError> {
+        let mut unindexed = Vec::new();
+        for row in rows::layers().rows(&self.transaction) {
+            let (id, layer) = row?;
+            if layer.stored.has_expiry {
+                unindexed.push(id);
+            }
+        }
+        let upgrade = AtIndex { index: self.index() };
+        for id in unindexed {
+            self.transaction.put(&Key::UnindexedExpiries(id), &upgrade);
+        }
+        Ok(())
+    }
+
+    /// Call it at the end of a pass.
+    pub fn end_indexing_expiries(&mut self, id: LayerId, pass: &Pass) -> Result<(), StateError> {
+        let key = Key::UnindexedExpiries(id);
+        if self.find::<AtIndex>(&key)?.is_some_and(|upgrade| upgrade.index < pass.began_at) {
+            self.transaction.delete(&key);
+        }
+        Ok(())
+    }
+
+    /// Call it when a layer is removed. Both tables are empty by then.
+    pub fn remove_expiry_index(&mut self, id: LayerId, layer: &Layer) {
+        if self.indexes_expiries() && layer.stored.has_expiry {
+            self.transaction.delete(&Key::UnindexedExpiries(id));
+            self.transaction.delete(&Key::TrimmedExpiries(id));
+        }
+    }
+
+    fn indexes_expiries(&self) -> bool {
+        self.state.feature_level() >= EXPIRY_EVENTS
+    }
+}
+
+/// The index from which on a later write hides the version at `position`.
+fn replaced_at(
+    LayerClock { view, id, layer }: LayerClock<'_>,
+    key: &KeyVersions,
+    position: usize,
+    deletions: &[RangeDeletion],
+) -> Result<Option<Index>, StateError> {
+    let version = key.versions[position].index;
+    let deleted_at = deletions
+        .iter()
+        .filter(|deletion| deletion.index > version && deletion.covers(&key.key))
+        .map(|deletion| deletion.index);
+    let newer = key.versions[..position].last().map(|newer| newer.index).or(key.newer);
+    let Some(newer) = newer else { return Ok(deleted_at.min()) };
+    let overwritten_at = match window_at(view, id, layer, newer)? {
+        Some(window) if window.start == newer => Some(window.end),
+        _ => published_at(view, id, layer, newer)?,
+    };
+    Ok(deleted_at.chain(overwritten_at).min())
+}
+
+fn collected(
+    view: &dyn View,
+    id: LayerId,
+) -> impl Iterator<Item = Result<(ExpiryKey, Index), StateError>> {
+    ExpiryTable::Collected.range(id).map(view, |row, value| {
+        let key = decode_key(row)?;
+        let AtIndex { index } = rows::decode(&Key::Expiry(key.clone()), value)?;
+        Ok((key, index))
+    })
+}
