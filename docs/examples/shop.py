@@ -37,12 +37,12 @@ async def page(request: web.Request) -> web.Response:
 
 @routes.get("/events")
 async def events(request: web.Request) -> web.StreamResponse:
-    """An order's version is the id of its event. A browser that reconnects sends the last one."""
-    watch = await orders.watch(after=int(request.headers.get("Last-Event-ID", 0)) or None)
+    """The cursor of an event is its id. A browser that reconnects sends the last one."""
+    watch = await orders.watch(cursor=request.headers.get("Last-Event-ID"))
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
     await response.prepare(request)
     async for event in watch:
-        await response.write(f"id: {event.index}\ndata: {event.key}\n\n".encode())
+        await response.write(f"id: {event.cursor}\ndata: {event.key}\n\n".encode())
     return response
 
 

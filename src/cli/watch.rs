@@ -11,7 +11,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::{parse, record_json, text};
 use ratoon_api::documents::set_key;
-use ratoon_api::types::{Moment, Name, Retry, Scope};
+use ratoon_api::types::{Moment, Name, Retry, Scope, parse_watch_cursor, watch_cursor_text};
 use ratoon_api::v1::{self, event::Kind};
 use ratoon_client::{Client, WatchOptions};
 
@@ -21,9 +21,12 @@ const IDLE_SLOT_INTERVAL: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
 Prints one line for each change, in the order of the commits: log index, operation, collection, key
-and value. The changes of one batch or merge have the same index. The expiry of a record is not a
-change. The operation `enter` announces a collection that already has records, such as a clone; they
-are printed only with --content.
+and value. The changes of one batch or merge have the same index. A record whose time to live ends
+is reported as `expire`. The operation `enter` announces a collection that already has records,
+such as a clone; they are printed only with --content.
+
+With --json, each line has a cursor; otherwise, those of --progress do. The same command with
+--cursor continues after that line, even in the middle of a batch.
 
 The watch survives the loss of nodes, and waits while the cluster is down. It never skips a change: if
 one is no longer stored, it fails with below_gc_horizon.
@@ -44,6 +47,9 @@ pub struct Arguments {
     /// Begin after this moment: an index, a time, -10m, or a tag.
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = address::bare_moment)]
     from: Option<Moment>,
+    /// Continue after the line that had this cursor. It replaces --from.
+    #[arg(long, conflicts_with = "slot")]
+    cursor: Option<String>,
     /// Print each changed key with its newest value, instead of every version.
     #[arg(long)]
     latest: bool,
@@ -70,12 +76,23 @@ pub struct Arguments {
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let Arguments { target, from, latest, slot, content, prefix, previous, no_follow, progress } =
-        arguments;
+    let Arguments {
+        target,
+        from,
+        cursor,
+        latest,
+        slot,
+        content,
+        prefix,
+        previous,
+        no_follow,
+        progress,
+    } = arguments;
     let client = context.client_of(target.prefix.as_deref())?;
     let scope = &target.scope;
     let mut options = WatchOptions {
         from: from.unwrap_or_default(),
+        cursor: cursor.as_deref().map(parse_watch_cursor).transpose()?.unwrap_or_default(),
         latest,
         with_content: content,
         prefix: parse::key_bound(&prefix.unwrap_or_default(), false)?,
@@ -105,9 +122,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             interval = SLOT_INTERVAL;
         }
         if progress && response.index > 0 {
+            let cursor = watch_cursor_text(&response.cursor);
             lines.push(match context.output.json {
-                true => json!({"op": "progress", "index": response.index}).to_string(),
-                false => format!("{}\tprogress", response.index),
+                true => {
+                    json!({"op": "progress", "index": response.index, "cursor": cursor}).to_string()
+                }
+                false => format!("{}\tprogress\t{cursor}", response.index),
             });
         }
         context.output.line(&lines.join("\n"))?;
@@ -172,7 +192,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     if !as_json {
         let rest = match kind {
             Kind::Put => format!("\t{key}\t{}", text::value(&record, text::escape)),
-            Kind::Delete => format!("\t{key}"),
+            Kind::Delete | Kind::Expire => format!("\t{key}"),
             Kind::DeleteRange => format!("\t{key}\t{end}"),
             Kind::Rename => format!("\t{previous}"),
             _ => String::new(),
@@ -184,7 +204,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     let mut document =
         if kind == Kind::Put { record_json::encode(&record, true) } else { json!({}) };
     match kind {
-        Kind::Delete => set_key(&mut document, "key", &record.key),
+        Kind::Delete | Kind::Expire => set_key(&mut document, "key", &record.key),
         Kind::DeleteRange => {
             set_key(&mut document, "start", &record.key);
             set_key(&mut document, "end", &event.end);
@@ -196,6 +216,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
         document["previous"] = record_json::encode(replaced, true);
     }
     document["index"] = event.index.into();
+    document["cursor"] = watch_cursor_text(&event.cursor).into();
     document["op"] = op.into();
     document["collection"] = collection.into();
     document["collection_id"] = event.collection_id.into();

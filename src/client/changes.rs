@@ -17,6 +17,9 @@ use crate::status::failure_in_status;
 
 /// A watch without a heartbeat for this time continues on a new stream.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// A node before 0.4.0 sends no cursors with its events. An empty one would resume at the present, and skip
+/// changes. Every node refuses this one.
+const UNUSABLE_CURSOR: Bytes = Bytes::from_static(&[0]);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -25,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct WatchOptions {
     /// The first event comes after this moment. Ignored with a cursor.
     pub from: Moment,
-    /// The cursor of the last response that an earlier watch has processed.
+    /// The cursor of the last event or response that an earlier watch has processed. Do not resume by
+    /// `from`: several events can have one index.
     pub cursor: Bytes,
     /// Return each changed key at least once, with its newest value, instead of every version. This also
     /// works beyond the history, from the index of a slot.
@@ -36,7 +40,7 @@ pub struct WatchOptions {
     pub has_content: bool,
     /// Return only records whose keys begin with this; empty: all. A cursor belongs to its prefix.
     pub prefix: Bytes,
-    /// Add to each put and deletion the record that it replaces. Not together with `latest`.
+    /// Add to each put, deletion and expiry the record that it replaces. Not together with `latest`.
     pub with_previous: bool,
 }
 
@@ -63,7 +67,10 @@ impl Watch {
                     Some(self.client.call(Kind::Read, request, rpc::changes::watch).await?);
                 continue;
             };
-            if let Some(response) = next_message(stream).await? {
+            if let Some(mut response) = next_message(stream).await? {
+                for event in response.events.iter_mut().filter(|event| event.cursor.is_empty()) {
+                    event.cursor = UNUSABLE_CURSOR;
+                }
                 self.request.cursor = response.cursor.clone();
                 return Ok(response);
             }

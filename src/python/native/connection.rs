@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::stream;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use ratoon_api::types::Code;
+use ratoon_api::types::{Code, parse_watch_cursor};
 use ratoon_client::{
     Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
-    Name, Profile, Retry, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
+    Name, Profile, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
 };
 
 use crate::call::Call;
@@ -19,8 +18,7 @@ use crate::data::{
 };
 use crate::handles::{Items, Lock, Reader, Writer};
 use crate::process::{ProcessLocal, runtime};
-
-const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(200);
+use crate::watch;
 
 #[pyclass(frozen, module = "ratoon._native")]
 pub struct Connection {
@@ -28,6 +26,9 @@ pub struct Connection {
     timeout: Duration,
     client: Mutex<ProcessLocal<Client>>,
 }
+
+/// A moment, the index of the last handled event, and a cursor. The last that is present counts.
+type WatchStart = (MomentArgument, Option<u64>, Option<String>);
 
 /// The keys of a scan: prefix, start and end.
 #[derive(FromPyObject)]
@@ -194,34 +195,27 @@ impl Connection {
     fn watch(
         &self,
         collection: &str,
-        from: MomentArgument,
+        start: WatchStart,
         prefix: Vec<u8>,
         with_content: bool,
         with_previous: bool,
     ) -> Call {
         self.call_on(collection, move |client, name| async move {
-            let from = from.parse()?;
-            let prefix = Bytes::from(prefix);
-            let options = WatchOptions {
-                from,
-                prefix,
+            let (from, last_index, cursor) = start;
+            let scope = Scope::from(&name);
+            let mut options = WatchOptions {
+                from: from.parse()?,
+                prefix: prefix.into(),
                 with_content,
                 with_previous,
                 ..WatchOptions::default()
             };
-            let mut watch = client.watch(&(&name).into(), options);
-            let first = watch.next().await?.events;
-            let rest = stream::unfold(watch, |mut watch| async move {
-                let events = match watch.next().await {
-                    Err(failure) if failure.retry != Retry::Never => {
-                        tokio::time::sleep(WATCH_RETRY_PAUSE).await;
-                        Ok(Vec::new())
-                    }
-                    response => response.map(|response| response.events),
-                };
-                Some((events, watch))
-            });
-            Ok(Items::of_pages(stream::iter([Ok(first)]).chain(rest)))
+            if let Some(cursor) = cursor {
+                options.cursor = parse_watch_cursor(&cursor)?;
+            } else if let Some(index) = last_index {
+                options.from = watch::resumption(&client, &scope, &options, index).await?;
+            }
+            watch::start(&client, &scope, options).await
         })
     }
 

@@ -8,6 +8,7 @@ mod connection;
 mod data;
 mod handles;
 mod process;
+mod watch;
 
 #[pyo3::pymodule]
 mod _native {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import secrets
+import time
 from collections import deque
 from collections.abc import Iterator, Callable, Mapping
 from contextlib import suppress
@@ -419,19 +420,30 @@ class Collection(CollectionBase[V], Scope[V]):
             yield _types.version_of(fields, self._codec)
 
     def watch(
-        self, prefix: Key = "", *, after: Moment | None = None, content: bool = False, previous: bool = False
+        self,
+        prefix: Key = "",
+        *,
+        cursor: str | None = None,
+        after: Moment | None = None,
+        content: bool = False,
+        previous: bool = False,
     ) -> Watch[V]:
         """Every change from now on, once and in order, through all failures of nodes.
 
         Args:
             prefix: Only keys that begin with this.
-            after: Begin after this moment instead, such as the index of the last batch that was handled.
+            cursor: Continue an earlier watch of this prefix, from `Event.cursor` or from its own `cursor`.
+                Then `after` and `content` are ignored.
+            after: Begin after this moment instead. An index may be that of the last handled event: if
+                several events have it, they are all returned again. ``at(index).watch()`` repeats none.
             content: Begin with all records, as puts.
-            previous: Add the replaced record to each put and deletion.
+            previous: Add the replaced record to each put, deletion and expiry.
         """
         moment = self._moment if after is None else native_moment(after)
-        items = run(self._native.watch(self.name, moment, encode_key(prefix), content, previous))
-        return Watch(items, self._codec)
+        last_index = after if isinstance(after, int) and not content else None
+        start = (moment, last_index, cursor)
+        items, first_cursor = run(self._native.watch(self.name, start, encode_key(prefix), content, previous))
+        return Watch(items, first_cursor, self._codec)
 
     def lock(self, key: Key, *, ttl: Duration = 10) -> Lock:
         """Waits for a lock, which uses the keys `key` and ``key/alive``. It is renewed in the background.
@@ -557,17 +569,30 @@ class Watch(Generic[V]):
     """An endless iterator of events. It raises `HistoryGone` rather than skip a change.
 
     A wait that is cancelled or interrupted loses no event. The watch ends when it is no longer referenced.
+
+    Attributes:
+        cursor: Continues after all events that were returned. It also advances while `poll` finds none,
+            so store it then, too: a cursor is only valid within the history of the collection.
     """
 
-    def __init__(self, items: _native.Items, codec: Codec[V]) -> None:
-        self._items, self._codec = items, codec
+    def __init__(self, items: _native.Items, cursor: str, codec: Codec[V]) -> None:
+        self.cursor = cursor
+        self._items = items
+        self._codec = codec
         self._fetched: deque[tuple[Any, ...]] = deque()
 
     def poll(self, timeout: Duration | None) -> Event[V] | None:
         """The next event; None if there is none within `timeout`."""
-        if not self._fetched and run(self._items.fetch(optional_milliseconds(timeout))):
+        deadline = None if timeout is None else time.monotonic() + milliseconds(timeout) / 1000
+        while True:
+            while self._fetched:
+                self.cursor, fields = self._fetched.popleft()
+                if fields is not None:
+                    return _types.event_of(fields, self.cursor, self._codec)
+            seconds_left = None if deadline is None else max(0, deadline - time.monotonic())
+            if not run(self._items.fetch(optional_milliseconds(seconds_left))):
+                return None
             self._fetched.extend(self._items.take())
-        return _types.event_of(self._fetched.popleft(), self._codec) if self._fetched else None
 
     def __iter__(self) -> Watch[V]:
         return self

@@ -105,13 +105,14 @@ class Event(Generic[V]):
     """A change.
 
     Attributes:
-        kind: ``"put"``, ``"delete"`` or ``"delete_range"``. For the whole collection: ``"truncate"``,
-            ``"drop"``, ``"rename"``, ``"configure"``, and ``"enter"`` before its content.
-        index: The log index. The changes of one batch or merge have the same.
+        kind: ``"put"``, ``"delete"``, ``"expire"`` or ``"delete_range"``. For the whole collection:
+            ``"truncate"``, ``"drop"``, ``"rename"``, ``"configure"``, and ``"enter"`` before its content.
+        index: The log index. The changes of one batch or merge have the same, and concurrent puts may.
         key: For a range, its first key; None for the whole collection.
         record: The new record of a put.
         previous: The replaced record, if there was one and the watch has asked for it.
         end: For a range, the key after the last; empty if it has no end.
+        cursor: ``watch(cursor=...)`` continues after this event, also in another process.
     """
 
     kind: str
@@ -120,6 +121,7 @@ class Event(Generic[V]):
     record: Record[V] | None
     previous: Record[V] | None
     end: str | None
+    cursor: str = field(repr=False, compare=False)
 
 
 @dataclass(frozen=True)
@@ -251,7 +253,7 @@ def version_of(fields: tuple[Any, ...], codec: Codec[V]) -> Version[V]:
     return Version(version, unix_ms and time_of(unix_ms), record and record_of(record, codec))
 
 
-def event_of(fields: tuple[Any, ...], codec: Codec[V]) -> Event[V]:
+def event_of(fields: tuple[Any, ...], cursor: str, codec: Codec[V]) -> Event[V]:
     kind, index, record, previous, end = fields
     return Event(
         kind,
@@ -260,6 +262,7 @@ def event_of(fields: tuple[Any, ...], codec: Codec[V]) -> Event[V]:
         record=record_of(record, codec) if kind == "put" else None,
         previous=previous and record_of(previous, codec),
         end=decode_key(end) if kind == "delete_range" else None,
+        cursor=cursor,
     )
 
 

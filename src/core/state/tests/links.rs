@@ -5,6 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 use ratoon_fuzz::{Target, Verdict};
 
+use super::feeds::Watch;
 use super::quotas::{filling, set_quota, used};
 use crate::kv::Family;
 use crate::proto::decode_bounded;
@@ -96,6 +97,20 @@ impl Replica {
         }
         Ok(rows)
     }
+}
+
+#[test]
+fn a_mirror_reports_an_expiry_when_its_readers_see_it() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.run(expiring("c", "x", 1_000)).unwrap();
+    replica.follow("m").unwrap();
+    let mut watch = Watch::now(&replica, "default/m");
+    replica.clock_ms += 2_000;
+    replica.edit("c", "a=2");
+    assert!(replica.shown("m").contains("x="));
+    assert_eq!(watch.poll(&replica).unwrap(), "");
+    replica.follow("m").unwrap();
+    assert_eq!(watch.poll(&replica).unwrap(), "x expired, a=2");
 }
 
 #[test]

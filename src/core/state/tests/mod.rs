@@ -21,6 +21,7 @@ mod diffs;
 mod digest;
 mod disposal;
 mod entries;
+mod expiries;
 mod feeds;
 mod floods;
 mod gc;
