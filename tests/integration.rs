@@ -17,6 +17,7 @@ mod cuts;
 mod documents;
 mod faults;
 mod files;
+mod files_as_records;
 mod full_disk;
 mod guide;
 mod keys;

@@ -103,7 +103,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let target = target.into();
         return fetch::run_fetch(
             context,
-            fetch::Arguments { source, target, overwrite: None, rate: None },
+            fetch::Arguments { source, target, overwrite: None, rate: None, without_files: false },
         )
         .await;
     }

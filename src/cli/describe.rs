@@ -41,6 +41,9 @@ fn with_counts(mut document: Value, inexact: bool) -> Value {
     if inexact {
         document["records"] = Value::Null;
         document["bytes"] = Value::Null;
+        if let Some(bytes) = document.get_mut("content_bytes") {
+            *bytes = Value::Null;
+        }
     }
     document
 }
@@ -121,7 +124,12 @@ pub fn details_text(
         true => format!("not counted: run `ratoon scan {name} --count`"),
         false => {
             let records = text::counted(collection.records, "record");
-            format!("{records} with {} of keys and values", text::size(collection.bytes))
+            match collection.content_bytes {
+                Some(bytes) if bytes != collection.bytes => {
+                    format!("{records} with {} of keys, values and files", text::size(bytes))
+                }
+                _ => format!("{records} with {} of keys and values", text::size(collection.bytes)),
+            }
         }
     };
     let mut lines = vec![

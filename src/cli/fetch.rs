@@ -104,6 +104,9 @@ pub struct Arguments {
     /// Limit the bytes per second on the wire, for example 500KB.
     #[arg(long, value_parser = parse::byte_rate)]
     pub rate: Option<u64>,
+    /// Copy only the records that are not files. Such a mirror cannot be promoted.
+    #[arg(long)]
+    pub without_files: bool,
 }
 
 impl Arguments {
@@ -126,6 +129,7 @@ impl Arguments {
             moment: (&self.source.moment).into(),
             overwrite: self.overwrite.unwrap_or(0),
             rate: self.rate.unwrap_or(0),
+            without_files: self.without_files,
             ..Default::default()
         })
     }

@@ -35,6 +35,7 @@ pub mod failure;
 mod fake_node;
 mod fetch;
 mod file;
+mod file_lines;
 mod format;
 #[cfg(test)]
 mod fuzz;

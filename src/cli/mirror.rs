@@ -285,6 +285,7 @@ fn notes(link: &v1::Link) -> impl Iterator<Item = String> {
     let failure = link.failure.clone().unwrap_or_default();
     let notes = [
         (link.keep_deleted && link.is_mirror, "keeps deleted records".to_owned()),
+        (link.without_files, "leaves files out".to_owned()),
         (
             link.source_index == 0 && total > 0,
             format!("{} of about {} received", text::size(copied), text::size(total)),

@@ -56,7 +56,7 @@ pub struct Arguments {
     /// Scan in descending key order.
     #[arg(long)]
     reverse: bool,
-    /// Print only the number of records and their key and value bytes.
+    /// Print only the number of records and the bytes of their keys, values and files.
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "cursor", "reverse"])]
     count: bool,
 }
@@ -124,7 +124,7 @@ async fn count(context: &Context, pages: &mut Pages) -> Result<(), CliError> {
     let mut index = 0;
     while let Some(page) = pages.next(u64::MAX).await? {
         records += page.count;
-        bytes += page.count_bytes;
+        bytes += page.counted_bytes();
         index = page.index;
     }
     let document = json!({"records": records, "bytes": bytes, "index": index});

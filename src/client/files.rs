@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
-use ratoon_api::files::{File, FileReader, FileWriter, Meter, Upload};
+use ratoon_api::files::{Chunk, ChunkWalk, File, FileReader, FileWriter, Meter, Upload};
 use ratoon_api::limits::UPLOAD_RENEWAL_MS;
 use ratoon_api::types::{
     Action, Code, CollectionName, Failure, Index, Moment, Name, Record, Write,
@@ -25,6 +25,7 @@ pub struct Download {
     /// Size, digests and metadata.
     pub file: File,
     reader: FileReader,
+    walk: ChunkWalk,
     chunks: RemoteChunks,
     /// Sent once if the client may not use the chunks yet.
     share: Option<(Client, v1::GetRequest)>,
@@ -36,23 +37,45 @@ impl Download {
         self.reader = FileReader::new(&self.file, range);
     }
 
-    /// The next bytes, at most 1 MiB; `None` at the end.
+    /// The next bytes, at most 1 MiB; `None` at the end. Cancellation safe.
     ///
     /// # Errors
     ///
     /// [`Code::ChunkMissing`] if this version of the file has left the history meanwhile. A tag prevents that.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
-        let next = self.reader.next(&self.chunks).await;
-        let is_hidden = next.as_ref().is_err_and(|failure| failure.code == Code::ChunkMissing);
-        if !is_hidden {
-            return next;
-        }
-        let Some((client, request)) = self.share.take() else { return next };
-        match client.call_long(Kind::Read, request, rpc::files::share_file).await {
-            // The lost part of the file may be outside of the wanted range.
-            Ok(_) | Err(Failure { code: Code::Corrupt, .. }) => {
+        match self.reader.next(&self.chunks).await {
+            Err(failure) => {
+                self.claim_chunks(failure).await?;
                 self.reader.next(&self.chunks).await
             }
+            next => next,
+        }
+    }
+
+    /// The whole file as it is stored: the next chunks, in the order that [`Upload::add`] needs; `None` at the
+    /// end. Once another cluster has them all, it accepts the file's record unchanged. Fails like
+    /// [`next`](Download::next).
+    pub async fn next_chunks(&mut self) -> Result<Option<Vec<Chunk>>, Failure> {
+        match self.walk.next(&self.chunks).await {
+            Err(failure) => {
+                self.claim_chunks(failure).await?;
+                self.walk.next(&self.chunks).await
+            }
+            next => next,
+        }
+    }
+
+    /// Asks once for the permission to read the chunks, if that can be the cause of a failure. Otherwise it
+    /// returns the failure.
+    async fn claim_chunks(&mut self, failure: Failure) -> Result<(), Failure> {
+        let (Code::ChunkMissing, Some((client, request))) = (failure.code, &self.share) else {
+            return Err(failure);
+        };
+        let shared = client.call_long(Kind::Read, request.clone(), rpc::files::share_file).await;
+        self.share = None;
+        match shared {
+            // The lost part of the file may be outside of the wanted range.
+            Ok(_) | Err(Failure { code: Code::Corrupt, .. }) => Ok(()),
             Err(failure) => Err(failure),
         }
     }
@@ -131,7 +154,8 @@ impl Client {
         let file = File::of(record)?;
         let chunks = RemoteChunks::new(self, &collection.namespace, 0, Meter::default());
         let share = Some((self.clone(), get_request(collection, record.key.clone(), moment)));
-        Ok(Download { reader: FileReader::new(&file, 0..file.size), file, chunks, share })
+        let walk = ChunkWalk::new(file.chunks.clone());
+        Ok(Download { reader: FileReader::new(&file, 0..file.size), walk, file, chunks, share })
     }
 
     /// The action that copies a file to any key of the cluster without moving its content, and the version

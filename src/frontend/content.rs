@@ -88,9 +88,10 @@ pub(crate) fn download(
     Ok(pieces.boxed())
 }
 
-struct BudgetedChunks {
-    chunks: LocalChunks,
-    budget: Arc<Budget>,
+/// The chunks of each read own the reservation for their memory.
+pub(crate) struct BudgetedChunks {
+    pub chunks: LocalChunks,
+    pub budget: Arc<Budget>,
 }
 
 #[tonic::async_trait]

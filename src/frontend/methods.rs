@@ -307,7 +307,7 @@ fn method(service: &'static str, (name, access, effect): Row) -> Method {
         streams_requests: service.starts_with("grpc.reflection") || UPLOADS.contains(&name),
         ..Method::of_clients(service, name, effect)
     };
-    if name == "PutFile" {
+    if matches!(name, "PutFile" | "PushCollection") {
         method.without_deadline()
     } else if LONG.contains(&name) || UPLOADS.contains(&name) {
         Method { pace: Pace::Open, limit_ms: limits::API_LONG_REQUEST_MS_MAX, ..method }

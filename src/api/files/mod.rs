@@ -13,6 +13,7 @@ mod reader;
 #[allow(clippy::unwrap_used)]
 mod tests;
 mod upload;
+mod walk;
 mod writer;
 
 use async_trait::async_trait;
@@ -36,6 +37,7 @@ pub use partial::{PartialError, Partials, Piece};
 pub use pieces::{Assembly, chunk_pieces, damaged_content, digest_from, pieces};
 pub use reader::FileReader;
 pub use upload::Upload;
+pub use walk::ChunkWalk;
 pub use writer::{FileWriter, concatenate};
 
 /// The content type of a record that is a file.

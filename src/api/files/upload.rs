@@ -58,7 +58,8 @@ impl Upload {
         }
     }
 
-    pub(super) async fn add(&mut self, chunk: Chunk) -> Result<ChunkRef, Failure> {
+    /// A list must follow the chunks that it names.
+    pub async fn add(&mut self, chunk: Chunk) -> Result<ChunkRef, Failure> {
         let reference = chunk.reference.clone();
         if self.batch.iter().all(|it| it.reference != reference) {
             self.batch.push(chunk);

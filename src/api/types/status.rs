@@ -39,8 +39,7 @@ impl Scrub {
 }
 
 impl v1::Link {
-    /// The bytes of records and files that have arrived, and an estimate of all. Files count from the time
-    /// when a page names them.
+    /// The bytes of records and files that have arrived, and an estimate of all.
     pub fn copied_bytes(&self) -> (u64, u64) {
         let received = self.received.unwrap_or_default();
         let awaited = self.awaited.unwrap_or_default();
@@ -50,7 +49,23 @@ impl v1::Link {
         let unapplied =
             sum(&[awaited.arrived_bytes, awaited.waiting_page_bytes, awaited.waiting_file_bytes]);
         let arrived = sum(&[received.bytes, received.file_bytes, unapplied]);
-        (arrived, arrived.max(sum(&[self.source_bytes, received.file_bytes, awaited_files])))
+        let all_files = self.source_file_bytes.max(sum(&[received.file_bytes, awaited_files]));
+        (arrived, arrived.max(sum(&[self.source_bytes, all_files])))
+    }
+}
+
+impl v1::Collection {
+    /// The bytes of its keys, values and files. If the node has not counted the files, what the collection is
+    /// charged serves as an estimate.
+    pub fn estimated_bytes(&self) -> u64 {
+        self.content_bytes.unwrap_or(self.bytes.max(self.charged_bytes()))
+    }
+}
+
+impl v1::ScanResponse {
+    /// The bytes of the counted keys, values and files. A node before 0.4.0 omits the files.
+    pub fn counted_bytes(&self) -> u64 {
+        self.count_content_bytes.unwrap_or(self.count_bytes)
     }
 }
 

@@ -21,7 +21,8 @@ impl Loss {
         of: &v1::Collection,
     ) -> Loss {
         let loss = Loss::new(action, kind, describe::full_name(of.name.as_ref()));
-        Loss { count: Some(of.records), bytes: Some(of.bytes), is_estimate: of.inexact, ..loss }
+        let is_estimate = of.inexact || of.content_bytes.is_none();
+        Loss { count: Some(of.records), bytes: Some(of.estimated_bytes()), is_estimate, ..loss }
     }
 }
 

@@ -27,7 +27,7 @@ use super::format::Format;
 use super::location::{self, Location};
 use super::progress::Progress;
 use super::text::{self, Listing};
-use super::{object, parse};
+use super::{file_lines, object, parse};
 use ratoon_api::diff::directory_of_marker;
 use ratoon_api::limits::EXPORT_PAGES_AHEAD;
 use ratoon_api::objects::PutMode;
@@ -43,7 +43,7 @@ Formats:
          '..', empty components or NUL, too long, or below another key), nothing is written: exit
          code 3. An empty record whose key ends with '/' becomes a directory.
   lines  One value per line, unchanged: the inverse of importing JSON lines.
-  jsonl  One record per line with key, value and content type; supports any bytes. `import --format
+  jsonl  One record per line with key, value and content type; supports any bytes, and files. `import --format
          jsonl` reads it.
 
 PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no file. In a pipe, only
@@ -123,7 +123,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         moment: arguments.source.moment.clone(),
     };
     let described = source.client.describe_collection(&source.collection).await?;
-    let bytes = described.collection.unwrap_or_default().bytes;
+    let bytes = described.collection.unwrap_or_default().estimated_bytes();
     source.client = context.patient(&source.client);
     let Arguments { path: target, format, force, .. } = arguments;
     let is_tree = format == Format::Tree;
@@ -210,7 +210,16 @@ async fn write_lines(
     while let Some(page) = pages.next(u64::MAX).await? {
         let mut lines = Vec::new();
         for record in &page.records {
-            lines.extend(sink::line(record, format)?);
+            let line = sink::line(record, format)?;
+            if record.file().is_some() {
+                writer.write(&std::mem::take(&mut lines)).await?;
+                let mut file =
+                    source.client.read_file(&source.collection, record, &source.moment)?;
+                while let Some(chunks) = file.next_chunks().await? {
+                    writer.write(&file_lines::encode(&chunks)).await?;
+                }
+            }
+            lines.extend(line);
             counts.records += 1;
             counts.bytes += record.key.len() as u64 + record.content_bytes();
         }

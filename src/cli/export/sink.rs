@@ -12,7 +12,7 @@ use super::tree::{Content, TreeWriter, check_root, has_size};
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::output::output_error;
-use crate::{record_json, text};
+use crate::{file_lines, record_json, text};
 use ratoon_api::diff::directory_of_marker;
 use ratoon_api::types::{Code, Record};
 use ratoon_client::Download;
@@ -44,6 +44,16 @@ impl Content for RemoteFile {
                 None => return Err(io::Error::other(CliError::defect("the export was stopped"))),
             }
         }
+    }
+}
+
+impl RemoteFile {
+    /// The next lines with its content, for the format jsonl. It blocks.
+    fn next_lines(&mut self) -> Result<Option<Vec<u8>>, CliError> {
+        let reading = self.1.run_until_cancelled(self.0.next_chunks());
+        let chunks = tokio::runtime::Handle::current().block_on(reading);
+        let chunks = chunks.ok_or_else(|| CliError::defect("the export was stopped"))??;
+        Ok(chunks.map(|chunks| file_lines::encode(&chunks)))
     }
 }
 
@@ -141,19 +151,27 @@ impl Sink {
                     None => tree.write(&record.key, &record.value),
                 }
             }
-            Sink::File(file, path, format) => {
-                file.write_all(&line(record, *format)?)
-                    .map_err(CliError::file(format_args!("could not write {}", path.display())))?;
+            Sink::File(.., format) | Sink::Stream(_, format) | Sink::Stdout(_, format) => {
+                let line = line(record, *format)?;
+                if let Some(mut file) = file {
+                    while let Some(content) = file.next_lines()? {
+                        self.write_lines(&content)?;
+                    }
+                }
+                self.write_lines(&line)?;
                 Ok(true)
             }
-            Sink::Stream(stream, format) => {
-                let line = line(record, *format)?;
-                stream.write_all(&line).map_err(stream_failed()).map(|()| true)
-            }
-            Sink::Stdout(stdout, format) => {
-                let line = line(record, *format)?;
-                stdout.write_all(&line).map_err(output_error).map(|()| true)
-            }
+        }
+    }
+
+    fn write_lines(&mut self, lines: &[u8]) -> Result<(), CliError> {
+        match self {
+            Sink::Tree(..) => Err(CliError::defect("a tree has no lines")),
+            Sink::File(file, path, _) => file
+                .write_all(lines)
+                .map_err(CliError::file(format_args!("could not write {}", path.display()))),
+            Sink::Stream(stream, _) => stream.write_all(lines).map_err(stream_failed()),
+            Sink::Stdout(stdout, _) => stdout.write_all(lines).map_err(output_error),
         }
     }
 
@@ -181,7 +199,7 @@ fn stream_failed() -> impl FnOnce(io::Error) -> CliError {
 
 /// Encodes a record as one line.
 pub fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
-    if record.file().is_some_and(|file| format == Format::Lines || !file.chunks.is_empty()) {
+    if format == Format::Lines && record.file().is_some() {
         let message = format!(
             "{} is a file, whose content does not fit into a line",
             text::escape(&record.key)
@@ -189,7 +207,7 @@ pub fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
         return Err(CliError::refused(
             "not_a_line",
             message,
-            "export a tree to a directory, or use `ratoon backup`",
+            "the formats jsonl and tree support files",
         ));
     }
     let mut line = match format {

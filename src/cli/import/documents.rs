@@ -140,6 +140,9 @@ impl<'a> Documents<'a> {
                 Ok(Document::TooLarge(None, format!("has {}", text::size(bytes))))
             }
             Line::Whole(line) if line.trim_ascii().is_empty() => Ok(Document::Blank),
+            Line::Whole(line) if key.is_none() && crate::file_lines::is_content(line) => {
+                Ok(Document::Blank)
+            }
             Line::Whole(line) => record_of(line, self.mapping, key),
         }))
     }

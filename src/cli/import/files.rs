@@ -8,6 +8,7 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use prost::Message;
 
+use super::input::Input;
 use crate::content;
 use crate::failure::CliError;
 use ratoon_api::files::{Chunk, ChunkRef, ChunkSink, FILE_TYPE, File, FileWriter, Upload};
@@ -53,4 +54,18 @@ pub async fn read(
     }
     let value = writer.finish(upload, File::default()).await?.encode_to_vec().into();
     Ok(Ok(Record { key, value, content_type: FILE_TYPE.to_owned(), ..Record::default() }))
+}
+
+/// Uploads the content of the files in an export. Call it before their records are written.
+pub async fn upload_exported(input: &Input, mut upload: Upload) -> Result<(), CliError> {
+    let Input::Documents { sources, key: None, .. } = input.clone() else { return Ok(()) };
+    let uploading = tokio::task::spawn_blocking(move || {
+        for source in sources {
+            let (_, export) =
+                source.open().map_err(CliError::file(format!("could not read {source}")))?;
+            crate::file_lines::upload(export, &source.to_string(), &mut upload)?;
+        }
+        Ok(())
+    });
+    uploading.await.map_err(CliError::defect)?
 }

@@ -177,6 +177,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         now_unix_ms = created.map_or(0, |created| created.now_unix_ms);
     }
     let started = Instant::now();
+    if !context.global.dry_run {
+        files::upload_exported(
+            &checked.input,
+            context.patient(&client).upload(&collection.namespace),
+        )
+        .await?;
+    }
     let mut importer = Importer {
         client: context.patient(&client),
         collection: collection.clone(),

@@ -33,6 +33,7 @@ pub use pages::pack;
 pub use push::{Push, PushSource};
 pub use receiver::{
     link_request, note_push_progress, note_refused_start, push_state, receive_pushed,
+    require_known_options,
 };
 pub use sender::{PushedMirror, SinglePush, require_push_rows};
 pub use source::{prepare_pages, read_pages};

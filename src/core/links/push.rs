@@ -331,6 +331,7 @@ impl<S: PushSource> Push<S> {
             && link.source == self.options.source
             && link.is_mirror == self.options.mirror
             && link.keep_deleted == self.options.keep_deleted
+            && link.without_files == self.options.without_files
     }
 
     /// Whether a request is for this cluster. Only those of a mirror name their sender.

@@ -19,8 +19,10 @@ use crate::host::{Host, PackedPages};
 use crate::limits::KIB;
 use crate::proto::internal::v1::{LinkProgress, PageRequest, ReceivePage};
 use crate::proto::{failure_from_proto, v1};
-use crate::state::links;
-use crate::types::{Code, Command, Consistency, Failure, Index, Principal, Request, Scope};
+use crate::state::{links, read};
+use crate::types::{
+    Code, Command, Consistency, Failure, Index, OPTIONAL_FILES, Principal, Request, Scope,
+};
 
 /// The size of a page while this cluster serves clients. It is applied about as fast as their
 /// writes.
@@ -120,6 +122,24 @@ pub async fn note_push_progress(
         record_failure(host, scope, step, failure).await;
     }
     Ok(())
+}
+
+/// Fails unless all nodes know the options of a link. Call it before proposing its start, because a node of an
+/// older release would ignore an option, and store another link than the others.
+pub async fn require_known_options(
+    host: &Arc<dyn Host>,
+    options: &v1::StartLinkRequest,
+) -> Result<(), Failure> {
+    if !options.without_files {
+        return Ok(());
+    }
+    let level = read::feature_level(&*host.view(Consistency::Linearizable).await?.view)?;
+    if level >= OPTIONAL_FILES {
+        return Ok(());
+    }
+    let message =
+        format!("leaving files out needs feature level {OPTIONAL_FILES}, the receiver has {level}");
+    Err(Failure::new(Code::Incompatible, message).hint("run `ratoon upgrade finalize` there"))
 }
 
 /// Marks a copy as failed if a write to it is why it cannot be fetched or pushed again. Otherwise only

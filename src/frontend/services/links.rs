@@ -3,28 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use futures::stream;
-use futures::{StreamExt, TryStreamExt};
 use prost::Message;
+use ratoon_core::files::Chunk;
 use ratoon_core::host::Priority;
-use ratoon_core::limits::API_REQUEST_MS_MAX;
+use ratoon_core::limits::{API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX};
 use ratoon_core::links::{
-    SinglePush, drop_remote_slot, link_request, note_refused_start, require_push_rows,
+    SinglePush, drop_remote_slot, link_request, note_refused_start, require_known_options,
+    require_push_rows,
 };
+use ratoon_core::proto::collection_from;
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{collection_from, consistency_from, cursor_from, moment_from};
-use ratoon_core::state::{links, read};
+use ratoon_core::state::links;
 use ratoon_core::types::{
-    self, Code, Command, Consistency, Failure, Index, RegisteredClient, Right, ScanOptions, Scope,
+    self, Code, Command, Consistency, Failure, Index, RegisteredClient, Right, Scope,
 };
 
-use super::pieces::NodePartials;
+use super::pieces::{NodePartials, too_many};
 use super::reads::Reads;
-use super::{commands, execute};
+use super::{commands, execute, pull};
 use crate::grpc::{Links, Messages};
-use crate::pipeline::Caller;
-use ratoon_node::{Handle, StateView};
+use crate::pipeline::{Caller, spawn};
+use ratoon_node::Handle;
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
 const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);
@@ -54,6 +56,7 @@ impl LinksService {
         loop {
             let is_last = chunk.last;
             let wire_bytes = chunk.encoded_len() as u64;
+            upload.store(std::mem::take(&mut chunk.file_chunks)).await?;
             let page = pages.next(chunk, self.handle.current_view(HERE)?.now)?;
             let scope = scope.clone();
             let step = upload.step;
@@ -96,6 +99,27 @@ struct Upload {
 }
 
 impl Upload {
+    /// Stores the content of files. If their records never arrive, it ends like that of any unfinished upload.
+    async fn store(&self, chunks: Vec<FileChunk>) -> Result<(), Failure> {
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        if chunks.len() > CHUNKS_PER_CALL_MAX {
+            return Err(too_many());
+        }
+        // The chunks are in memory a second time, in their pack.
+        let _memory = self.client.budget.hold(chunks.iter().map(|chunk| chunk.data.len()).sum())?;
+        let user = self.client.user(self.scope.namespace.clone());
+        let mut upload = self.handle.chunks(user).upload();
+        spawn(async move {
+            for FileChunk { data, is_list } in chunks {
+                upload.add(Chunk::new(data, is_list)?).await?;
+            }
+            upload.flush().await
+        })
+        .await
+    }
+
     async fn run(&mut self, command: Command) -> Result<(), Failure> {
         let client = Some(self.client.principal());
         (self.step, _) =
@@ -128,6 +152,7 @@ impl Links for LinksService {
         client: Caller,
         request: StartLinkRequest,
     ) -> Result<StartLinkResponse, Failure> {
+        require_known_options(&self.handle.host(), &request).await?;
         let started = execute(&self.handle, &client, request.clone()).await;
         if let Err(failure) = &started {
             note_refused_start(&self.handle.host(), &request, failure).await;
@@ -246,45 +271,8 @@ impl Links for LinksService {
         client: Caller,
         request: PullCollectionRequest,
     ) -> Result<Messages<CollectionChunk>, Failure> {
-        let name = collection_from(request.collection)?;
-        client.require(&name.namespace, Right::Read)?;
-        let consistency = consistency_from(request.consistency)?;
-        let first_name = name.clone();
-        let starting = move |state: &StateView, _: &RegisteredClient| {
-            let moment = state.resolve(moment_from(request.moment)?);
-            let cursor = cursor_from(request.cursor)?;
-            let options = ScanOptions { moment, cursor: cursor.clone(), ..ScanOptions::default() };
-            let first = chunk(read::scan(&*state.view, &first_name, &options)?);
-            let collection =
-                Some(Collection { origin: None, ..read::describe(&*state.view, &first_name)? });
-            Ok([
-                CollectionChunk { collection, cursor, index: first.index, ..Default::default() },
-                first,
-            ])
-        };
-        let (first, _) = self.reads.read(client.clone(), consistency, starting).await?;
-        let reads = self.reads.clone();
-        let rest = stream::try_unfold(first[1].cursor.clone(), move |cursor| {
-            let reads = reads.clone();
-            let client = client.clone();
-            let name = name.clone();
-            async move {
-                if cursor.is_empty() {
-                    return Ok(None);
-                }
-                let reading = move |state: &StateView, _: &RegisteredClient| {
-                    Ok(read::scan(
-                        &*state.view,
-                        &name,
-                        &ScanOptions { cursor, ..ScanOptions::default() },
-                    )?)
-                };
-                let (page, _) = reads.read(client, HERE, reading).await?;
-                let cursor = page.cursor.clone();
-                Ok(Some((chunk(page), cursor)))
-            }
-        });
-        Ok(self.reads.until_shutdown(stream::iter(first.map(Ok)).chain(rest)))
+        let chunks = pull::start(&self.handle, self.reads.clone(), client, request).await?;
+        Ok(self.reads.until_shutdown(chunks))
     }
 
     async fn push_collection(
@@ -318,8 +306,4 @@ impl Links for LinksService {
     ) -> Result<Messages<Receipt>, Failure> {
         self.receive_pages(client, request).await
     }
-}
-
-fn chunk(ScanResponse { records, cursor, index, .. }: ScanResponse) -> CollectionChunk {
-    CollectionChunk { collection: None, records, last: cursor.is_empty(), cursor, index }
 }

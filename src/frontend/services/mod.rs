@@ -13,6 +13,7 @@ mod links;
 mod multiplexer;
 mod pages;
 mod pieces;
+mod pull;
 mod reads;
 mod records;
 mod snapshots;

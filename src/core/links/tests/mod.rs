@@ -1,5 +1,6 @@
 mod failures;
 mod pushed_mirrors;
+mod without_files;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -11,7 +11,7 @@ use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, mome
 use crate::state::audit::Audit;
 use crate::state::links::PushTarget;
 use crate::types::{
-    ClusterId, Code, LinkAction, Moment, Name, PUSHED_MIRRORS, Reply, Right, Scope,
+    ClusterId, Code, LinkAction, Moment, Name, OPTIONAL_FILES, PUSHED_MIRRORS, Reply, Right, Scope,
 };
 
 /// Also removes a remote that has no endpoints, and lets a restored cluster call a remote again.
@@ -41,7 +41,7 @@ pub fn start_link(request: v1::StartLinkRequest) -> Result<Plan, DecodeError> {
     // The link stores its options, and a session is not one of them.
     let options = v1::StartLinkRequest { session: None, ..request };
     let scope = validate_options(&options)?;
-    let rules = if options.remote.is_empty() && options.mirror {
+    let mut rules = if options.remote.is_empty() && options.mirror {
         owner_of(&scope)
             .since(PUSHED_MIRRORS, Code::InvalidArgument)
             .audit(Audit::data("receive mirror", &scope))
@@ -53,6 +53,9 @@ pub fn start_link(request: v1::StartLinkRequest) -> Result<Plan, DecodeError> {
         // A remote has rights in another cluster, which the owner of a namespace may lack.
         Rules::admin().metered().audit(Audit::data(action, object))
     };
+    if options.without_files {
+        rules = rules.since(OPTIONAL_FILES, Code::Incompatible);
+    }
     Ok(rules.call(move |execution| {
         execution.start_link(&scope, &options)?;
         Ok(Reply::Started)

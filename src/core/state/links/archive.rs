@@ -222,11 +222,12 @@ impl Replay<'_> {
         loop {
             let changes = record_feed(self.view, &self.scope, &cursor, size)?;
             cursor = changes.cursor;
+            let rows = changes.events.into_iter().filter_map(lasting_row);
             let page = Page {
                 previous: pages.last().map_or(&request.cursor, |last| &last.cursor).clone(),
                 cursor: Some(cursor.clone()),
                 caught_up: changes.caught_up,
-                rows: changes.events.into_iter().filter_map(lasting_row).collect(),
+                rows: rows.filter(|row| request.wants_type(&row.content_type)).collect(),
                 ..self.header.clone()
             };
             work_bytes += changes.cost_bytes;

@@ -31,6 +31,9 @@ impl Execution<'_> {
         let mut link = require_link(&self.transaction, scope)?;
         let state = status::state(&link, self.time());
         let explained = |refusal| explain(refusal, scope, state);
+        if matches!(action, LinkAction::Promote | LinkAction::ForcePromote) {
+            link.require_files_to_promote(scope)?;
+        }
         let phase = link.phase();
         match action {
             LinkAction::Drop => return self.drop_link(scope, link),

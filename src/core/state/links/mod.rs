@@ -34,6 +34,7 @@ mod staging;
 mod start;
 mod status;
 mod upload;
+mod without_files;
 
 use prost::Message;
 

@@ -141,6 +141,7 @@ impl PushRow {
             source: options.source,
             is_mirror: options.mirror,
             keep_deleted: options.keep_deleted,
+            without_files: options.without_files,
             rate: options.rate,
             state: state.into(),
             failure: self.failure.or(link.failure),

@@ -30,8 +30,8 @@ use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Epoch, Link, Page, SourceCollection, WantedRange};
 use crate::proto::{decode_bounded, failure_to_proto, settings_from};
 use crate::types::{
-    CloneCollection, ClusterId, Code, Failure, Moment, Name, Right, Scope, SettingsChange,
-    validate_content_type, validate_key, validate_value,
+    CloneCollection, ClusterId, Code, Failure, Moment, Name, OPTIONAL_FILES, Right, Scope,
+    SettingsChange, validate_content_type, validate_key, validate_value,
 };
 
 use super::phase::Phase;
@@ -121,6 +121,7 @@ impl Execution<'_> {
         let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
         link.require_sender(scope, &page)?;
+        link.refuse_unwanted_files(&page)?;
         // Only the cursor of a watch has a prefix.
         let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
         if has_prefix && self.has_bounded_metadata() {
@@ -218,6 +219,9 @@ impl Execution<'_> {
             link.wanted.clear();
         }
         link.note_position(page);
+        if self.state.feature_level() >= OPTIONAL_FILES {
+            link.source_file_bytes = page.source_file_bytes;
+        }
         // Ranges of the last kind, `Verify`, are a periodic check that does not delay a
         // publication.
         let is_complete = page.caught_up && !link.wants_before(Kind::Verify);

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::stored::{Applied, Cluster, CommitTime, FreezeReason, Slot};
+use crate::codec::stored::{Applied, Cluster, CommitTime, FreezeReason, Layer, Slot};
 use crate::kv::View;
 use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
 use crate::proto::internal::v1::wanted_range::Kind;
@@ -165,6 +165,7 @@ pub fn restrict_to_push(request: PageRequest, pushed: &StartLinkRequest) -> Page
         moment: pushed.moment.clone(),
         lag_ms_max: 0,
         is_mirror: pushed.mirror,
+        without_files: pushed.without_files,
         fence: false,
         fence_only: false,
         ..request
@@ -272,6 +273,14 @@ pub(super) fn catalog_hash(catalog: &[SourceCollection]) -> u64 {
     )
 }
 
+/// A layer knows only the files of all its versions, so this takes the share of the current ones. It omits what
+/// a clone inherits: the sizes of those layers may belong to another tenant.
+fn estimate_file_bytes(layer: &Layer) -> u64 {
+    let versions = layer.stored.versions.max(1);
+    let current = layer.published_counts().records.min(versions);
+    (u128::from(layer.stored.file_bytes) * u128::from(current) / u128::from(versions)) as u64
+}
+
 /// Decides when an answer has enough pages.
 pub(super) struct AnswerBudget {
     bytes_left: usize,
@@ -341,6 +350,10 @@ impl Source<'_> {
             self.collections.insert(entry.collection_id, read_view);
             self.header.source_records += layer.published_counts().records;
             self.header.source_bytes += layer.published_counts().bytes;
+            if !self.request.without_files {
+                self.header.source_file_bytes =
+                    self.header.source_file_bytes.saturating_add(estimate_file_bytes(&layer));
+            }
             catalog.push(SourceCollection {
                 collection_id: entry.collection_id,
                 name: name.name.to_string(),
@@ -479,6 +492,7 @@ impl Source<'_> {
         }
         let kind = match kind {
             Event::Put | Event::Delete | Event::Expire => {
+                let value = value.filter(|value| self.request.wants_type(&value.content_type));
                 page.rows.push(self.row(collection_id, key, value));
                 return;
             }
@@ -544,7 +558,9 @@ impl Source<'_> {
     ) -> Result<RangeAnswer, RequestError> {
         let id = range.collection_id;
         let read = range.read(self.view, &self.collections[&id], space_left, |record| {
-            page.rows.push(self.row(id, record.key.clone(), Some(Value::from(&record))));
+            if self.request.wants_type(record.content_type) {
+                page.rows.push(self.row(id, record.key.clone(), Some(Value::from(&record))));
+            }
         })?;
         Ok(RangeAnswer { cost: read.size, read, sum: Bytes::new() })
     }
@@ -560,8 +576,11 @@ impl Source<'_> {
         let mut read_view = self.collections[&range.collection_id].clone();
         read_view.time = range.sum_time(read_view.time, self.offset);
         let mut sum = RangeSum::default();
-        let read =
-            range.read(self.view, &read_view, budget, |record| sum.add(&record, self.offset))?;
+        let read = range.read(self.view, &read_view, budget, |record| {
+            if self.request.wants_type(record.content_type) {
+                sum.add(&record, self.offset);
+            }
+        })?;
         let cost = ScanBudget {
             rows: read.size.rows / SUM_SPEEDUP,
             bytes: read.size.bytes / SUM_SPEEDUP as u64,

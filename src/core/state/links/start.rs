@@ -9,6 +9,7 @@
 //! | has the id that `--overwrite` names | the link starts anew, and replaces the content |
 //! | has *diverged*: its source has another history | refused |
 //! | keeps deleted records, and the new link would not | refused |
+//! | may have files, and the new link would leave them out | refused |
 //! | came from other clusters than the new pushed mirror (`senders.rs`) | refused |
 //! | is read-only because of an earlier link | the link continues |
 //! | is an earlier copy, and was not written since | the link continues |
@@ -49,7 +50,9 @@ impl Execution<'_> {
 
         let phase = link.phase();
         let purpose = if options.mirror { Purpose::Mirror } else { Purpose::Fetch };
-        if phase == Phase::Fetching && purpose == Purpose::Fetch && is_same_source {
+        let has_same_files = old.without_files == options.without_files;
+        if phase == Phase::Fetching && purpose == Purpose::Fetch && is_same_source && has_same_files
+        {
             // An interrupted fetch continues where it was.
             return self.put_link(scope, link);
         }
@@ -68,6 +71,18 @@ impl Execution<'_> {
             return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
         } else if is_foreign {
             return Err(self.diverged(scope));
+        } else if options.without_files
+            && !old.without_files
+            && let Ok(id) = catalog::scope_id(&self.transaction, scope)
+        {
+            let message = format!("{scope} would lose its files");
+            let hint = format!("omit --without-files, or give them up with --overwrite {id}");
+            return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
+        }
+        if !has_same_files {
+            // Everything is compared again, and until then the content is not fit for a promotion.
+            link.forget_position();
+            link.is_current = false;
         }
         if old.moment.is_some() || options.moment.is_some() {
             // The offset between the clusters' clocks is measured against the copied moment, so it

@@ -80,8 +80,8 @@ pub fn describe(view: &dyn View, name: &CollectionName) -> Result<v1::Collection
     Ok(collection(view, name, id)?)
 }
 
-/// Counts the records of the collections whose stored counts are not reliable, as far as a fixed budget
-/// reaches. The others are marked as inexact.
+/// Counts the records of the collections whose stored counts are not reliable or omit files, as far as a
+/// fixed budget reaches. The others are marked as inexact, or get no `content_bytes`.
 pub fn recount<'a>(
     view: &dyn View,
     collections: impl IntoIterator<Item = &'a mut v1::Collection>,
@@ -96,7 +96,11 @@ pub fn recount<'a>(
             stored.push(catalog::layer(view, below.layer)?.stored);
         }
         collection.inexact |= stored.iter().any(|stored| stored.has_expiry);
-        if !collection.inexact
+        let has_files = stored.iter().any(|stored| stored.file_bytes > 0);
+        if !has_files {
+            collection.content_bytes = Some(collection.bytes);
+        }
+        if !(collection.inexact || has_files)
             || budget.bytes == 0
             || stored.iter().map(|stored| stored.versions).sum::<u64>() > budget.rows as u64
         {
@@ -107,11 +111,13 @@ pub fn recount<'a>(
         let mut records = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)?;
         let mut count = 0;
         let mut bytes = 0;
+        let mut content_bytes = 0_u64;
         let is_complete = loop {
             match records.next()? {
                 Next::Record(record) => {
                     count += 1;
                     bytes += record.bytes();
+                    content_bytes = content_bytes.saturating_add(record.content_bytes());
                 }
                 Next::Paused(_) => break false,
                 Next::End => break true,
@@ -121,6 +127,7 @@ pub fn recount<'a>(
         if is_complete {
             collection.records = count;
             collection.bytes = bytes;
+            collection.content_bytes = Some(content_bytes);
             collection.inexact = false;
         }
     }
@@ -305,6 +312,7 @@ fn collection(
         gc_horizon_unix_ms: gc_horizon.time.unix_ms,
         expires_unix_ms: expires_unix_ms(view, Expiring::Collection(collection_id))?,
         charged_bytes: None,
+        content_bytes: None,
     })
 }
 

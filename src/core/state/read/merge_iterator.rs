@@ -9,6 +9,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use ratoon_api::files::{FILE_TYPE, File};
 
 use crate::codec::stored::{CommitTime, LayerRef, Record as Row, RunningTime};
 use crate::kv::{Cursor, Family, VERSION_BYTES, View};
@@ -108,6 +109,16 @@ pub struct VisibleRecord<'a> {
 impl VisibleRecord<'_> {
     pub fn bytes(&self) -> u64 {
         (self.key.len() + self.value.len()) as u64
+    }
+
+    /// Like `bytes`, with the size of a file instead of its value.
+    pub fn content_bytes(&self) -> u64 {
+        if self.content_type == FILE_TYPE
+            && let Ok(file) = File::parse(self.value)
+        {
+            return self.key.len() as u64 + file.size;
+        }
+        self.bytes()
     }
 }
 

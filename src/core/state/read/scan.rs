@@ -83,6 +83,8 @@ fn fill(
         if options.show == ScanShow::Count {
             page.count += 1;
             page.count_bytes += visible.bytes();
+            page.count_content_bytes =
+                Some(page.count_content_bytes().saturating_add(visible.content_bytes()));
             continue;
         }
         let record = record_of(visible, time, options.show == ScanShow::Keys);

@@ -63,10 +63,11 @@ function linkTable(title, links) {
     ]);
 }
 
-function linkNotes({ failure, awaited, fencing, verifying, lost, keep_deleted, is_mirror }) {
+function linkNotes({ failure, awaited, fencing, verifying, lost, keep_deleted, without_files, is_mirror }) {
     const notes = [
         failure?.message,
         is_mirror && keep_deleted && "keeps deleted records",
+        without_files && "leaves files out",
         awaited && `${format.size(awaited.arrived_bytes)} of the next ${format.size(awaited.bytes)} have arrived`,
         fencing && "the source is not fenced yet",
         verifying && "a comparison with the source is running",
