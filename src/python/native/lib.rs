@@ -9,6 +9,7 @@ mod data;
 mod handles;
 mod load;
 mod process;
+mod watch;
 
 #[pyo3::pymodule]
 mod _native {

@@ -26,6 +26,7 @@ use crate::types::{
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
+use crate::state::expiries::ExpiryKey;
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
 use crate::state::quotas::legacy::Growth;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
@@ -126,6 +127,7 @@ impl Execution<'_> {
             MergeIterator::new(&self.transaction, &below, &keys, false, ScanBudget::UNLIMITED)?;
         let adoption = adoption(&self.transaction, step.layer)?;
         let mut copies = Vec::new();
+        let mut expiries = Vec::new();
         let mut bytes = 0;
         while let Next::Record(original) = originals.next()? {
             bytes += original.bytes();
@@ -143,8 +145,19 @@ impl Execution<'_> {
             let chunks = crate::state::files::references(&copy)?;
             let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
             copies.push((row, stored::encode_record(copy, stamp), chunks));
+            if let Some(deadline) = original.expires {
+                expiries.push(ExpiryKey::stored(
+                    step.layer,
+                    &original.key,
+                    original.version,
+                    deadline,
+                ));
+            }
         }
         drop(originals);
+        for row in expiries {
+            self.put_expiry(row);
+        }
         layer.stored.versions += copies.len() as u64;
         layer.stored.bytes += bytes;
         let progress = &mut layer.copies;
