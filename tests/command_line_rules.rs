@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, DEADLINE};
 use crate::merges::script;
 
 /// Commands that call a cluster. Commas and line ends separate them.
-const CALLING: &str = "
+pub const CALLING: &str = "
     start --data started --join-file token, join --data joined --join-file token
     status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
@@ -141,7 +141,7 @@ const DRY_RUN_SETUP: &str = r#"
     ratoon fetch far:a/b a/copy; ratoon mirror create far:a/b a/mirror
     ratoon backup key key; ratoon backup create $PWD/backups --key-file key"#;
 
-fn examples(list: &str) -> impl Iterator<Item = &str> {
+pub fn examples(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', '\n']).map(str::trim).filter(|example| !example.is_empty())
 }
 
@@ -276,7 +276,7 @@ fn every_command_has_an_example() {
     assert!(missing.is_empty(), "add examples for {missing:?}");
 }
 
-fn is_example_of(example: &str, name: &str) -> bool {
+pub fn is_example_of(example: &str, name: &str) -> bool {
     format!("{example} ").starts_with(&format!("{name} "))
 }
 

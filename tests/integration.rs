@@ -25,6 +25,7 @@ mod locks;
 mod logging;
 mod merges;
 mod multiplexing;
+mod names;
 mod proxy;
 mod replacement;
 mod replication;

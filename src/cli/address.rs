@@ -1,4 +1,4 @@
-//! Addresses on the command line: `[PROFILE:]NS/NAME[@MOMENT]`.
+//! Addresses on the command line: `[CLUSTER:]NS/NAME[@MOMENT]`. `clusters.rs` resolves `CLUSTER`.
 
 use std::fmt;
 
@@ -7,6 +7,9 @@ use ratoon_api::parse::{explain, moment};
 use ratoon_api::types::{CollectionName, Moment, Name, Scope};
 
 use super::parse;
+
+/// The namespace of a collection that is named without one. The Python package reads it, too.
+const NAMESPACE_VARIABLE: &str = "RATOON_NAMESPACE";
 
 /// A collection at a moment, with an optional profile.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,15 +41,28 @@ pub enum Named {
 /// A collection or a namespace, which needs no slash here.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scoped {
-    /// A profile or a remote, depending on the argument.
+    /// The name of a cluster.
     pub prefix: Option<String>,
     pub scope: Scope,
     pub moment: Moment,
+    /// It was written without any slash.
+    is_bare: bool,
+}
+
+impl Scoped {
+    /// Takes a name without a slash for a collection instead of a namespace.
+    pub fn prefer_collection(&mut self) -> Result<(), String> {
+        if self.is_bare {
+            self.scope = Scope::from(&collection_name(self.scope.namespace.as_str())?);
+            self.is_bare = false;
+        }
+        Ok(())
+    }
 }
 
 impl From<Location> for Scoped {
     fn from(Location { profile, what, moment }: Location) -> Scoped {
-        Scoped { prefix: profile, scope: what.scope(), moment }
+        Scoped { prefix: profile, scope: what.scope(), moment, is_bare: false }
     }
 }
 
@@ -78,14 +94,14 @@ pub fn shown(scope: &Scope) -> String {
 
 // clap calls the functions below to parse arguments, and prints their errors.
 
-/// `[PROFILE:]NS/NAME`, for commands that only use the current state.
+/// `[CLUSTER:]NS/NAME`, for commands that only use the current state.
 pub fn collection(text: &str) -> Result<Address, String> {
     let address = collection_with_moment(text)?;
     refuse_moment(text, &address.moment)?;
     Ok(address)
 }
 
-/// `[PROFILE:]NS/NAME[@MOMENT]`.
+/// `[CLUSTER:]NS/NAME[@MOMENT]`.
 pub fn collection_with_moment(text: &str) -> Result<Address, String> {
     let Location { profile, what, moment } = location_with_moment(text)?;
     match what {
@@ -96,14 +112,14 @@ pub fn collection_with_moment(text: &str) -> Result<Address, String> {
     }
 }
 
-/// `[PROFILE:]NS/NAME` or `[PROFILE:]NS/`.
+/// `[CLUSTER:]NS/NAME` or `[CLUSTER:]NS/`.
 pub fn location(text: &str) -> Result<Location, String> {
     let location = location_with_moment(text)?;
     refuse_moment(text, &location.moment)?;
     Ok(location)
 }
 
-/// `[PROFILE:]NS/NAME[@MOMENT]` or `[PROFILE:]NS/[@MOMENT]`.
+/// `[CLUSTER:]NS/NAME[@MOMENT]` or `[CLUSTER:]NS/[@MOMENT]`.
 pub fn location_with_moment(text: &str) -> Result<Location, String> {
     // Split off the moment first: a time contains colons, but no name contains an `@`.
     let (rest, moment) = match text.split_once('@') {
@@ -116,23 +132,37 @@ pub fn location_with_moment(text: &str) -> Result<Location, String> {
     };
     let what = match rest.strip_suffix('/') {
         Some(name) => Named::Namespace(Name::parse("namespace", name).map_err(explain)?),
-        None => Named::Collection(rest.parse().map_err(explain)?),
+        None => Named::Collection(collection_name(rest)?),
     };
     Ok(Location { profile, what, moment })
 }
 
-/// `[PREFIX:]NS[/NAME]`.
+/// `[CLUSTER:]NS[/NAME]`.
 pub fn scope(text: &str) -> Result<Scoped, String> {
     let scoped = scope_with_moment(text)?;
     refuse_moment(text, &scoped.moment)?;
     Ok(scoped)
 }
 
-/// `[PREFIX:]NS[/NAME][@MOMENT]`.
+/// `[CLUSTER:]NS[/NAME][@MOMENT]`.
 pub fn scope_with_moment(text: &str) -> Result<Scoped, String> {
     let (name, moment) = text.split_at(text.find('@').unwrap_or(text.len()));
-    let slash = if name.contains('/') { "" } else { "/" };
-    location_with_moment(&format!("{name}{slash}{moment}")).map(Scoped::from)
+    let is_bare = !name.contains('/');
+    let slash = if is_bare { "/" } else { "" };
+    let location = location_with_moment(&format!("{name}{slash}{moment}"))?;
+    Ok(Scoped { is_bare, ..location.into() })
+}
+
+/// `[NS/]NAME`.
+pub fn collection_name(text: &str) -> Result<CollectionName, String> {
+    parse::refuse_cluster(text)?;
+    let variable = std::env::var_os(NAMESPACE_VARIABLE).unwrap_or_default();
+    if text.contains('/') || variable.is_empty() {
+        return text.parse().map_err(explain);
+    }
+    let namespace = Name::parse("namespace", &variable.to_string_lossy())
+        .map_err(|failure| format!("{NAMESPACE_VARIABLE}: {}", explain(failure)))?;
+    Ok(CollectionName { namespace, name: Name::parse("collection", text).map_err(explain)? })
 }
 
 /// `[@]MOMENT` of a backup, which has no tags.

@@ -1,6 +1,8 @@
 //! The grammar of the command line. The flags of each verb are in its own file; doc comments are
 //! the help texts.
 
+use std::collections::BTreeSet;
+
 use clap::{Parser, Subcommand};
 
 use super::global_flags::GlobalFlags;
@@ -26,11 +28,11 @@ Examples:
   ratoon get prod/users@-10m alice          read an earlier version
   ratoon status --watch                     watch nodes and transfers
 
-A collection is written NAMESPACE/NAME, for example prod/users; users alone means default/users, except
-where a command also takes a whole namespace. With eu:prod/users, the command uses
-the cluster of the profile `eu`. Reads also take a moment: prod/users@4711 (log index),
-@2026-01-31T12:00:00Z, @-10m (ten minutes ago), or @TAG. In commands that involve two clusters, the
-prefix of the other one is the name of a remote.
+A collection is written NAMESPACE/NAME, for example prod/users; users alone is in the namespace
+$RATOON_NAMESPACE, or else in default. Where a command takes NS[/NAME], a name alone is a namespace,
+unless the other address is a collection. eu:prod/users is in the cluster of the profile or the remote
+`eu`; if these differ, the command fails. Reads also take a moment: prod/users@4711 (log index),
+@2026-01-31T12:00:00Z, @-10m (ten minutes ago), or @TAG.
 
 Every command that deletes or overwrites data accepts --dry-run. It prints what would be lost, changes
 nothing, and fails as the command would if the cluster would refuse that now.
@@ -62,6 +64,9 @@ pub struct CommandLine {
     pub global: GlobalFlags,
     #[command(subcommand)]
     pub verb: Verb,
+    /// The clusters that its addresses name.
+    #[arg(skip)]
+    pub clusters: BTreeSet<String>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -10,7 +10,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::settings_flags::SettingsFlags;
 use super::{fetch, parse, text};
-use ratoon_api::types::{CloneCollection, Code, DEFAULT_NAMESPACE, Failure, SettingsChange};
+use ratoon_api::types::{CloneCollection, Code, Failure, SettingsChange};
 use ratoon_client::Client;
 
 const EXAMPLES: &str = "\
@@ -163,7 +163,9 @@ async fn suggest_namespace(client: &Client, clone: &CloneCollection, failure: Fa
         failure.code,
         Code::CollectionNotFound | Code::NamespaceNotFound | Code::PermissionDenied
     );
-    if !is_unreachable || clone.source.namespace.as_str() != DEFAULT_NAMESPACE {
+    let may_be_bare =
+        address::collection_name(clone.source.name.as_str()).as_ref() == Ok(&clone.source);
+    if !is_unreachable || !may_be_bare {
         return failure;
     }
     // If this fails too, the user still gets the first failure.

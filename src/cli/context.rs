@@ -13,6 +13,7 @@ use ratoon_api::types::{Code, Consistency, Failure, NodeId};
 use ratoon_client::{Client, ClientOptions, Profile};
 
 use super::address::Address;
+use super::clusters::Remotes;
 use super::failure::CliError;
 use super::global_flags::GlobalFlags;
 use super::node_commands::{self, NodeCommand, Runner};
@@ -39,6 +40,7 @@ pub struct Context {
     pub output: Output,
     pub(crate) runner: Runner,
     pub(crate) began: Instant,
+    pub(crate) remotes: Remotes,
     /// The client of a command with `--stale`.
     pub(crate) stale_client: Arc<OnceLock<Client>>,
 }
@@ -62,7 +64,8 @@ impl Context {
         let output = Output::new(global.json);
         let runner = node_commands::refuse;
         let began = Instant::now();
-        Context { global, output, runner, began, stale_client: Arc::default() }
+        let remotes = Remotes::default();
+        Context { global, output, runner, began, remotes, stale_client: Arc::default() }
     }
 
     pub(crate) async fn run(&self, command: NodeCommand) -> Result<(), CliError> {
@@ -82,12 +85,36 @@ impl Context {
         self.client_of(address.profile.as_deref())
     }
 
-    /// A client for the cluster `profile`, or by default for the one selected by the global flags.
-    pub fn client_of(&self, profile: Option<&str>) -> Result<Client, CliError> {
-        let profile = profile.unwrap_or(&self.global.profile);
-        let directory = self.config_directory()?;
-        self.warn_if_exposed(&Profile::path_in(&directory, profile)?);
-        let mut profile = Profile::load_from(&directory, profile)?;
+    /// A client for the cluster `NAME:`, or by default for the one selected by the global flags.
+    pub fn client_of(&self, cluster: Option<&str>) -> Result<Client, CliError> {
+        let profile = self.profile_of(cluster)?;
+        self.warn_if_exposed(&Profile::locate(&self.config_directory()?, &profile)?);
+        let client = self.connect(&profile)?;
+        if self.global.stale {
+            // If there are several clients, the age of one is enough.
+            let _first = self.stale_client.set(client.clone());
+        }
+        Ok(client)
+    }
+
+    fn profile_of(&self, cluster: Option<&str>) -> Result<String, CliError> {
+        match cluster {
+            Some(name) => self.remotes.profile_for(self, name),
+            None => Ok(self.global.profile.clone()),
+        }
+    }
+
+    /// None: this machine has no such profile.
+    pub(crate) fn find_profile(&self, name: &str) -> Result<Option<Profile>, CliError> {
+        let path = Profile::locate(&self.config_directory()?, name)?;
+        if !path.exists() {
+            return Ok(None);
+        }
+        Ok(Some(Profile::read(&path)?))
+    }
+
+    pub(crate) fn connect(&self, profile: &str) -> Result<Client, CliError> {
+        let mut profile = Profile::load_from(&self.config_directory()?, profile)?;
         if !self.global.endpoints.is_empty() {
             profile.endpoints = self.global.endpoints.clone();
         }
@@ -103,10 +130,6 @@ impl Context {
         let client = Client::connect_with(&profile, options)?.with_consistency(consistency);
         let waiting = self.waiting();
         let client = client.on_wait(move |reason| waiting.report(reason));
-        if self.global.stale {
-            // If there are several clients, the age of one is enough.
-            let _first = self.stale_client.set(client.clone());
-        }
         Ok(match self.global.timeout {
             Some(timeout) => client.with_timeout(timeout),
             None => client,
@@ -169,19 +192,24 @@ impl Context {
         self.client_of(None)
     }
 
-    /// Rejects a command whose two addresses name different clusters. If the second one has no
-    /// profile, it belongs to the cluster of the first.
+    /// Rejects a command whose two addresses name different clusters. An address without `NAME:` is
+    /// always in the selected one.
     pub fn same_cluster(&self, first: Option<&str>, second: Option<&str>) -> Result<(), CliError> {
-        let first = first.unwrap_or(&self.global.profile);
-        match second {
-            Some(second) if second != first => Err(CliError::usage(
-                format!(
-                    "{first} and {second} are different clusters, and this command works within one"
-                ),
-                "copy the records with `ratoon export` and `ratoon import`",
-            )),
-            _ => Ok(()),
+        let identity = |cluster| -> Result<String, CliError> {
+            let profile = self.profile_of(cluster)?;
+            Ok(Profile::load_from(&self.config_directory()?, &profile)?.server_name)
+        };
+        if first == second || identity(first)? == identity(second)? {
+            return Ok(());
         }
+        let first = first.unwrap_or(&self.global.profile);
+        let second = second.unwrap_or(&self.global.profile);
+        Err(CliError::usage(
+            format!(
+                "{first} and {second} are different clusters, and this command works within one"
+            ),
+            "name the same cluster in both addresses, or copy between them with `ratoon fetch`",
+        ))
     }
 
     /// Adds the cluster's endpoints to the profile where the client does not follow the cluster by

@@ -107,6 +107,15 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// Both sides are of one kind. So beside a collection, a name without a slash is a collection.
+    pub fn match_kinds(&mut self) -> Result<(), String> {
+        if self.source.scope.name.is_some() || self.target.scope.name.is_some() {
+            self.source.prefer_collection()?;
+            self.target.prefer_collection()?;
+        }
+        Ok(())
+    }
+
     /// Whether only the target names another cluster.
     pub fn is_outgoing(&self) -> bool {
         self.source.prefix.is_none() && self.target.prefix.is_some()
@@ -177,9 +186,11 @@ pub async fn is_remote(
 ) -> Result<bool, CliError> {
     let near = near.as_ref().unwrap_or(&context.global.profile);
     let Some(far) = far.as_ref().filter(|far| *far != near) else { return Ok(false) };
-    let profiles = Profile::list_in(&context.config_directory()?)?;
-    if !profiles.contains(near) || !profiles.contains(far) {
-        return Ok(profiles.contains(near));
+    if context.find_profile(near)?.is_none() {
+        return Ok(false);
+    }
+    if context.find_profile(far)?.is_none() {
+        return Ok(true);
     }
     match context.client_of(Some(near))?.list_remotes().await {
         Ok(remotes) => Ok(remotes.iter().any(|remote| remote.name == *far)),

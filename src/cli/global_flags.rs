@@ -14,9 +14,9 @@ use super::parse;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalFlags {
-    /// Profile of the cluster, from the configuration directory; `init` writes the first one.
+    /// Profile of the cluster, by its name or its absolute path; `init` writes the first one.
     #[arg(long, global = true, value_name = "NAME", default_value = "default")]
-    #[arg(env = "RATOON_PROFILE", hide_env_values = true, value_parser = parse::profile_name)]
+    #[arg(env = "RATOON_PROFILE", hide_env_values = true, value_parser = parse::profile)]
     pub profile: String,
     /// API address to use instead of the profile's; may be repeated.
     #[arg(long = "endpoint", global = true, value_name = "HOST:PORT", value_parser = listed_endpoint)]

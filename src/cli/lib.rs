@@ -16,6 +16,7 @@ mod client;
 mod client_key;
 mod clock;
 mod clone;
+mod clusters;
 mod collection;
 mod completions;
 pub mod console;
@@ -80,6 +81,7 @@ mod upgrade;
 pub mod waiting;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 
@@ -89,6 +91,7 @@ use clap::{Command, CommandFactory, FromArgMatches};
 use futures::future::{FutureExt, LocalBoxFuture};
 
 use self::arguments::{CommandLine, Verb};
+use self::clusters::Remotes;
 use self::context::Context;
 use self::end::{end, end_soon, handle_signals, interrupted};
 use self::failure::CliError;
@@ -160,7 +163,7 @@ fn run(arguments: impl IntoIterator<Item = OsString>, runner: Runner) -> u8 {
     };
     let mut context = Context { runner, ..Context::new(line.global) };
     context.output.is_confirmation = line.verb.only_confirms() && !context.global.dry_run;
-    match run_verb(&context, line.verb) {
+    match run_verb(&context, line.verb, &line.clusters) {
         Ok(()) => EXIT_DONE,
         Err(error) => {
             if !error.message.is_empty() {
@@ -179,6 +182,14 @@ fn parse_line(arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
     let line = matches.and_then(|matches| {
         let mut line = CommandLine::from_arg_matches(&matches)?;
         line.global.drop_empty_endpoints(&matches)?;
+        line.clusters = clusters::names_in(&matches);
+        if let Verb::Fetch(link)
+        | Verb::Push(link)
+        | Verb::Mirror(mirror::Verb::Create { link, .. }) = &mut line.verb
+        {
+            link.match_kinds()
+                .map_err(|problem| clap::Error::raw(ErrorKind::InvalidValue, problem + "\n"))?;
+        }
         Ok(line)
     });
     line.map_err(|mut error| {
@@ -256,7 +267,7 @@ fn usage_report(error: &clap::Error) -> CliError {
     CliError::usage(message, "`ratoon --help` shows the verbs, `ratoon VERB --help` its flags")
 }
 
-fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
+fn run_verb(context: &Context, verb: Verb, clusters: &BTreeSet<String>) -> Result<(), CliError> {
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
             "--stale only works with get, scan, history, export, watch, diff, du, reads of files, `collection \
@@ -273,7 +284,7 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
         .enable_all()
         .build()
         .map_err(|cause| CliError::no_threads(&cause))?;
-    let ended = runtime.block_on(run_until_interrupted(context, verb));
+    let ended = runtime.block_on(run_until_interrupted(context, verb, clusters));
     context.note_data_age();
     // A thread blocked by a disk or a terminal must not delay the exit.
     runtime.shutdown_background();
@@ -281,9 +292,16 @@ fn run_verb(context: &Context, verb: Verb) -> Result<(), CliError> {
 }
 
 /// After a signal, a command that starts a job says what becomes of that.
-async fn run_until_interrupted(context: &Context, verb: Verb) -> Result<(), CliError> {
+async fn run_until_interrupted(
+    context: &Context,
+    verb: Verb,
+    clusters: &BTreeSet<String>,
+) -> Result<(), CliError> {
     let hint = if context.global.dry_run { None } else { interruption::hint(&verb) };
-    let running = start(context, verb);
+    let running = async {
+        let remotes = Remotes::find(context, clusters).await?;
+        start(&Context { remotes, ..context.clone() }, verb).await
+    };
     let Some(hint) = hint else { return running.await };
     tokio::select! {
         biased;
@@ -388,7 +406,7 @@ mod tests {
     fn a_write_with_the_stale_flag_is_a_usage_error() {
         let line = "ratoon --stale namespace create x --config-dir /nowhere";
         let line = CommandLine::try_parse_from(line.split(' ')).unwrap();
-        let refused = run_verb(&Context::new(line.global), line.verb).unwrap_err();
+        let refused = run_verb(&Context::new(line.global), line.verb, &line.clusters).unwrap_err();
         assert_eq!(refused.exit, EXIT_USAGE);
         assert!(refused.message.contains("--stale"), "{}", refused.message);
     }

@@ -21,7 +21,21 @@ pub fn profile_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// The name of a profile, or the absolute path of its file.
+pub fn profile(text: &str) -> Result<String, String> {
+    if text.starts_with('/') { Ok(text.to_owned()) } else { profile_name(text) }
+}
+
+/// For an argument that is a name, and not an address.
+pub fn refuse_cluster(text: &str) -> Result<(), String> {
+    if text.contains(':') {
+        return Err("a name has no colon; --profile selects another cluster".to_owned());
+    }
+    Ok(())
+}
+
 pub fn namespace(text: &str) -> Result<Name, String> {
+    refuse_cluster(text)?;
     Name::parse("namespace", text).map_err(|failure| failure.message)
 }
 

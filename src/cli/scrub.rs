@@ -36,7 +36,7 @@ const PAGE: &str = "docs/operating/scrub.md says what to do";
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     /// Only this collection, its files, and the metadata of the cluster.
-    #[arg(long, value_name = "NS/NAME")]
+    #[arg(long, value_name = "NS/NAME", value_parser = super::address::collection_name)]
     collection: Option<CollectionName>,
     /// Read at full speed, and wait for the result and for repairs.
     #[arg(long)]

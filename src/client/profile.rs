@@ -93,8 +93,11 @@ impl Profile {
         Profile::read(&Profile::locate(config_directory, name)?)
     }
 
-    /// The file that [`load_from`](Profile::load_from) reads.
+    /// The file that [`load_from`](Profile::load_from) reads. An absolute path names itself.
     pub fn locate(config_directory: &Path, name: &str) -> Result<PathBuf, Failure> {
+        if Path::new(name).is_absolute() {
+            return Ok(name.into());
+        }
         let path = Profile::path_in(config_directory, name)?;
         if name != DEFAULT || fs::symlink_metadata(&path).is_ok() {
             return Ok(path);

@@ -150,8 +150,8 @@ pub struct Merge {
 impl MergeArguments {
     pub fn into_merge(self, context: &Context) -> Result<Merge, CliError> {
         let Location { profile, what, moment } = self.clone;
-        if let Some(other) = self.into.as_ref().and_then(|target| target.profile.as_deref()) {
-            context.same_cluster(profile.as_deref(), Some(other))?;
+        if let Some(into) = &self.into {
+            context.same_cluster(profile.as_deref(), into.profile.as_deref())?;
         }
         let clone = what.scope();
         let options = MergeOptions {
