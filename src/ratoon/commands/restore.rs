@@ -24,6 +24,7 @@ use ratoon_core::backup::{Restore, RestoredChunks, restore_points};
 use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
+use ratoon_core::limits::LINKS_OF_NAMESPACE_MAX;
 use ratoon_core::links::{Push, PushSource};
 use ratoon_core::proto::internal::v1::{BackupPoint, Page, PageRequest};
 use ratoon_core::proto::v1::{BackupAction, StartLinkRequest};
@@ -302,13 +303,24 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// The links stay until the end, so that a second attempt may write to what the first has created.
     async fn create(&self, names: Vec<CollectionName>, into: &Scope) -> Result<(), Failure> {
         let names = names.into_iter().filter(|it| !it.name.is_temporary());
         let pairs: Vec<_> = names
             .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
             .collect();
-        for (target, source) in &pairs {
+        // Each collection needs a link, and a namespace can have fewer links than collections.
+        for group in pairs.chunks(LINKS_OF_NAMESPACE_MAX) {
+            self.create_group(group).await?;
+        }
+        Ok(())
+    }
+
+    /// The links stay until the end, so that a second attempt may write to what the first has created.
+    async fn create_group(
+        &self,
+        pairs: &[(CollectionName, CollectionName)],
+    ) -> Result<(), Failure> {
+        for (target, source) in pairs {
             let mut tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
             let known = self.client.list_tags(target).await.unwrap_or_default();
             tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
@@ -327,7 +339,7 @@ impl Sender<'_> {
             )
             .await?;
         }
-        for (target, _) in &pairs {
+        for (target, _) in pairs {
             self.client.change_link(&target.into(), LinkAction::Drop).await?;
         }
         Ok(())
