@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::{StreamExt, TryStreamExt, stream};
+use ratoon_core::limits::NAMESPACE_COLLECTIONS_MAX;
 use ratoon_core::types::{CollectionName, SettingsChange};
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::measure;
@@ -112,7 +113,11 @@ async fn run(flags: Flags) -> Result<(), Failed> {
 }
 
 fn collection(number: u64) -> CollectionName {
-    CollectionName::parse("default", &format!("c{number}")).expect("the name is valid")
+    let namespace = match number / NAMESPACE_COLLECTIONS_MAX as u64 {
+        0 => "default".to_owned(),
+        later => format!("n{later}"),
+    };
+    CollectionName::parse(&namespace, &format!("c{number}")).expect("the name is valid")
 }
 
 /// One node with the collection 0, and further ones.
@@ -120,6 +125,9 @@ async fn start(flags: &Flags, directory: &Path, collections: u64) -> Result<Clus
     std::fs::create_dir(directory)?;
     let cluster = Cluster::start(&flags.common.program, directory, &[]).await?;
     let settings = SettingsChange { history_ms: Some(HISTORY_MS), ..SettingsChange::default() };
+    for first in (0..=collections).step_by(NAMESPACE_COLLECTIONS_MAX).skip(1) {
+        cluster.client.create_namespace(&collection(first).namespace).await?;
+    }
     let create = async |number| {
         cluster.client.create_collection_with(&collection(number), &settings).await.map(drop)
     };

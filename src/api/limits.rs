@@ -46,6 +46,10 @@ pub const SCHEMA_LABEL_BYTES_MAX: usize = 255;
 /// Layers that a clone reads through.
 pub const CLONE_DEPTH_MAX: usize = 8;
 pub const CLONES_PER_COMMAND_MAX: usize = 1_000;
+/// Collections in a namespace: one entry must be able to clone, tag, publish or drop them all.
+pub const NAMESPACE_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
+/// Top-level prefixes of a bucket and its clones that get collections. Further ones share one.
+pub const PREFIX_COLLECTIONS_MAX: usize = 200;
 /// Clients that get a right in a cloned namespace from its creator.
 pub const GUESTS_MAX: usize = 16;
 /// Clones that the error message lists if a collection cannot be dropped because of them.

@@ -68,10 +68,10 @@ async fn a_listing_has_only_what_a_get_can_read() {
     }
     s3.ok("POST /media/c/unfinished?uploads", "").await;
     server.put_record("c", b"\xff", "the key is not UTF-8").await;
-    server.put_record("s3.root", b"c/k", "the key names another collection").await;
-    server.put_record("s3.root", b"d/k", "and one that does not exist").await;
-    assert_lists(&s3, "prefix=", &["c/k", "root"]).await;
-    assert_lists(&s3, "delimiter=/", &["c/", "root"]).await;
+    server.put_record("s3.root", b"d/k", "its prefix has no collection").await;
+    assert_eq!(s3.get("/media/d/k").await, "its prefix has no collection");
+    assert_lists(&s3, "prefix=", &["c/k", "d/k", "root"]).await;
+    assert_lists(&s3, "delimiter=/", &["c/", "d/", "root"]).await;
     server.stop().await;
 }
 
@@ -172,12 +172,12 @@ async fn every_kind_of_listing_ends_a_page_after_hashing_large_records() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_with_more_directories_than_one_entry_drops_is_deleted_only_if_all_are_empty() {
     let (server, s3) = Server::start().await;
-    let names = (0..1_100).map(|number| format!("d{number:04}")).collect::<Vec<_>>();
+    let names = (0..1_000).map(|number| format!("d{number:04}")).collect::<Vec<_>>();
     futures::future::join_all(names.iter().map(|name| server.create_collection(name))).await;
     s3.ok("PUT /media/d0000/k", "").await;
     assert_eq!(s3.code("DELETE /media", "").await, "BucketNotEmpty");
-    server.put_record("d1099", b"k", "the refusal has dropped nothing").await;
-    for head in ["DELETE /media/d0000/k", "DELETE /media/d1099/k", "DELETE /media"] {
+    server.put_record("d0999", b"k", "the refusal has dropped nothing").await;
+    for head in ["DELETE /media/d0000/k", "DELETE /media/d0999/k", "DELETE /media"] {
         s3.ok(head, "").await;
     }
     assert_eq!(s3.code("GET /media", "").await, "NoSuchBucket");

@@ -6,4 +6,5 @@ mod listings;
 mod moments;
 mod multipart;
 mod objects;
+mod prefixes;
 mod server;

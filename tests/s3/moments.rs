@@ -32,7 +32,7 @@ async fn reads_listings_and_the_sources_of_copies_see_a_tag() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moment_that_does_not_exist_is_an_error_and_not_an_empty_directory() {
     let (server, s3) = tagged().await;
-    for moment in ["main%40v2", "main%40999999", "absent%40v1"] {
+    for moment in ["main%40v2", "main%40999999", "main%401"] {
         for uri in ["/MOMENT/a", "?list-type=2&prefix=MOMENT%2F"] {
             let request = format!("GET /media{}", uri.replace("MOMENT", moment));
             assert_eq!(s3.code(&request, "").await, "NoSuchVersion", "{request}");

@@ -62,6 +62,11 @@ impl Server {
         tokio::task::spawn_blocking(move || self.cluster.stop(1)).await.unwrap();
     }
 
+    /// Runs commands that must succeed, and returns their output.
+    pub fn script(&self, commands: &str) -> String {
+        tokio::task::block_in_place(|| crate::merges::script(&self.cluster, commands))
+    }
+
     pub async fn create_client(&self, name: &str, grant: &str) -> S3Client {
         let request = PrivateKey::generate().unwrap().request().unwrap();
         let grants = Grants::parse(&[grant]).unwrap();

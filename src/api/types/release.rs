@@ -43,6 +43,10 @@ pub const FAIR_AUDIT: FeatureLevel = 3;
 /// work on metadata is metered. Since 0.4.0.
 pub const BOUNDED_METADATA: FeatureLevel = 3;
 
+/// From this level on, a namespace cannot outgrow what one entry clones, and a bucket stores any
+/// top-level prefixes within that limit. Since 0.4.0.
+pub const BOUNDED_NAMESPACES: FeatureLevel = 3;
+
 /// From this level on, a drop materializes only clones that its client owns. Since 0.4.0.
 pub const OWNED_COPIES: FeatureLevel = 3;
 

@@ -65,6 +65,16 @@ pub fn collections_in(
     Ok(all)
 }
 
+/// Counts the collections of a namespace, but no more than `most`.
+pub fn count_collections(
+    view: &dyn View,
+    namespace: &Name,
+    most: usize,
+) -> Result<usize, StateError> {
+    let rows = rows::collections(Some(namespace)).range.map(view, |_, _| Ok(1));
+    rows.take(most).sum()
+}
+
 /// Distinguishes a scope from earlier ones with its name: the id of a collection, or the index at which
 /// a namespace was created.
 pub fn scope_id(view: &dyn View, scope: &Scope) -> Result<u64, RequestError> {

@@ -76,6 +76,7 @@ pub const CHUNK: u8 = 0x45;
 pub const CHUNK_LIST: u8 = 0x46;
 pub const UNREFERENCED: u8 = 0x47;
 pub const PACK_CHANGE: u8 = 0x48;
+pub const PREFIX_LIST: u8 = 0x4f;
 pub const DEADLINE: u8 = 0x50;
 pub const DUE: u8 = 0x51;
 pub const LOG: u8 = 0x52;
@@ -221,6 +222,8 @@ pub enum Key {
     /// Totals of all packs.
     FileStorage,
     FileStores,
+    /// The S3 prefixes that get collections in this namespace and its clones.
+    PrefixList(Name),
     Pack(PackId),
     /// A row of the journal of packs, by the number of the change.
     PackChange(u64),
@@ -435,6 +438,7 @@ impl Key {
             Key::S3Secret(name) => tagged(S3_KEY, &[name.as_str().as_bytes()]),
             Key::FileStorage => vec![FILE_STORAGE],
             Key::FileStores => vec![FILE_STORES],
+            Key::PrefixList(name) => tagged(PREFIX_LIST, &[name.as_str().as_bytes()]),
             Key::Pack(id) => tagged(PACK, &[&id.to_bytes()]),
             Key::PackChange(number) => tagged(PACK_CHANGE, &[&number.to_be_bytes()]),
             Key::Chunk(digest) => tagged(CHUNK, &[digest]),
@@ -692,6 +696,7 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
         S3_KEY => name("client", rest).map(Key::S3Secret),
         FILE_STORAGE => rest.is_empty().then_some(Key::FileStorage),
         FILE_STORES => rest.is_empty().then_some(Key::FileStores),
+        PREFIX_LIST => name("namespace", rest).map(Key::PrefixList),
         PACK => PackId::from_bytes(rest).map(Key::Pack),
         PACK_CHANGE => number(rest).map(Key::PackChange),
         CHUNK => Some(Key::Chunk(rest.to_vec().into())),

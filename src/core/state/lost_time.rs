@@ -158,7 +158,8 @@ impl Survey<'_> {
             | Key::Scrub => return SKIP,
             // These are shown with their token, their clone or their collection.
             Key::TokenRestriction(..) | Key::Deadline(_) | Key::Namespace(_) | Key::Descriptor { .. }
-            | Key::Layer(_) | Key::Incoming(_) | Key::Record { .. } | Key::Range { .. } => return SKIP,
+            | Key::Layer(_) | Key::Incoming(_) | Key::Record { .. } | Key::Range { .. }
+            | Key::PrefixList(_) => return SKIP,
             // These only retain data, so it is harmless if they return. `Risk::History` covers the lost ones.
             Key::Tag { .. } | Key::Lease(_) | Key::Retention { .. } | Key::MergeBase(_)
             | Key::Log { .. } => return SKIP,

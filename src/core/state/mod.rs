@@ -19,6 +19,7 @@
 //! | publish the writes of many entries at once | `cuts.rs`, `staging.rs` |
 //! | copy or mirror collections of another cluster | `links/` |
 //! | count the chunks of files, and know where they are | `files/` |
+//! | find the collection of an S3 key | `prefixes.rs` |
 //! | know who may do what | `clients.rs`, `access_tokens.rs`, `s3_keys.rs`, `guests.rs`, `namesakes.rs` |
 //! | charge what is stored, and limit it | `quotas/` |
 //! | collect garbage | `gc/` |
@@ -57,6 +58,7 @@ pub mod lost_time;
 mod membership;
 mod merge;
 mod namesakes;
+pub mod prefixes;
 mod quotas;
 pub mod read;
 mod rehearsal;

@@ -1,8 +1,8 @@
 //! `Bucket`, on which all S3 operations run, and the operations on a bucket as a whole.
 //!
-//! A bucket is a namespace, and an object is a record in one of its collections. The first
-//! directory of an object's key names the collection. Two *reserved* collections hold the objects
-//! without such a directory, and the unfinished multipart uploads.
+//! A bucket is a namespace, and an object is a record in one of its collections. The top-level
+//! prefix of an object's key names the collection. Two *reserved* collections hold the objects
+//! whose prefix has none, and the unfinished multipart uploads.
 //!
 //! "The library" is the crate `s3s`, which parses requests and writes responses.
 
@@ -16,15 +16,17 @@ use s3s::header::X_AMZ_DELETE_MARKER;
 
 use super::error::{Outcome, Refusal, refusal};
 use super::keys::{Location, PastKey, Reserved, VersionId};
+use super::moments::Meaning;
 use super::{listing, owner, private_acl, versions};
 use crate::pipeline::Caller;
 use ratoon_core::files::{FILE_TYPE, File};
 use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::DropBucket;
+use ratoon_core::proto::internal::v1::{DropBucket, PlacePrefix};
+use ratoon_core::state::prefixes::{self, Place};
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{
-    Action, Code, CollectionName, Command, Failure, FileCommand, Index, Moment, Name, Record,
-    Request, Right, SettingsChange, Write,
+    Action, BOUNDED_NAMESPACES, Code, CollectionName, Command, Failure, FileCommand, Index, Moment,
+    Name, Record, Request, Right, SettingsChange, Write,
 };
 use ratoon_node::{Chunks, Handle};
 
@@ -94,16 +96,54 @@ impl Bucket {
         self.handle.chunks(self.client.user(self.name.clone()))
     }
 
-    /// The record that a write of this key changes. Fails for a key in the past.
+    /// The record that a deletion of this key removes. Fails for a key in the past.
     pub fn locate(&self, key: &str) -> Outcome<Location> {
-        match PastKey::parse(&self.name, key) {
-            None => Ok(Location::of_object(&self.name, key)),
-            Some(PastKey { collection, directory, .. }) => Err(refusal!(
+        let view = &*self.handle.state()?;
+        self.require_changeable(view, key)?;
+        Ok(Location::of_object(view, &self.name, key)?)
+    }
+
+    /// The record that a put of this key writes. Its collection may not exist yet.
+    pub async fn place(&self, key: &str) -> Outcome<Location> {
+        self.require_changeable(&*self.handle.state()?, key)?;
+        let Some(own) = Location::in_own_collection(&self.name, key) else {
+            return Ok(Location::in_root(&self.name, key));
+        };
+        loop {
+            let place = prefixes::place_of(&*self.handle.state()?, &own.collection)?;
+            match place {
+                Place::Collection => return Ok(own),
+                Place::Root => return Ok(Location::in_root(&self.name, key)),
+                Place::Undecided => {
+                    let namespace = self.name.to_string();
+                    let prefix = own.collection.name.to_string();
+                    let command = FileCommand::PlacePrefix(PlacePrefix { namespace, prefix });
+                    self.execute(command).await.map_err(while_creating(&own.collection))?;
+                }
+            }
+        }
+    }
+
+    fn require_changeable(&self, view: &dyn View, key: &str) -> Outcome<()> {
+        let Some(PastKey { directory, collection, .. }) = PastKey::parse(&self.name, key) else {
+            return Ok(());
+        };
+        if let Meaning::Past(_) = Meaning::of(view, &self.name, key)? {
+            return Err(refusal!(
                 AccessDenied,
                 "{directory} is an earlier moment of {collection}, and cannot be changed; write to \
                  a clone of it"
-            )),
+            ));
         }
+        // A node of an earlier release would not find the object.
+        if read::feature_level(view)? < BOUNDED_NAMESPACES {
+            return Err(refusal!(
+                AccessDenied,
+                "the prefix {directory} needs feature level {BOUNDED_NAMESPACES}; run `ratoon \
+                 upgrade finalize`"
+            ));
+        }
+        Ok(())
     }
 
     pub fn find(&self, location: &Location) -> Outcome<Option<Stored>> {
@@ -112,30 +152,22 @@ impl Bucket {
 
     /// The current or an earlier version of an object. Fails if there is none.
     pub fn object(&self, key: &str, version_id: Option<&str>) -> Outcome<Stored> {
-        if let Some(past) = PastKey::parse(&self.name, key) {
+        let view = &*self.handle.state()?;
+        if let Some(past) = Meaning::of(view, &self.name, key)?.for_read()? {
             return match VersionId::parse(version_id) {
-                Some(VersionId::Current) => self.past_object(&past),
+                Some(VersionId::Current) => past.object(view, key)?.ok_or_else(no_such_key),
                 _ => Err(refusal!(InvalidArgument, "name either a moment or a version")),
             };
         }
-        let location = Location::of_object(&self.name, key);
+        let location = Location::of_object(view, &self.name, key)?;
         let stored = match VersionId::parse(version_id) {
-            Some(VersionId::Current) => return self.find(&location)?.ok_or_else(no_such_key),
-            Some(VersionId::At(index)) => versions::at(&*self.handle.state()?, &location, index)?,
+            Some(VersionId::Current) => {
+                return Stored::current(view, &location)?.ok_or_else(no_such_key);
+            }
+            Some(VersionId::At(index)) => versions::at(view, &location, index)?,
             None => None,
         };
         stored.ok_or_else(|| refusal!(NoSuchVersion, "the history does not have this version"))
-    }
-
-    fn past_object(&self, past: &PastKey<'_>) -> Outcome<Stored> {
-        if past.rest.is_empty() {
-            return Err(no_such_key());
-        }
-        let view = self.handle.state()?;
-        let key = past.rest.as_bytes();
-        require_past(&*view, past)?;
-        let record = or_empty(read::get(&*view, &past.collection, key, &past.moment))?;
-        Stored::new(&*view, &past.collection, &record.ok_or_else(no_such_key)?)
     }
 
     /// Applies all writes or none. S3 has no command for directories, so a put first creates its
@@ -162,10 +194,7 @@ impl Bucket {
         let created = match reserved {
             // The node creates these in its own name, so that the right to write is enough.
             Some(_) => self.handle.execute_here(create.into()).await.map(drop),
-            None => self.execute(create).await.map_err(|failure| Failure {
-                message: format!("creating the collection {name}: {}", failure.message),
-                ..failure
-            }),
+            None => self.execute(create).await.map_err(while_creating(name)),
         };
         accept_existing(created)
     }
@@ -261,7 +290,13 @@ impl Bucket {
     async fn execute(&self, command: impl Into<Command>) -> Result<(), Failure> {
         let client = Some(self.client.principal());
         let request = Request { session: None, client, command: command.into() };
-        self.handle.execute_here(request).await.map(drop)
+        match self.handle.execute_here(request).await {
+            // All names were validated, so another request has just given a prefix another place.
+            Err(failure) if failure.code == Code::InvalidName => {
+                Err(Failure::new(Code::Unavailable, failure.message).hint("try again"))
+            }
+            executed => executed.map(drop),
+        }
     }
 }
 
@@ -300,14 +335,6 @@ pub(super) fn or_empty<T: Default>(result: Result<T, RequestError>) -> Outcome<T
     }
 }
 
-/// Otherwise a misspelt name would be an empty directory, and a `sync --delete` from it would delete all.
-pub(super) fn require_past(view: &dyn View, past: &PastKey<'_>) -> Outcome<()> {
-    match or_empty(read::describe(view, &past.collection).map(|_| true))? {
-        true => Ok(()),
-        false => Err(refusal!(NoSuchVersion, "there is no collection {}", past.collection)),
-    }
-}
-
 pub(super) fn no_such_key() -> Refusal {
     let mut response = refusal!(NoSuchKey, "there is no such object");
     // These replace the headers that the library would write, so they include the content type.
@@ -316,6 +343,13 @@ pub(super) fn no_such_key() -> Refusal {
         (CONTENT_TYPE, HeaderValue::from_static("application/xml")),
     ]));
     response
+}
+
+fn while_creating(name: &CollectionName) -> impl FnOnce(Failure) -> Failure {
+    move |failure| Failure {
+        message: format!("creating the collection {name}: {}", failure.message),
+        ..failure
+    }
 }
 
 /// Two requests may create the same thing at the same time.

@@ -175,7 +175,8 @@ fn check_head(head: &Parts) -> Outcome<()> {
 fn check_key(key: &str) {
     let bucket = Name::parse("bucket", "media").unwrap();
     let _past = PastKey::parse(&bucket, key);
-    let location = Location::of_object(&bucket, key);
+    let location = Location::in_own_collection(&bucket, key)
+        .unwrap_or_else(|| Location::in_root(&bucket, key));
     let record_key = std::str::from_utf8(&location.key).unwrap();
     match Reserved::of(&location.collection) {
         None => assert_eq!(format!("{}/{record_key}", location.collection.name), key),

@@ -5,13 +5,18 @@
 //! | `photos/2024/a.jpg` | `photos` | `2024/a.jpg` |
 //! | `readme` | `s3.root` | `readme` |
 //! | `photos/` | `s3.root` | `photos/` |
-//! | `photos@v1/a.jpg` | `photos` at its tag `v1`, only for reads | `a.jpg` |
+//! | `user7/a.jpg`, without a collection `user7` | `s3.root` | `user7/a.jpg` |
+//!
+//! `ratoon_core::state::prefixes` decides which prefixes get collections, and `moments.rs` which
+//! ones show the past.
 
 use std::fmt;
 
 use bytes::Bytes;
 
 use ratoon_api::parse;
+use ratoon_core::kv::View;
+use ratoon_core::state::{StateError, prefixes};
 use ratoon_core::types::{Action, CollectionName, Index, Moment, Name, Write};
 
 /// A collection that belongs to the endpoint. It does not appear as a directory.
@@ -37,8 +42,6 @@ pub(super) struct PastKey<'a> {
     pub moment: Moment,
     /// The first directory, with its slash.
     pub directory: &'a str,
-    /// The key of the record; it may be empty.
-    pub rest: &'a str,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,24 +64,28 @@ impl Reserved {
 
     fn name(self) -> &'static str {
         match self {
-            Reserved::Root => "s3.root",
+            Reserved::Root => prefixes::ROOT_COLLECTION,
             Reserved::Uploads => ratoon_core::state::files::UPLOADS_COLLECTION,
         }
     }
 }
 
 impl Location {
-    /// The first directory of a key is its collection, if it can be one. The result does not depend
-    /// on which collections exist, so an object never moves.
-    pub fn of_object(namespace: &Name, key: &str) -> Location {
-        if let Some((directory, rest)) = key.split_once('/')
-            // The key of a record cannot be empty.
-            && !rest.is_empty()
-            && let Ok(collection) = CollectionName::parse(namespace.as_str(), directory)
-            && Reserved::of(&collection).is_none()
-        {
-            return Location { collection, key: rest.to_owned().into() };
+    /// Where an object is, if it exists.
+    pub fn of_object(view: &dyn View, namespace: &Name, key: &str) -> Result<Location, StateError> {
+        match Location::in_own_collection(namespace, key) {
+            Some(own) if prefixes::has_collection(view, &own.collection)? => Ok(own),
+            _ => Ok(Location::in_root(namespace, key)),
         }
+    }
+
+    /// None: the top-level prefix of the key cannot have a collection.
+    pub fn in_own_collection(namespace: &Name, key: &str) -> Option<Location> {
+        let (collection, rest) = prefixes::split_key(namespace, key)?;
+        Some(Location { collection, key: rest.to_owned().into() })
+    }
+
+    pub fn in_root(namespace: &Name, key: &str) -> Location {
         Location { collection: Reserved::Root.collection(namespace), key: key.to_owned().into() }
     }
 
@@ -88,15 +95,15 @@ impl Location {
 }
 
 impl PastKey<'_> {
-    /// Like a `Location`, it does not depend on which collections and tags exist.
+    /// Checks only the syntax.
     pub fn parse<'a>(namespace: &Name, key: &'a str) -> Option<PastKey<'a>> {
-        let (first, rest) = key.split_once('/')?;
+        let (first, _) = key.split_once('/')?;
         let (name, moment) = first.split_once('@')?;
         let collection = CollectionName::parse(namespace.as_str(), name).ok()?;
         let moment = parse::bare_moment(moment).ok()?;
         let directory = &key[..=first.len()];
         let is_reserved = Reserved::of(&collection).is_some();
-        (!is_reserved).then_some(PastKey { collection, moment, directory, rest })
+        (!is_reserved).then_some(PastKey { collection, moment, directory })
     }
 }
 
@@ -122,10 +129,14 @@ impl fmt::Display for VersionId {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::s3::testing::state_after;
+    use ratoon_core::storage::StateStorage;
+    use ratoon_core::types::Command;
 
     fn assert_located(s3_key: &str, collection: &str, key: &'static str) {
-        let collection = CollectionName::parse("media", collection).unwrap();
-        let location = Location::of_object(&Name::parse("bucket", "media").unwrap(), s3_key);
+        let state = state_after(vec![Command::create_collection("photos".parse().unwrap())]);
+        let collection: CollectionName = collection.parse().unwrap();
+        let location = Location::of_object(&state.latest(), &collection.namespace, s3_key).unwrap();
         assert_eq!(location, Location { collection, key: key.into() });
     }
 
@@ -137,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_key_without_the_name_of_a_collection_is_kept_whole_in_the_root() {
-        for key in ["readme", "photos/", "/photos/a", "My Photos/a"] {
+        for key in ["readme", "photos/", "/photos/a", "My Photos/a", "videos/a"] {
             assert_located(key, "s3.root", key);
         }
     }
@@ -153,9 +164,9 @@ mod tests {
     fn a_first_directory_with_a_moment_names_the_past_of_a_collection() {
         let namespace = Name::parse("bucket", "media").unwrap();
         let past = PastKey::parse(&namespace, "photos@17/2026/a.jpg").unwrap();
-        assert_eq!((past.directory, past.rest), ("photos@17/", "2026/a.jpg"));
+        assert_eq!(past.directory, "photos@17/");
         assert_eq!((past.collection.name.as_str(), past.moment), ("photos", Moment::Index(17)));
-        assert_eq!(PastKey::parse(&namespace, "photos@v1/").unwrap().rest, "");
+        assert_eq!(PastKey::parse(&namespace, "photos@v1/").unwrap().directory, "photos@v1/");
         for key in ["photos@v1", "photos/a@2x/b", "photos@/a", "My Photos@v1/a", "s3.uploads@7/a"] {
             assert_eq!(PastKey::parse(&namespace, key), None, "{key}");
         }

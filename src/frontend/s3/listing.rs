@@ -13,7 +13,7 @@
 //! ```
 //!
 //! So a listing merges two cursors: one goes through the directories in turn, and one through the
-//! root. A prefix that begins with `COLLECTION@MOMENT/` has only that directory, which no other listing
+//! root. A prefix in the past (`moments.rs`) has only one directory, which no other listing
 //! shows.
 //!
 //! S3 permits a page to have fewer entries than were asked for, even none. So a page also ends when it has
@@ -27,9 +27,10 @@ use data_encoding::BASE64URL_NOPAD;
 use s3s::S3Request;
 use s3s::dto::*;
 
-use super::bucket::{Bucket, Stored, or_empty, require_past};
+use super::bucket::{Bucket, Stored, or_empty};
 use super::error::{Outcome, refusal};
-use super::keys::{Location, PastKey, Reserved, VersionId};
+use super::keys::{Location, Reserved, VersionId};
+use super::moments::Meaning;
 use super::range_meter::RangeMeter;
 use super::{etag, owner, summary, timestamp};
 use ratoon_core::files::File;
@@ -117,11 +118,8 @@ impl Page {
         if query.count == 0 {
             return Ok(page);
         }
-        let mut cursors = match PastKey::parse(namespace, query.prefix) {
-            Some(past) => {
-                require_past(view, &past)?;
-                vec![Cursor::of_past(past)]
-            }
+        let mut cursors = match Meaning::of(view, namespace, query.prefix)?.for_read()? {
+            Some(past) => vec![Cursor::new(vec![past])],
             None => Cursor::all(view, namespace, query.prefix)?.into(),
         };
         // Without a delimiter, the listing skips no record.
@@ -137,7 +135,7 @@ impl Page {
             // Records that were read ahead cost nothing more, so only another scan ends the page.
             let is_spent = view.is_spent() && view.cost_bytes() > range_bytes;
             range_bytes = view.cost_bytes();
-            let Some(key) = found.s3_key(namespace) else {
+            let Some(key) = found.s3_key(view)? else {
                 omitted += 1;
                 if (omitted > OMITTED_MAX || is_spent) && page.omitted_to.is_some() {
                     return Ok(page.end_in_omitted(query));
@@ -445,26 +443,42 @@ struct Found {
 impl Found {
     /// None if a GET cannot reach the record: its key is not UTF-8, or it was written to the root
     /// collection under a key that names another one.
-    fn s3_key(&self, namespace: &Name) -> Option<&str> {
-        let key = std::str::from_utf8(&self.key).ok()?;
-        let named = match PastKey::parse(namespace, key) {
-            Some(past) => past.collection,
-            None => Location::of_object(namespace, key).collection,
-        };
-        (named == self.collection).then_some(key)
+    fn s3_key(&self, view: &dyn View) -> Outcome<Option<&str>> {
+        let Ok(key) = std::str::from_utf8(&self.key) else { return Ok(None) };
+        if Reserved::of(&self.collection).is_none() {
+            return Ok(Some(key));
+        }
+        let location = Location::of_object(view, &self.collection.namespace, key)?;
+        Ok((location.collection == self.collection).then_some(key))
     }
 }
 
-/// A collection, and the text with which its S3 keys begin.
-struct Directory {
-    path: String,
-    collection: CollectionName,
-    moment: Moment,
+/// Records of one collection. In their S3 keys, `path` replaces `base`.
+pub(super) struct Directory {
+    pub path: String,
+    pub collection: CollectionName,
+    /// The keys of the records begin with it. Empty, except for the past of a prefix in the root.
+    pub base: String,
+    pub moment: Moment,
 }
 
 impl Directory {
     fn present(path: String, collection: CollectionName) -> Directory {
-        Directory { path, collection, moment: Moment::Now }
+        Directory { path, collection, base: String::new(), moment: Moment::Now }
+    }
+
+    /// `key` must begin with `path`.
+    pub fn object(&self, view: &dyn View, key: &str) -> Outcome<Option<Stored>> {
+        let key = self.record_key(&key.as_bytes()[self.path.len()..]);
+        if key.is_empty() {
+            return Ok(None);
+        }
+        let record = read::get(view, &self.collection, &key, &self.moment)?;
+        record.map(|record| Stored::new(view, &self.collection, &record)).transpose()
+    }
+
+    fn record_key(&self, after_path: &[u8]) -> Vec<u8> {
+        [self.base.as_bytes(), after_path].concat()
     }
 
     /// Like `first_records`, with S3 keys as `prefix` and `start`.
@@ -482,17 +496,19 @@ impl Directory {
             None if start < path => b"",
             None => return Ok(ScanPage::default()),
         };
-        first_records(view, &self.collection, &self.moment, (prefix, start), limit)
+        let prefix = self.record_key(prefix);
+        let start = self.record_key(start);
+        first_records(view, &self.collection, &self.moment, (&prefix, &start), limit)
     }
 
     /// A placeholder after all keys that can be listed. The listing omits it, because UTF-8 has no byte FF. It lets
     /// a page end among directories that show nothing.
     fn end(&self) -> Found {
-        self.found(Record { key: Bytes::from_static(&[0xff]), ..Record::default() })
+        self.found(Record { key: self.record_key(&[0xff]).into(), ..Record::default() })
     }
 
     fn found(&self, record: Record) -> Found {
-        let key = [self.path.as_bytes(), &record.key].concat();
+        let key = [self.path.as_bytes(), &record.key[self.base.len()..]].concat();
         Found { key, collection: self.collection.clone(), record }
     }
 }
@@ -529,11 +545,6 @@ impl Cursor {
         named.sort_by(|left, right| left.path.cmp(&right.path));
         let root = Directory::present(String::new(), Reserved::Root.collection(namespace));
         Ok([named, vec![root]].map(Cursor::new))
-    }
-
-    fn of_past(PastKey { collection, moment, directory, .. }: PastKey<'_>) -> Cursor {
-        let only = Directory { path: directory.to_owned(), collection, moment };
-        Cursor::new(vec![only])
     }
 
     /// Makes `ahead` begin with the first record with the prefix whose S3 key is not less than `start`.

@@ -20,6 +20,7 @@ mod fuzz;
 mod guard;
 mod keys;
 mod listing;
+mod moments;
 mod multipart;
 mod range_meter;
 mod reads;

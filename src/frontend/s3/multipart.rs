@@ -79,7 +79,7 @@ impl Bucket {
         let id = format!("{:012x}{:016x}", file.modified_unix_ms, rand::random::<u64>());
         file.headers.insert(UPLOAD_ID_HEADER.to_owned(), id.clone());
         // A client that may not create the collection learns this before it sends any part.
-        self.ensure_collection(&self.locate(&input.key)?.collection).await?;
+        self.ensure_collection(&self.place(&input.key).await?.collection).await?;
         let location = self.pending(upload_key(&input.key, &id));
         self.write(vec![location.write(file.put()).expires(LIFETIME)]).await?;
         Ok(CreateMultipartUploadOutput {
@@ -330,7 +330,8 @@ impl Bucket {
         }
         checksums::verify(&file, headers)?;
         new_chunks.flush().await?;
-        self.write(vec![end_upload, self.conditional_put(&input.key, headers, &file)?]).await?;
+        self.write(vec![end_upload, self.conditional_put(&input.key, headers, &file).await?])
+            .await?;
         Ok(file)
     }
 

@@ -152,13 +152,20 @@ impl VersionListing<'_> {
     }
 
     fn current_version(&self, key: &str) -> Outcome<Option<Index>> {
-        let stored = Stored::current(self.view, &Location::of_object(self.namespace, key))?;
+        let stored =
+            Stored::current(self.view, &Location::of_object(self.view, self.namespace, key)?)?;
         Ok(stored.map(|stored| stored.version))
     }
 
     fn earlier(&self, key: &str, below: Index, count: usize) -> Outcome<Vec<Entry>> {
         let entry = |stored: Stored| Entry::object(key, VersionId::At(stored.version), stored);
-        history(self.view, &Location::of_object(self.namespace, key), below, count, entry)
+        history(
+            self.view,
+            &Location::of_object(self.view, self.namespace, key)?,
+            below,
+            count,
+            entry,
+        )
     }
 }
 

@@ -70,7 +70,7 @@ impl Bucket {
         let request =
             request.map_input(|input| Payload { body: input.body, length: input.content_length });
         let file = self.receive(request, attributes).await?;
-        self.write(vec![self.conditional_put(&key, &headers, &file)?]).await?;
+        self.write(vec![self.conditional_put(&key, &headers, &file).await?]).await?;
         Ok(PutObjectOutput {
             e_tag: Some(etag(&file)),
             ..with_checksum!(PutObjectOutput, checksums::of_file(&file))
@@ -78,8 +78,13 @@ impl Bucket {
     }
 
     /// The write of an object, under the conditions in the headers of its request.
-    pub fn conditional_put(&self, key: &str, headers: &HeaderMap, file: &File) -> Outcome<Write> {
-        let location = self.locate(key)?;
+    pub async fn conditional_put(
+        &self,
+        key: &str,
+        headers: &HeaderMap,
+        file: &File,
+    ) -> Outcome<Write> {
+        let location = self.place(key).await?;
         let condition = Preconditions::of_target(headers).for_write(|| self.find(&location))?;
         Ok(Write { condition, ..location.write(put_action(file)) })
     }
@@ -102,7 +107,7 @@ impl Bucket {
                 "a copy of an object onto itself must replace its metadata"
             ));
         }
-        self.write(vec![self.conditional_put(&input.key, &headers, &file)?]).await?;
+        self.write(vec![self.conditional_put(&input.key, &headers, &file).await?]).await?;
         let result = CopyObjectResult {
             e_tag: Some(etag(&file)),
             last_modified: Some(timestamp(file.modified_unix_ms)),

@@ -44,6 +44,7 @@ impl Source {
 impl Execution<'_> {
     pub fn clone_collection(&mut self, clone: &CloneCollection) -> Result<Reply, RequestError> {
         self.require_free(&clone.target)?;
+        self.require_room_in(&clone.target.namespace)?;
         self.require_capacity(1)?;
         let collection_id = self.collection(&clone.source)?.collection_id;
         let read_view = match &clone.moment {
@@ -52,6 +53,7 @@ impl Execution<'_> {
         };
         let source = self.source(collection_id, clone.source.clone(), read_view)?;
         let collection_id = self.make_clone(&source, &clone.target, &clone.settings)?;
+        self.require_one_place(&Scope::from(&clone.target))?;
         Ok(Reply::CollectionCreated { collection_id, created_unix_ms: self.time().unix_ms })
     }
 
@@ -194,6 +196,7 @@ impl Execution<'_> {
         is_clone: bool,
     ) -> Result<CollectionId, RequestError> {
         self.require_free(target)?;
+        self.require_room_in(&target.namespace)?;
         self.require_capacity(1)?;
         let Layer { collection_id, settings, .. } = self.layer(read_view.top().layer)?;
         let source = self.source(collection_id, from, read_view)?;

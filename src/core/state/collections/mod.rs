@@ -19,11 +19,12 @@ use crate::codec::stored::{
     SourceNamespace,
 };
 use crate::limits::{
-    COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACES_MAX, RANGE_BOUNDS_BYTES_MAX,
-    RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
+    COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
+    RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
 use crate::types::{
-    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Reply, SettingsChange,
+    BOUNDED_NAMESPACES, Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name,
+    Reply, SettingsChange,
 };
 
 use super::apply::Execution;
@@ -77,6 +78,7 @@ impl Execution<'_> {
         self.set_deadline(Expiring::Namespace(name.clone()), None)?;
         decrement("namespaces", &mut self.state.counters.namespaces)?;
         self.dismiss_guests(name, &row)?;
+        self.leave_family(name, &row)?;
         Ok(Reply::Done)
     }
 
@@ -88,9 +90,11 @@ impl Execution<'_> {
         let settings = updated_settings(default_settings(), change);
         self.require_free(name)?;
         self.require_capacity(1)?;
+        self.require_room_in(&name.namespace)?;
         let id = self.new_id()?;
         let layer = self.new_layer(id, settings);
         self.put_collection(name, id, &layer, None)?;
+        self.require_one_place(&name.into())?;
         Ok(Reply::CollectionCreated { collection_id: id, created_unix_ms: self.time().unix_ms })
     }
 
@@ -132,12 +136,16 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         let entry = self.collection(from)?;
         self.require_free(to)?;
+        if to.namespace != from.namespace {
+            self.require_room_in(&to.namespace)?;
+        }
         require_idle(from, &self.layer(entry.layer)?)?;
         self.require_no_archive(from, entry.collection_id)?;
         self.move_link(from, Some(to))?;
         self.transaction.delete(&Key::Collection(from.clone()));
         self.mark_rearranged(from)?;
         self.put_name(to, &entry)?;
+        self.require_one_place(&to.into())?;
         // A clone that takes the place of its source must not vanish later.
         self.set_deadline(Expiring::Collection(entry.collection_id), None)?;
         Ok(Reply::Done)
@@ -198,6 +206,7 @@ impl Execution<'_> {
     ) -> Result<Reply, RequestError> {
         self.require_free(name)?;
         self.require_capacity(1)?;
+        self.require_room_in(&name.namespace)?;
         let candidates = rows::dropped_as(name).all(&self.transaction)?;
         let candidates =
             candidates.into_iter().filter(|(other, _)| id.is_none_or(|id| id == *other));
@@ -224,6 +233,7 @@ impl Execution<'_> {
         self.put_entry(name, descriptor.layer, &row);
         self.put_descriptor(id, &Descriptor { dropped: false, ..descriptor })?;
         self.state.counters.collections += 1;
+        self.require_one_place(&name.into())?;
         Ok(Reply::Collections { count: 1, index: self.index() })
     }
 
@@ -319,6 +329,23 @@ impl Execution<'_> {
             true => Err(limit_reached("collections", COLLECTIONS_MAX as u64)),
             false => Ok(()),
         }
+    }
+
+    /// Fails if one more collection would end the clones, tags, merges and mirrors of a namespace.
+    /// One that has passed the limit at an earlier feature level has none to lose, and may grow.
+    pub fn require_room_in(&self, namespace: &Name) -> Result<(), RequestError> {
+        let limit = NAMESPACE_COLLECTIONS_MAX;
+        let may_be_full = self.state.counters.collections >= limit as u64;
+        if self.state.feature_level() >= BOUNDED_NAMESPACES
+            && may_be_full
+            && catalog::count_collections(&self.transaction, namespace, limit + 1)? == limit
+        {
+            let message = format!("namespace {namespace} has its limit of {limit} collections");
+            let hint =
+                "drop some, use another namespace, or use prefixes of keys in one collection";
+            return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+        }
+        Ok(())
     }
 
     /// A collection and its first layer have the same id.

@@ -4,7 +4,7 @@ use super::{Plan, Rules, known};
 use crate::proto::DecodeError;
 use crate::proto::internal::v1 as internal;
 use crate::state::audit::Audit;
-use crate::types::{BackupCommand, FileCommand, Right};
+use crate::types::{BOUNDED_NAMESPACES, BackupCommand, Code, FileCommand, Right};
 
 pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
     let command = known(message.kind)?;
@@ -22,6 +22,8 @@ pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
             Rules::needs_in_unparsed(Right::Own, &bucket.namespace)
                 .audit(Audit::data(action, &bucket.namespace))
         }
+        FileCommand::PlacePrefix(place) => Rules::needs_in_unparsed(Right::Own, &place.namespace)
+            .since(BOUNDED_NAMESPACES, Code::Incompatible),
         FileCommand::SetStore(store) => {
             let object = format!("{} to {:?}", store.namespace, store.url);
             Rules::admin().audit(Audit::access("set file store", object))

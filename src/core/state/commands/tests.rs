@@ -153,6 +153,7 @@ fn files_and_garbage() -> Vec<Row> {
         (FileCommand::Sweep(Default::default()).into(), "admin, metered"),
         (FileCommand::SetStore(store).into(), r#"admin, metered, Access of all: set file store <a to "s3://b">"#),
         (FileCommand::SetS3Key(internal::S3Key { client: "app".into(), ..Default::default() }).into(), "admin, metered, Access of all: create s3 key <app>"),
+        (FileCommand::PlacePrefix(internal::PlacePrefix { namespace: "a".into(), prefix: "p".into() }).into(), "a=own, metered"),
         (FileCommand::DropBucket(internal::DropBucket { namespace: "a".into(), ..Default::default() }).into(), "a=own, metered, Data of clients: drop namespace <a>"),
         (BackupCommand::Set(backup).into(), "admin, Access of all: set backup <s3://b (Create)>"),
         (BackupCommand::Start("s3://b".into()).into(), "admin"),

@@ -84,6 +84,9 @@ impl Execution<'_> {
                 self.set_file_store(&namespace, &set.url)?;
             }
             FileCommand::DropBucket(bucket) => self.drop_bucket(bucket)?,
+            FileCommand::PlacePrefix(place) => {
+                self.place_prefix(&CollectionName::parse(&place.namespace, &place.prefix)?)?;
+            }
             FileCommand::SetS3Key(key) => self.set_s3_key(key)?,
         }
         Ok(Reply::Done)

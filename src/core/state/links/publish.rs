@@ -59,6 +59,10 @@ impl Execution<'_> {
                 }
             }
         }
+        // A whole namespace equals its source, which has checked this.
+        if has_changes && scope.name.is_some() {
+            self.require_one_place(scope)?;
+        }
         if has_changes {
             // A failover or a recovery of the source compares this index to find lost writes.
             link.changed_index = link.contact_index;
@@ -82,6 +86,10 @@ impl Execution<'_> {
         member.is_hidden = false;
         self.unregister_incoming(member.layer)?;
         self.require_capacity(1)?;
+        // The catalog of a whole namespace was limited when it arrived.
+        if scope.name.is_some() {
+            self.require_room_in(&scope.namespace)?;
+        }
         layer.changes.trimmed_to = self.index();
         self.put_collection(&name_of(scope, member)?, member.layer, &layer, None)?;
         Ok(())

@@ -42,6 +42,7 @@ impl Execution<'_> {
         for addition in &merge.additions {
             changed += self.publish_addition(merge, addition, &target)?;
         }
+        self.require_one_place(&target)?;
         if merge.kind() == Kind::Update && target.name.is_none() {
             let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
             row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());

@@ -209,6 +209,15 @@ pub fn collection_names(
     rows::collections(Some(namespace)).rows(view).map(|row| Ok(row?.0)).collect()
 }
 
+/// Fails as every read of the collection at this moment would.
+pub fn require_readable(
+    view: &dyn View,
+    collection: &CollectionName,
+    moment: &Moment,
+) -> Result<(), RequestError> {
+    resolve(view, collection, moment).map(drop)
+}
+
 /// The record of a key at a moment; None if the key was absent, deleted or expired.
 pub fn get(
     view: &dyn View,

@@ -105,10 +105,11 @@ fn the_number_of_collections_is_limited() {
 
 #[test]
 fn one_entry_drops_a_limited_part_of_a_bucket_and_only_what_has_not_changed() {
-    let mut replica = Replica::new();
+    let mut replica = Replica::at_level(BOUNDED_NAMESPACES - 1);
     for number in 0..=crate::limits::CLONES_PER_COMMAND_MAX {
         replica.run(create_with_history(&format!("c{number}"), 60_000)).unwrap();
     }
+    replica.finalize();
     let drop = |empty_at, collections: &[&str]| {
         let collections = collections.iter().map(|name| (*name).to_owned()).collect();
         let namespace = "default".into();

@@ -139,7 +139,7 @@ fn dropped_collections_are_listed_until_they_are_collected() {
 
 #[test]
 fn long_lists_of_collections_have_pages() {
-    let mut replica = Replica::new();
+    let mut replica = Replica::at_level(BOUNDED_NAMESPACES - 1);
     let names = (0..=COLLECTIONS_PAGE_MAX).map(|number| collection(&format!("c{number:04}")));
     let names: Vec<CollectionName> = names.collect();
     for name in &names {

@@ -36,6 +36,7 @@ mod membership;
 mod merges;
 mod namesakes;
 mod planner;
+mod prefixes;
 mod quotas;
 mod records;
 mod scans;

@@ -247,6 +247,7 @@ impl Execution<'_> {
         target: &Target<'_>,
         deleted_at: impl Fn(LayerId) -> Option<Index>,
     ) -> Result<CheckedWrite, RequestError> {
+        self.require_reachable(write)?;
         let needs_value = matches!(write.action, Action::Patch { .. } | Action::Increment { .. });
         let take = |content_type: &str, value: &[u8]| OldValue {
             bytes: value.len(),
