@@ -46,8 +46,21 @@ const OF_METADATA: [(&str, Flood); 5] = [
         replica.run(v1::LogImportRequest { collection: c(), note: note(), ..Default::default() })
     }),
     ("truncations", |replica, _| replica.run(truncate("c"))),
-    ("collections", |replica, round| replica.run(create_with_history(&format!("c{round}"), 0))),
+    ("collections", create_in_many_namespaces),
 ];
+
+/// One namespace reaches its limit of collections before its allowance, so several share a quota.
+fn create_in_many_namespaces(replica: &mut Replica, round: &str) -> Result<Reply, Failure> {
+    let namespace = match round.parse::<usize>().unwrap() / 500 {
+        0 => "default".to_owned(),
+        later => format!("default{later}"),
+    };
+    if read::require_namespace(&replica.view(), &name(&namespace)).is_err() {
+        replica.run(set_quota("default*", QUOTA_BYTES as u64))?;
+        replica.run(Command::create_namespace(name(&namespace)))?;
+    }
+    replica.run(create_with_history(&format!("{namespace}/c{round}"), 0))
+}
 
 fn c() -> Option<v1::CollectionName> {
     Some((&collection("c")).into())

@@ -351,8 +351,10 @@ fn commit_times_are_trimmed_in_bounded_steps() {
 }
 
 fn create_collections(replica: &mut Replica, count: usize, history_ms: u64) {
-    for number in 0..count {
-        replica.run(create_with_history(&format!("idle{number}"), history_ms)).unwrap();
+    // One namespace may be too small for them.
+    replica.run(Command::create_namespace(name("lab"))).unwrap();
+    for (number, namespace) in (0..count).zip(["default", "lab"].iter().cycle()) {
+        replica.run(create_with_history(&format!("{namespace}/idle{number}"), history_ms)).unwrap();
     }
 }
 
