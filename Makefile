@@ -281,6 +281,12 @@ wordnet: prepare ## Import a dictionary, change a clone of it, and check the dif
 	$(BUILD) --bin ratoon
 	tests/wordnet/run "$(BIN)/ratoon"
 
+.PHONY: large-buckets
+large-buckets: prepare ## Sync, clone, merge and mirror 20,000 top-level prefixes, and a real node_modules/.pnpm. Needs npm.
+	@.ci/prepare --python
+	$(BUILD) --bin ratoon
+	$(call PYTHON_WITH,tests/buckets) tests/buckets/large.py
+
 .PHONY: grpc-client
 grpc-client: prepare ## Test a cluster with Python clients: one that gets the API by reflection, and boto3.
 	$(BUILD) --bin ratoon

@@ -7,6 +7,7 @@ mod features;
 mod files;
 mod links;
 mod loads;
+mod prefixes;
 mod pushed_mirrors;
 mod quotas;
 mod take_over;
@@ -79,6 +80,7 @@ impl Workloads {
         if features.files {
             all.push(Box::new(files::Files::new(world, features, contents.clone())));
             all.push(Box::new(quotas::Quotas));
+            all.push(Box::new(prefixes::Prefixes));
             all.push(Box::new(branches::Branches::default()));
             all.push(Box::new(branches::loads()));
         }
