@@ -57,6 +57,7 @@ fn collections_and_changes() -> Vec<Method> {
         drop_namespace(&trial.namespace);
         drop_namespace_recursively(&trial.namespace, true);
         list_namespaces();
+        set_protection(&trial.namespace, false);
         set_quota(&trial.namespace, 1 << 30);
         usage(Some(&trial.namespace));
         clone_namespace(&trial.namespace, &name("copy"), &Moment::Now);
@@ -92,7 +93,10 @@ fn collections_and_changes() -> Vec<Method> {
         log(&(&trial.items).into(), 0);
         log_import(&trial.items, Note::default(), 1, None);
         begin_load(&trial.items, Note::default(), LOAD_IDLE);
+        import(&trial.items, import::Options { idle_timeout: LOAD_IDLE, ..Default::default() }, |feed| feed.keep(b"k"));
         merge(&trial.clone, OnConflict::Theirs);
+        revert(&(&trial.items).into(), 1, &Default::default(), Note::default());
+        cancel_merge(&trial.items);
         reset(&trial.items, &Moment::Tag(name("v1")), &Default::default(), Note::default());
         rehearse(v1::rehearse_request::Command::CloseLease(Default::default()));
     }
@@ -168,6 +172,7 @@ fn streams_and_handles() -> Vec<Method> {
         ("Diff::next", |trial| Box::pin(next_of_diff(trial))),
         ("Watch::next", |trial| Box::pin(next_of_watch(trial))),
         ("Download::next", |trial| Box::pin(download(trial))),
+        ("Download::next_chunks", |trial| Box::pin(download_chunks(trial))),
         ("FileWriter::write", |trial| Box::pin(write_file(trial))),
         ("FileWriter::finish", |trial| Box::pin(finish_file(trial))),
         ("Upload::flush", |trial| Box::pin(flush(trial))),
@@ -259,6 +264,19 @@ async fn download(trial: &Trial) {
     trial.cancel(read()).await;
     read().await;
     assert_eq!(download.file.blake3, blake3::hash(&bytes).as_bytes()[..]);
+}
+
+async fn download_chunks(trial: &Trial) {
+    let mut download = trial.client.get_file(&shared("files"), "file").await.unwrap().unwrap();
+    let mut chunks = Vec::new();
+    let mut read = async || {
+        while let Some(next) = download.next_chunks().await.unwrap() {
+            chunks.extend(next.into_iter().map(|chunk| chunk.reference));
+        }
+    };
+    trial.cancel(read()).await;
+    read().await;
+    assert!(download.file.chunks.iter().all(|chunk| chunks.contains(chunk)));
 }
 
 /// Its chunks are so small that a write must wait for the node.

@@ -8,6 +8,7 @@ mod files;
 mod links;
 mod loads;
 mod locks;
+mod prefixes;
 mod pushed_mirrors;
 mod quotas;
 mod take_over;
@@ -81,6 +82,7 @@ impl Workloads {
             all.push(Box::new(files::Files::new(world, features, contents.clone())));
             all.push(Box::new(quotas::Quotas));
             all.push(Box::new(locks::Locks::default()));
+            all.push(Box::new(prefixes::Prefixes));
             all.push(Box::new(branches::Branches::default()));
             all.push(Box::new(branches::loads()));
             all.push(Box::new(branches::Rearranged::default()));

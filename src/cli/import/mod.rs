@@ -214,6 +214,8 @@ impl Prepared {
         if !self.exists {
             create(&self.client, collection).await?;
         }
+        let upload = context.patient(&self.client).upload(&collection.namespace);
+        files::upload_exported(&self.checked.input, upload).await?;
         let mode = self.options.mode;
         if mode == Mode::Batches
             && let Some(replacement) = &self.options.replace

@@ -40,7 +40,7 @@ pub enum Sink {
 }
 
 impl Importer {
-    pub async fn begin(
+    pub(super) async fn begin(
         client: &Client,
         collection: &CollectionName,
         options: Options,
@@ -87,7 +87,7 @@ impl Importer {
     }
 
     /// Returns when the feed has ended, for whatever reason.
-    pub async fn send_all(&self, runs: mpsc::Receiver<Run>) -> Result<Counts, Failure> {
+    pub(super) async fn send_all(&self, runs: mpsc::Receiver<Run>) -> Result<Counts, Failure> {
         let sending = ReceiverStream::new(runs).map(|run| self.send(run));
         let mut sent = sending.buffer_unordered(IMPORT_BATCHES_IN_FLIGHT);
         let mut total = Counts::default();
@@ -162,7 +162,7 @@ impl Importer {
         writes.collect()
     }
 
-    pub async fn publish(self, mut counts: Counts) -> Result<Counts, Failure> {
+    pub(super) async fn publish(self, mut counts: Counts) -> Result<Counts, Failure> {
         match self.sink {
             Sink::Load(load) => {
                 let may_leave_out = !load.is_checked();
@@ -194,7 +194,7 @@ impl Importer {
         })
     }
 
-    pub async fn abandon(self) {
+    pub(super) async fn abandon(self) {
         if let Sink::Load(load) = self.sink {
             // If this fails, the cluster cancels the load after its idle timeout.
             let _expires = tokio::time::timeout(CANCELLATION_MAX, load.cancel()).await;

@@ -35,7 +35,7 @@ pub fn keys_with_prefix(prefix: &[u8]) -> ScanOptions {
 
 impl Importer {
     /// Call it only after the whole input was sent.
-    pub async fn remove_others(&self, counts: &mut Counts) -> Result<(), Failure> {
+    pub(super) async fn remove_others(&self, counts: &mut Counts) -> Result<(), Failure> {
         let Some(replacement) = &self.options.replace else { return Ok(()) };
         let removals = self.find_removals(&replacement.prefix).await?;
         counts.removed_records = removals.len() as u64;

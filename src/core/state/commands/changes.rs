@@ -92,6 +92,7 @@ pub fn cancel_merge(request: v1::CancelMergeRequest) -> Result<Plan, DecodeError
     };
     Ok(Rules::needs(Right::Write, &namespace)
         .since(CHECKED_LOADS, Code::Incompatible)
+        .despite_protection()
         .metered()
         .audit(Audit::data("cancel merge", subject))
         .call(move |execution| execution.cancel_merge(&namespace, &which)))

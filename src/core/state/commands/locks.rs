@@ -25,5 +25,7 @@ pub fn release(request: v1::ReleaseLockRequest) -> Result<Plan, DecodeError> {
 }
 
 fn rules(name: &LockName) -> Rules {
-    Rules::needs(Right::Write, &name.collection.namespace).since(CLUSTER_LOCKS, Code::Incompatible)
+    Rules::needs(Right::Write, &name.collection.namespace)
+        .since(CLUSTER_LOCKS, Code::Incompatible)
+        .despite_protection()
 }

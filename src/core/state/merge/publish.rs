@@ -46,6 +46,7 @@ impl Execution<'_> {
             changed += self.publish_addition(merge, addition, &target)?;
         }
         self.record_arrangement(merge, &target)?;
+        self.require_one_place(&target)?;
         if merge.kind() == Kind::Update && target.name.is_none() {
             let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
             row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());

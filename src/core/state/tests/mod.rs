@@ -38,6 +38,7 @@ mod membership;
 mod merges;
 mod namesakes;
 mod planner;
+mod prefixes;
 mod quotas;
 mod rearrangements;
 mod records;
