@@ -42,6 +42,15 @@ def test_the_plugin_gives_each_test_a_clone_and_leaves_none(ratoon_cluster, admi
     assert admin.ok("GET /v1/namespaces")["namespaces"] == sorted([*before, "template"])
 
 
+def test_a_client_from_before_a_test_cannot_reach_the_real_data(ratoon_cluster, monkeypatch, request):
+    monkeypatch.setenv("RATOON_CONFIG_DIR", ratoon_cluster.config_dir)
+    from_import = ratoon.connect()["demo"]
+    request.getfixturevalue("ratoon_db")
+    with pytest.raises(ratoon.InvalidArgument, match="older than the test"):
+        from_import.put("k", 1)
+    ratoon.connect()["demo"].put("k", 1)
+
+
 def test_a_site_follows_its_centre():
     printed = output_of(EXAMPLES / "sites.sh")
     assert "3.50" in printed and printed.rstrip().endswith('{"item": "tea"}')

@@ -75,7 +75,9 @@ def connect(
     if "://" in chosen:
         raise invalid("connect takes a profile, not a URL", "`ratoon client create NAME` writes a profile")
     namespace = namespace or os.environ.get("RATOON_NAMESPACE") or "default"
-    return AsyncClient(Connection(chosen, config_dir, milliseconds(timeout)), namespace)
+    connection = Connection(chosen, config_dir, milliseconds(timeout))
+    connection.has_default_profile = not profile and not config_dir
+    return AsyncClient(connection, namespace)
 
 
 def _unique(name: str) -> str:

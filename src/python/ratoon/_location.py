@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Generic
+from typing import Any, ClassVar, Generic
 
 from . import _native
 from ._errors import RecordNotFound, invalid
@@ -13,9 +13,21 @@ from ._types import NOW, Codec, Key, NativeMoment, V, Write, encode_key
 class Connection:
     """A native connection that can be pickled, for `multiprocessing`. The copy reads the same profile."""
 
+    current_test: ClassVar[str | None] = None
+    """The clone to which the pytest plugin sends connections that name no profile."""
+
     def __init__(self, profile: str, config_dir: str | os.PathLike[str] | None, timeout_ms: int) -> None:
-        self.native = _native.Connection(profile, config_dir, timeout_ms)
+        self._handle = _native.Connection(profile, config_dir, timeout_ms)
         self._timeout_ms = timeout_ms
+        self._test = Connection.current_test
+        self.has_default_profile = False
+
+    @property
+    def native(self) -> _native.Connection:
+        if self.has_default_profile and Connection.current_test not in (None, self._test):
+            message = "this client is older than the test, and would use your own data instead of the test's clone"
+            raise invalid(message, "connect in a function, use `ratoon_db`, or name a profile")
+        return self._handle
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Connection, (str(self.native.profile_path()), None, self._timeout_ms)

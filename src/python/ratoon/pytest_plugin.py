@@ -9,6 +9,7 @@ import pytest
 
 from . import dev
 from ._api_blocking import Client, connect
+from ._location import Connection
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -49,4 +50,6 @@ def ratoon_db(ratoon_template: Client, monkeypatch: pytest.MonkeyPatch) -> Itera
     with ratoon_template.clone(ttl=timedelta(days=1)) as clone:
         monkeypatch.setenv("RATOON_PROFILE", str(clone._connection.native.profile_path()))
         monkeypatch.setenv("RATOON_NAMESPACE", clone.namespace)
+        monkeypatch.setattr(Connection, "current_test", clone.namespace)
+        monkeypatch.setattr(clone._connection, "has_default_profile", False)
         yield clone
