@@ -71,6 +71,24 @@ fn pages_name_only_make_targets_that_exist() {
 }
 
 #[test]
+fn every_guarantee_names_tests_that_exist() {
+    let sources =
+        [load("src", "rs"), load("chaos", "rs"), load("tests", "rs"), load("tests", "py")];
+    let code: String = sources.iter().flatten().map(|file| file.text.as_str()).collect();
+    let page = load_file("docs/guarantees.md").text;
+    let promises: Vec<&str> = page.split("\n- ").skip(1).collect();
+    assert!(promises.len() > 20);
+    for promise in promises {
+        let promise = promise.split("\n\n").next().unwrap();
+        let (_, tests) = promise.rsplit_once("(`").unwrap_or_else(|| panic!("no test: {promise}"));
+        for test in tests.split('`').step_by(2) {
+            let is_defined = |keyword| code.contains(&format!("{keyword} {test}("));
+            assert!(is_defined("fn") || is_defined("def"), "there is no test {test}");
+        }
+    }
+}
+
+#[test]
 fn every_metric_is_documented() {
     let mut metrics = load_file("src/node/metrics/mod.rs");
     metrics.text += &load_file("src/node/metrics/labelled.rs").text;

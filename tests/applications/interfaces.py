@@ -7,7 +7,6 @@ refusal is raised as `Refused` with the code of docs/errors.md.
 from __future__ import annotations
 
 import copy
-import itertools
 import json
 import subprocess
 import tomllib
@@ -21,7 +20,7 @@ from botocore.exceptions import ClientError
 from google.protobuf import descriptor_pool, message_factory
 from google.rpc import status_pb2
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from support import DEADLINE_SECONDS, PROGRAM, Http, events
+from support import DEADLINE_SECONDS, PROGRAM, Http
 
 import ratoon
 from ratoon.dev import DevCluster
@@ -143,6 +142,15 @@ class Grpc(Interface):
     def reset(self, at):
         return self._call("Changes/Reset", collection=self._collection, moment={"index": at}).changed
 
+    def revert(self, index):
+        return self._call("Changes/Revert", scope=self.scope, index=index).changed
+
+    def lock(self, key):
+        return self._call("Records/AcquireLock", **self._record(key, ttl_ms=600_000)).fence
+
+    def unlock(self, key, lock):
+        self._call("Records/ReleaseLock", **self._record(key, fence=lock))
+
 
 class Rest(Interface):
     def __init__(self, cluster: DevCluster):
@@ -212,6 +220,15 @@ class Rest(Interface):
 
     def reset(self, at):
         return self._call("POST reset", at=at).json["changed"]
+
+    def revert(self, index):
+        return self._call("POST revert", index=index).json["changed"]
+
+    def lock(self, key):
+        return self._call("POST locks", key, ttl="10m").json["fence"]
+
+    def unlock(self, key, lock):
+        self._call("DELETE locks", key, fence=lock)
 
 
 class Python(Interface):
@@ -289,6 +306,18 @@ class Python(Interface):
 
     def reset(self, at):
         return self._call("reset", at)
+
+    def revert(self, index):
+        return self._call("revert", index)
+
+    def lock(self, key):
+        lock = self._call("try_lock", key, ttl=600)
+        if lock is None:
+            raise Refused("condition_failed")
+        return lock
+
+    def unlock(self, key, lock):
+        assert lock.release()
 
 
 class S3(Interface):
@@ -392,6 +421,9 @@ class CommandLine(Interface):
 
     def reset(self, at):
         return self._json("collection reset", at=at)[0]["changed_records"]
+
+    def revert(self, index):
+        return self._json("revert", at=index)[0]["changed_records"]
 
 
 ALL = [Grpc, Rest, Python, S3, CommandLine]

@@ -189,6 +189,29 @@ def test_a_reset_to_a_version_from_the_history_brings_it_back(api, put):
     assert content_of(api) == {"k": b"good"}
 
 
+@through_all_with("revert")
+@values_and_files
+def test_a_revert_keeps_later_changes(api, put):
+    put(api, "k", b"good")
+    api.clone("branch")
+    put(api.of("branch"), "k", b"bad")
+    api.of("branch").merge()
+    put(api, "later", b"1")
+    assert api.revert(api.versions("k")[0]) == 1
+    assert content_of(api) == {"k": b"good", "later": b"1"}
+
+
+@through_all_with("lock")
+def test_a_lock_excludes_all_others_and_is_no_record(api, apis):
+    for rival in [other for other in apis.values() if hasattr(other, "lock")]:
+        lock = api.lock("cron")
+        with refused("condition_failed"):
+            rival.lock("cron")
+        assert api.keys() == []
+        api.unlock("cron", lock)
+        rival.unlock("cron", rival.lock("cron"))
+
+
 @through_all_with("clone")
 def test_mistakes_have_the_same_codes(api):
     with refused("collection_not_found"):
