@@ -13,6 +13,7 @@ const ROTATE_HELP: &str = "\
 Run this after you remove a node whose disk others may read. The cluster keeps running. Nodes that
 are down get the new authority when they catch up. Unused join tokens are revoked, and so
 are all S3 keys, because every disk contains them. For a planned rotation, --grace keeps the S3 keys.
+After a theft, first run `ratoon backup forget` for each destination: the disk has their keys.
 
 Clients keep their keys and their open connections. This program and the Rust library renew their
 certificates automatically. Other clients must renew theirs before they open a new connection;
@@ -39,6 +40,10 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     let rotated = client.rotate_authority(parse::milliseconds(*grace)).await?;
     if let Err(failure) = client.renew_certificate().await {
         context.output.note(&format!("this profile still trusts the old authority: {failure}"));
+    }
+    if grace.is_zero() && client.list_backups().await.is_ok_and(|backups| !backups.is_empty()) {
+        context.output.note("backups will store the new authority under their old keys, which every disk has: after a \
+             theft, run `ratoon backup forget` for each, and rotate again");
     }
     let index = rotated.index;
     let fingerprint = rotated.ca_fingerprint;

@@ -148,6 +148,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 v1::UpdateClientRequest { grants: Some((&grants).into()), ..update(&name) };
             let index = client.update_client(request).await?.index;
             note_missing_namespaces(context, &client, &grants).await;
+            note_guest_grants(context, &client, &name).await;
             let document =
                 json!({"client": name.as_str(), "grants": grants.to_texts(), "index": index});
             context.output.result(document, &format!("the client {name} has the grants: {grants}"))
@@ -305,6 +306,18 @@ impl NewProfile {
                 let _removed = std::fs::remove_file(&staged);
                 saved.map(|()| path.display().to_string())
             }
+        }
+    }
+}
+
+async fn note_guest_grants(context: &Context, client: &Client, name: &Name) {
+    let Ok(clients) = client.list_clients().await else { return };
+    for listed in clients {
+        if listed.name == name.as_str() && !listed.guest_grants.is_empty() {
+            context.output.note(&format!(
+                "as a guest of clones, it keeps: {}",
+                listed.guest_grants.join(" ")
+            ));
         }
     }
 }

@@ -191,6 +191,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let client = context.default_client()?.with_timeout(timeout);
             let index =
                 client.set_file_store(&namespace, url.as_deref().unwrap_or_default()).await?;
+            if url.is_some() {
+                context
+                    .output
+                    .note("the store has the only copy of these files, and it is not encrypted");
+            }
             let shown =
                 format!("new files of {namespace} go to {}", url.as_deref().unwrap_or("the nodes"));
             context.output.result(
