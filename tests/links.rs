@@ -78,6 +78,15 @@ fn a_watch_with_a_slot_repeats_its_content_until_all_was_printed() {
 }
 
 #[test]
+fn a_forgotten_flag_does_not_end_the_limit_of_the_lag() {
+    let (_far, near) = far_and_near("default=own");
+    received(&near, "mirror create far:default copy --max-lag 1m");
+    fails(&near, "mirror create far:default copy", "usage");
+    received(&near, "mirror create far:default copy --max-lag 0s");
+    received(&near, "mirror create far:default copy");
+}
+
+#[test]
 #[ignore = "slow: make test-all"]
 fn a_mirror_has_only_the_rights_of_its_remote_and_survives_a_rotation() {
     let (far, mut near) = far_and_near("default=read");

@@ -304,6 +304,7 @@ pub async fn start_pushing(
     context: &Context,
     client: &Client,
     request: v1::StartLinkRequest,
+    accept_loss: bool,
     is_done: impl Fn(&v1::Link) -> bool,
 ) -> Result<v1::Link, Failure> {
     let remote = request.remote.clone();
@@ -314,7 +315,12 @@ pub async fn start_pushing(
     };
     // Such a mirror may already hold the only copy of records that were deleted since its start.
     let holds_history = request.keep_deleted;
-    let start = v1::StartPushRequest { remote: remote.clone(), link: Some(request), session: None };
+    let start = v1::StartPushRequest {
+        remote: remote.clone(),
+        link: Some(request),
+        accept_loss,
+        session: None,
+    };
     client.start_push(start).await?;
     let client = context.patient(client);
     let read_link = async || find_push(&client, &remote, &scope).await;

@@ -56,12 +56,15 @@ pub enum Verb {
     Create {
         #[command(flatten)]
         link: fetch::Arguments,
-        /// Make the source refuse writes while this mirror is further behind; at least 5s.
-        #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+        /// Make the source refuse writes while this mirror is further behind; at least 5s. 0s ends that.
+        #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
         max_lag: Option<Duration>,
         /// Keep in a pushed mirror every record that its collection deletes or lets expire.
         #[arg(long)]
         keep_deleted: bool,
+        /// Let such a mirror continue without the records that `mirror list` reports as lost.
+        #[arg(long, requires = "keep_deleted")]
+        accept_loss: bool,
         /// Do not wait until the mirror follows.
         #[arg(long)]
         no_wait: bool,
@@ -98,9 +101,12 @@ pub enum Verb {
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let (Target { target }, action) = match verb {
-        Verb::Create { link, max_lag, keep_deleted, no_wait } => {
+        Verb::Create { link, max_lag, keep_deleted, accept_loss, no_wait } => {
+            if max_lag.is_none() && !link.is_outgoing() {
+                require_no_lag_limit(context, &link.target).await?;
+            }
             let request = creation(&link, max_lag, keep_deleted)?;
-            return create(context, &link, request, no_wait).await;
+            return create(context, &link, request, accept_loss, no_wait).await;
         }
         Verb::List => return list(context).await,
         Verb::Drop { target, force } => return drop_link(context, &target.target, force).await,
@@ -189,10 +195,24 @@ fn creation(
     Ok(v1::StartLinkRequest { mirror: true, lag_ms_max, keep_deleted, ..arguments.request(far)? })
 }
 
+/// `mirror create` replaces all options, and a forgotten flag must not end the bound on lost writes.
+async fn require_no_lag_limit(context: &Context, target: &Scoped) -> Result<(), CliError> {
+    let link = match context.client_of(target.prefix.as_deref())?.link(&target.scope).await {
+        Err(failure) if failure.code == ratoon_client::Code::LinkNotFound => return Ok(()),
+        found => found?,
+    };
+    if link.lag_ms_max == 0 {
+        return Ok(());
+    }
+    let message = format!("{} has a --max-lag of {}", link.scope, text::seconds(link.lag_ms_max));
+    Err(CliError::usage(message, "pass it again, or end it with --max-lag 0s"))
+}
+
 async fn create(
     context: &Context,
     arguments: &fetch::Arguments,
     request: v1::StartLinkRequest,
+    accept_loss: bool,
     no_wait: bool,
 ) -> Result<(), CliError> {
     let is_done = |link: &v1::Link| {
@@ -201,8 +221,14 @@ async fn create(
     };
     let v1::StartLinkRequest { remote, scope, source, .. } = request.clone();
     let (link, what) = if arguments.is_outgoing() {
-        let link =
-            fetch::start_pushing(context, &context.default_client()?, request, is_done).await?;
+        let link = fetch::start_pushing(
+            context,
+            &context.default_client()?,
+            request,
+            accept_loss,
+            is_done,
+        )
+        .await?;
         (link, format!("{remote}:{scope} mirrors {source}"))
     } else {
         let client = context.client_of(arguments.target.prefix.as_deref())?;

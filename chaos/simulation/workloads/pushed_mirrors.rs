@@ -81,7 +81,12 @@ fn start(target: &str, overwrite: u64) -> v1::StartPushRequest {
         overwrite,
         ..Default::default()
     };
-    v1::StartPushRequest { remote: REMOTE.into(), link: Some(link), session: None }
+    v1::StartPushRequest {
+        remote: REMOTE.into(),
+        link: Some(link),
+        accept_loss: true,
+        session: None,
+    }
 }
 
 /// Sends the next command that the mirrors still need. Returns whether both are started.

@@ -44,7 +44,7 @@ const POLL_MS: u64 = LINK_HEARTBEAT_MS / 4;
 /// The pause of a mirror after a refusal. The backoff would not grow, because the polls in between succeed.
 const REFUSED_MS: u64 = 5_000;
 const LOST_FILE_HINT: &str = "at the source, upload the file again or run `ratoon backup repair`; to \
-                              skip the lost files, run the same `ratoon mirror create` again";
+                              skip the lost files, run the same `ratoon mirror create` with --accept-loss";
 
 /// What a push sends, and where to: the state of a node, or a restored backup.
 #[async_trait]

@@ -112,8 +112,11 @@ impl SinglePush {
         }
         let mut reporter = None;
         if has_row {
-            let start =
-                v1::StartPushRequest { remote: request.remote, link: Some(options), session: None };
+            let start = v1::StartPushRequest {
+                remote: request.remote,
+                link: Some(options),
+                ..Default::default()
+            };
             let request = Request { session: None, client: Some(principal), command: start.into() };
             let (started_index, _) = host.commit(request).await?;
             reporter = Some(Reporter::new(&host, &target, started_index, &push));

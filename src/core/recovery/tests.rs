@@ -199,8 +199,12 @@ fn a_pushed_mirror_follows_the_new_source_and_keeps_what_that_has_lost() {
             keep_deleted,
             ..Default::default()
         };
-        old.run(StartPushRequest { remote: "centre".into(), link: Some(link), session: None })
-            .unwrap();
+        old.run(StartPushRequest {
+            remote: "centre".into(),
+            link: Some(link),
+            ..Default::default()
+        })
+        .unwrap();
         old.machine.pass(10_000);
         let disk = Disk::of(&old, &[]);
         old.edit("a=lost c=lost");

@@ -13,7 +13,7 @@ fn archive() -> v1::StartLinkRequest {
 }
 
 fn start_push(options: v1::StartLinkRequest) -> v1::StartPushRequest {
-    v1::StartPushRequest { remote: "receiver".into(), link: Some(options), session: None }
+    v1::StartPushRequest { remote: "receiver".into(), link: Some(options), ..Default::default() }
 }
 
 fn following(options: v1::StartLinkRequest) -> (Cluster, Cluster) {
@@ -269,6 +269,7 @@ fn an_offline_site_counts_its_unsent_entries() {
 #[test]
 fn an_archive_skips_lost_files_only_when_told_and_only_once() {
     let (mut site, centre) = following(archive());
+    let accepting = v1::StartPushRequest { accept_loss: true, ..start_push(archive()) };
     for seed in [1, 2] {
         site.go_offline();
         site.write_file("lost", &noise(seed, 20_000));
@@ -276,13 +277,16 @@ fn an_archive_skips_lost_files_only_when_told_and_only_once() {
         site.write_file("whole", &noise(seed + 10, 600));
         site.edit(&format!("lost- whole- pruned={seed} pruned-"));
         // No loss was shown yet, so this accepts none.
-        site.run(start_push(archive())).unwrap();
+        site.run(accepting.clone()).unwrap();
         site.go_online(&centre);
         site.machine.pass(MINUTE_MS);
         assert_eq!(centre.link().state(), LinkState::Degraded);
-        assert!(site.pushed().failure.unwrap().hint.contains("mirror create"));
-
+        assert!(site.pushed().failure.unwrap().hint.contains("--accept-loss"));
         site.run(start_push(archive())).unwrap();
+        site.machine.pass(MINUTE_MS);
+        assert_eq!(site.pushed().state(), LinkState::Degraded);
+
+        site.run(accepting.clone()).unwrap();
         site.until(|| site.pushed().state() == LinkState::Following);
         assert_eq!(centre.shown(), format!("a=1 b=2 pruned={seed} whole=file(600)"));
     }

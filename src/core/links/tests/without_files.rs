@@ -27,7 +27,11 @@ fn every_kind_of_link_can_leave_files_out() {
             ("", true) => {
                 let link = Some(link.clone());
                 source
-                    .run(v1::StartPushRequest { remote: "receiver".into(), link, session: None })
+                    .run(v1::StartPushRequest {
+                        remote: "receiver".into(),
+                        link,
+                        ..Default::default()
+                    })
                     .unwrap();
             }
             _ => receiver.start_link(link.clone()),

@@ -14,7 +14,8 @@ fn create_archive() -> Command {
         keep_deleted: true,
         ..Default::default()
     };
-    StartPushRequest { remote: "centre".into(), link: Some(link), session: None }.into()
+    StartPushRequest { remote: "centre".into(), link: Some(link), accept_loss: true, session: None }
+        .into()
 }
 
 fn site_and_centre() -> (Cluster, Cluster) {

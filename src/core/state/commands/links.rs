@@ -113,7 +113,7 @@ pub fn start_push(request: v1::StartPushRequest) -> Result<Plan, DecodeError> {
     let action = if options.mirror { "create mirror" } else { "push" };
     let audit = Audit::data(action, format!("{} to {target}", options.source));
     Ok(sender().audit(audit).call(move |execution| {
-        execution.start_push(&target, options)?;
+        execution.start_push(&target, options, request.accept_loss)?;
         Ok(Reply::Started)
     }))
 }

@@ -135,7 +135,7 @@ fn changes_and_links() -> Vec<Row> {
         (change(LinkAction::Verify), "a=own, metered"),
         (internal::ReceivePage { scope: text(), ..Default::default() }.into(), "a=own, stores, metered"),
         (start("", true).into(), "a=own, metered, Data of clients: receive mirror <a/c>"),
-        (v1::StartPushRequest { remote: "r".into(), link: Some(start("", true)), session: None }.into(), "admin, Data of clients: create mirror <b/d to r:a/c>"),
+        (v1::StartPushRequest { remote: "r".into(), link: Some(start("", true)), ..Default::default() }.into(), "admin, Data of clients: create mirror <b/d to r:a/c>"),
         (v1::DropPushRequest { remote: "r".into(), scope: text(), session: None }.into(), "admin, Data of clients: drop link <r:a/c>"),
         (internal::ReportPush { remote: "r".into(), scope: text(), ..Default::default() }.into(), "admin"),
         (internal::LinkProgress { scope: text(), ..Default::default() }.into(), "a=own, metered"),

@@ -16,7 +16,7 @@
 //! without an expiry, so no resynchronisation can delete anything.
 //!
 //! An archive never skips a record by itself. It stops with a failure, and keeps its hold. The operator
-//! accepts the loss by starting it again while it shows that failure:
+//! starts it again with `accept_loss` while it shows that failure:
 //!
 //! | failure | cause | once accepted |
 //! |---|---|---|
@@ -190,7 +190,7 @@ impl Replay<'_> {
             self.scope
         );
         let hint = if position < self.hold.index {
-            "restore a newer backup of the mirror, or run the same `ratoon mirror create` again at \
+            "restore a newer backup of the mirror, or run the same `ratoon mirror create` with --accept-loss at \
              the source to continue without them"
         } else {
             "to continue without them, drop the mirror at its source, and create it again"

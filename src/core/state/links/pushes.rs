@@ -159,6 +159,7 @@ impl Execution<'_> {
         &mut self,
         target: &PushTarget,
         options: v1::StartLinkRequest,
+        accepts_loss: bool,
     ) -> Result<(), RequestError> {
         // This fails if there is no such remote.
         remote(&self.transaction, target.remote.as_str())?;
@@ -176,6 +177,7 @@ impl Execution<'_> {
                 let failure = old.failure.clone().map(failure_from_proto);
                 continue_mirror(target, old, &mut row)?;
                 if had_hold
+                    && accepts_loss
                     && let Some(hold) = &mut row.hold
                     && let Some(failure) = failure
                 {
