@@ -78,6 +78,16 @@ def test_both_releases_apply_many_kinds_of_commands_alike(lab):
     assert_packs_match_level(cluster)
 
 
+def test_no_new_command_reaches_the_old_nodes(lab):
+    cluster = lab.cluster(3, program=OLD)
+    roll(cluster, NEW, cluster.nodes[:1])
+    lead(cluster, cluster.nodes[0])
+    for command in ("revert prod@5", "namespace protect prod", "collection cancel prod/items", "namespace quota pr-* 1MiB"):
+        refused = cluster.using(NEW).run(command, at(cluster.nodes[0]))
+        assert "feature level" in refused.stderr, refused
+    assert_replicas_equal(cluster)
+
+
 def test_a_cluster_goes_up_down_and_up_again(lab):
     """etcd #13514."""
     cluster, records = lab.cluster(3, program=OLD), {}

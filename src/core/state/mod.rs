@@ -97,7 +97,7 @@ use crate::types::{
 };
 
 pub use access_tokens::require_restrictable;
-pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
+pub use commands::{Plan, PlannedRequest, admit, plan_request, require_level, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
 pub use feature_level::{load_supported, require_supported};

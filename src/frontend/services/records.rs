@@ -4,7 +4,7 @@ use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, keys_from, moment_from};
 use ratoon_core::state::{admit, read};
 use ratoon_core::types::{
-    self, CLUSTER_LOCKS, Code, Command, Consistency, DeleteRange, Failure, HistoryOptions, Index,
+    self, Code, Command, Consistency, DeleteRange, Failure, HistoryOptions, Index,
     RegisteredClient, Reply, Right, ScanOptions,
 };
 
@@ -20,19 +20,6 @@ pub(crate) struct RecordsService {
 }
 
 impl RecordsService {
-    /// Below their level, commands on locks must not reach the log: a node of an older release would halt.
-    async fn require_locks(&self) -> Result<(), Failure> {
-        // Only a level that is too low may be out of date.
-        for consistency in [Consistency::Stale { min_index: 0 }, Consistency::Linearizable] {
-            let state = self.handle.view(consistency).await?;
-            if read::feature_level(state.view.as_ref())? >= CLUSTER_LOCKS {
-                return Ok(());
-            }
-        }
-        let message = format!("locks need feature level {CLUSTER_LOCKS}");
-        Err(Failure::new(Code::Incompatible, message).hint("run `ratoon upgrade finalize`"))
-    }
-
     /// The current log index, if the range contains no records. None: it has some, or there are too
     /// many rows to tell.
     async fn is_empty_since(
@@ -123,7 +110,6 @@ impl Records for RecordsService {
         client: Caller,
         request: AcquireLockRequest,
     ) -> Result<AcquireLockResponse, Failure> {
-        self.require_locks().await?;
         let (fence, _) = execute(&self.handle, &client, request).await?;
         Ok(AcquireLockResponse { fence })
     }
@@ -133,7 +119,6 @@ impl Records for RecordsService {
         client: Caller,
         request: RenewLockRequest,
     ) -> Result<RenewLockResponse, Failure> {
-        self.require_locks().await?;
         let (index, _) = execute_command(&self.handle, &client, None, request.into()).await?;
         Ok(RenewLockResponse { index })
     }
@@ -143,7 +128,6 @@ impl Records for RecordsService {
         client: Caller,
         request: ReleaseLockRequest,
     ) -> Result<ReleaseLockResponse, Failure> {
-        self.require_locks().await?;
         let (index, _) = execute(&self.handle, &client, request).await?;
         Ok(ReleaseLockResponse { index })
     }
