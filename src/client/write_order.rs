@@ -31,7 +31,7 @@ pub(super) struct WriteOrder {
 /// The claim of a caller to send a write.
 pub(super) struct Ticket {
     places: Arc<Places>,
-    /// One signal for each queue in which the write was not at the front.
+    /// One signal for each queue in which the write was not at the front, and for each earlier orphan.
     awaited: Vec<CancellationToken>,
 }
 
@@ -81,6 +81,11 @@ impl WriteOrder {
             stages.push((key, number));
             awaited.extend(stage.start.clone());
         }
+        // A cancelled put must not follow the next write of its caller, whatever key that has.
+
+        let mut orphans = self.orphans.lock();
+        orphans.retain(|orphan| !orphan.is_cancelled());
+        awaited.extend(orphans.iter().cloned());
         let places = Places { order: self.clone(), stages, orphan: OnceLock::new() };
         Ticket { places: Arc::new(places), awaited }
     }
@@ -219,6 +224,7 @@ mod tests {
     fn a_cancelled_put_holds_back_later_writes_while_its_group_sends_it() {
         let order = Arc::<WriteOrder>::default();
         let in_group = order.enqueue(&[put("a")]).share();
+        assert!(!order.enqueue(&[put("b")]).is_at_front());
         let later = order.enqueue(&[put("a")]);
         assert!(!later.is_at_front() && order.orphans_ended().now_or_never().is_none());
         drop(in_group);

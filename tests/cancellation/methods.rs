@@ -1,7 +1,7 @@
 //! A trial for each asynchronous method of the client library.
 
 use futures::StreamExt;
-use ratoon_api::files::Meter;
+use ratoon_api::files::{Chunk, Meter};
 
 use super::*;
 
@@ -175,6 +175,7 @@ fn streams_and_handles() -> Vec<Method> {
         ("Download::next_chunks", |trial| Box::pin(download_chunks(trial))),
         ("FileWriter::write", |trial| Box::pin(write_file(trial))),
         ("FileWriter::finish", |trial| Box::pin(finish_file(trial))),
+        ("Upload::add", |trial| Box::pin(add_chunks(trial))),
         ("Upload::flush", |trial| Box::pin(flush(trial))),
         ("Upload::copy", |trial| Box::pin(copy(trial))),
         ("Lock::release", |trial| Box::pin(release(trial))),
@@ -298,6 +299,18 @@ async fn finish_file(trial: &Trial) {
     let mut writer = FileWriter::default();
     writer.write(&mut upload, &content()).await.unwrap();
     trial.cancel(writer.finish(&mut upload, File::default())).await;
+}
+
+async fn add_chunks(trial: &Trial) {
+    let mut upload = slow_upload(trial);
+    let adding = async {
+        for piece in content().chunks(upload.chunk_bytes) {
+            let is_list = false;
+            upload.add(Chunk::new(Bytes::copy_from_slice(piece), is_list).unwrap()).await.unwrap();
+        }
+    };
+    let added = trial.cancel(adding).await;
+    assert_eq!(upload.flush().await.is_ok(), added.is_some());
 }
 
 async fn flush(trial: &Trial) {

@@ -220,8 +220,11 @@ async fn write_lines(
             let line = sink::line(record, format)?;
             if record.file().is_some() {
                 writer.write(&std::mem::take(&mut lines)).await?;
-                let mut file =
-                    source.client.read_file(&source.collection, record, &source.moment)?;
+                let mut file = source.client.read_file(
+                    &source.collection,
+                    record,
+                    &pinned(&source.moment, page.index),
+                )?;
                 while let Some(chunks) = file.next_chunks().await? {
                     writer.write(&file_lines::encode(&chunks)).await?;
                 }
@@ -236,6 +239,11 @@ async fn write_lines(
     }
     pages.close().await;
     Ok(counts)
+}
+
+/// The moment of a page. Its files must be read there, even if they have been replaced since.
+fn pinned(moment: &Moment, index: u64) -> Moment {
+    if *moment == Moment::Now { Moment::Index(index) } else { moment.clone() }
 }
 
 /// Fails unless every key can be a file below `root`.
@@ -316,7 +324,7 @@ async fn copy(
                 let bytes = record.key.len() as u64 + record.content_bytes();
                 let file = record
                     .file()
-                    .map(|_| client.read_file(&collection, &record, &moment))
+                    .map(|_| client.read_file(&collection, &record, &pinned(&moment, page.index)))
                     .transpose()?;
                 if matches!(sink, Sink::Tree(..)) {
                     if is_root_marker(&record.key, &prefix) && record.content_bytes() == 0 {

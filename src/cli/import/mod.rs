@@ -145,7 +145,7 @@ struct Prepared {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let preparing = context.cancellation.run_until_cancelled(prepare(context, &arguments));
-    let cancelled = || Failure::new(Code::Cancelled, "it was cancelled; nothing was changed");
+
     let prepared = preparing.await.ok_or_else(cancelled)??;
     let collection = &arguments.target.collection;
     let started = Instant::now();
@@ -215,7 +215,8 @@ impl Prepared {
             create(&self.client, collection).await?;
         }
         let upload = context.patient(&self.client).upload(&collection.namespace);
-        files::upload_exported(&self.checked.input, upload).await?;
+        let uploading = files::upload_exported(&self.checked.input, upload);
+        context.cancellation.run_until_cancelled(uploading).await.ok_or_else(cancelled)??;
         let mode = self.options.mode;
         if mode == Mode::Batches
             && let Some(replacement) = &self.options.replace
@@ -273,6 +274,10 @@ impl Prepared {
         // Any key shows whether the collection accepts writes of this client.
         dry_run::refusal_of_write(&self.client, &Write::delete(collection, "any")).await
     }
+}
+
+fn cancelled() -> Failure {
+    Failure::new(Code::Cancelled, "it was cancelled; nothing was changed")
 }
 
 /// Names the flag that helps.

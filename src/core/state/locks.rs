@@ -147,6 +147,7 @@ impl Execution<'_> {
         {
             return Err(held(name));
         }
+        self.require_unprotected(&name.collection.namespace)?;
         // From now on, the guards and renewals of its holder fail.
         self.write(&[Write::delete(&name.collection, name.key.clone())].into())?;
         Ok(())

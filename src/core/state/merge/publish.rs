@@ -46,7 +46,10 @@ impl Execution<'_> {
             changed += self.publish_addition(merge, addition, &target)?;
         }
         self.record_arrangement(merge, &target)?;
-        self.require_one_place(&target)?;
+        // A revert can give a single collection another name.
+        let keeps_names = merge.rearrangements.is_empty();
+        let changed_scope = if keeps_names { target.clone() } else { (&target.namespace).into() };
+        self.require_one_place(&changed_scope)?;
         if merge.kind() == Kind::Update && target.name.is_none() {
             let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
             row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());
