@@ -80,6 +80,13 @@ impl Execution<'_> {
         self.delete_pending(&mut removed);
         self.leave_publications(purge.layer, &removed.of_publications)?;
         self.collect_expiries(purge.layer, &mut layer, &keys, &decisions, &deletions)?;
+        if pass.everything
+            && layer.stored.has_expiry
+            && let Some(lost_to) = self.trim_expiries(purge.layer, &mut layer, Index::MAX)?
+        {
+            let slots = Slots::load(&self.transaction)?;
+            self.mark_lost_slots(&slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
+        }
         let has_ended = purge.to.is_empty()
             && !(pass.everything
                 && first_to_trim(&self.transaction, purge.layer, &layer)?.is_some());

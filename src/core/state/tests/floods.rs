@@ -51,7 +51,7 @@ const OF_METADATA: [(&str, Flood); 5] = [
 
 /// One namespace reaches its limit of collections before its allowance, so several share a quota.
 fn create_in_many_namespaces(replica: &mut Replica, round: &str) -> Result<Reply, Failure> {
-    let namespace = match round.parse::<usize>().unwrap() / 500 {
+    let namespace = match round.parse::<usize>().unwrap() / 100 {
         0 => "default".to_owned(),
         later => format!("default{later}"),
     };
