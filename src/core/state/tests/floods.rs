@@ -51,11 +51,13 @@ const OF_METADATA: [(&str, Flood); 5] = [
 
 /// One namespace reaches its limit of collections before its allowance, so several share a quota.
 fn create_in_many_namespaces(replica: &mut Replica, round: &str) -> Result<Reply, Failure> {
-    let namespace = match round.parse::<usize>().unwrap() / 100 {
+    const PER_NAMESPACE: usize = 100;
+    let round: usize = round.parse().unwrap();
+    let namespace = match round / PER_NAMESPACE {
         0 => "default".to_owned(),
         later => format!("default{later}"),
     };
-    if read::require_namespace(&replica.view(), &name(&namespace)).is_err() {
+    if round > 0 && round.is_multiple_of(PER_NAMESPACE) {
         replica.run(set_quota("default*", QUOTA_BYTES as u64))?;
         replica.run(Command::create_namespace(name(&namespace)))?;
     }
