@@ -220,7 +220,7 @@ fn a_mirror_counts_the_content_of_files_and_says_what_it_waits_for() {
             assert_eq!(arrived > 4 * MIB as u64, is_files, "the record has arrived first");
             let shown = near.script("ratoon mirror list").stdout;
             assert!(shown.contains(&format!("waits for {note}")), "{shown}");
-            assert_eq!(shown.contains("of about 24.00 MiB received"), is_files, "{shown}");
+            assert!(shown.contains("of about 24.00 MiB received"), "{shown}");
             route.proxy.limit(if is_files { 0 } else { 2 * MIB as u64 });
         }
         let link = timeout(DEADLINE, route.wait_for(|link| link.source_index > 0)).await.unwrap();
