@@ -207,7 +207,10 @@ impl Node<'_> {
         }
         // Such a node gets its state by a repair.
         let is_damaged = status.integrity.as_ref().is_some_and(|found| !found.damage.is_empty());
-        match status.transfers.iter().find(|transfer| transfer.finished_unix_ms == 0) {
+        let mut running = status.transfers.iter().filter(|transfer| transfer.finished_unix_ms == 0);
+        // An attempt that fails before its first byte must not end the alarm.
+        match running.find(|transfer| transfer.done_bytes > 0 || !transfer.stall_reason.is_empty())
+        {
             Some(transfer) if transfer.stall_reason.is_empty() => {}
             Some(transfer) => {
                 let stalled = self.own(
