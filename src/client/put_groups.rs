@@ -336,7 +336,10 @@ mod tests {
         for (first_attempt, sizes) in cases {
             let (client, node) = scripted_client(&[first_attempt]).await;
             let _other_put = client.put_groups.in_flight.enter();
-            let given_up = join(&client, "a");
+            // Its caller keeps the ticket while it waits. Otherwise the next write would wait for an orphan.
+            let ticket = client.write_order.enqueue(&[put("a")]);
+            let answer = client.join_group(&put("a").collection, (&put("a")).into(), &ticket);
+            let given_up = (ticket, answer);
             let give_up_at_arrival = async {
                 while node.batch_sizes().is_empty() {
                     tokio::task::yield_now().await;
