@@ -32,13 +32,13 @@ pub struct Contents {
 /// A collection in whose log the entry may be.
 pub struct Candidate {
     member: Member,
-    is_dropped: bool,
+    dropped_index: Option<Index>,
 }
 
 /// The entry in the log of one collection.
 struct Logged {
     member: Member,
-    is_dropped: bool,
+    dropped_index: Option<Index>,
     entry: LogEntry,
     given_name: String,
 }
@@ -46,10 +46,10 @@ struct Logged {
 pub fn candidates(view: &dyn View, scope: &Scope) -> Result<Vec<Candidate>, RequestError> {
     let present = members(view, scope, Index::MAX)?
         .into_iter()
-        .map(|(member, _)| Candidate { member, is_dropped: false });
+        .map(|(member, _)| Candidate { member, dropped_index: None });
     let dropped = dropped_members(view, scope)?
         .into_iter()
-        .map(|(member, _)| Candidate { member, is_dropped: true });
+        .map(|(member, index)| Candidate { member, dropped_index: Some(index) });
     Ok(present.chain(dropped).collect())
 }
 
@@ -63,14 +63,14 @@ pub fn reversals(
 ) -> Result<Vec<Reversal>, RequestError> {
     let mut found = Vec::new();
     let mut siblings = 0;
-    for Candidate { member, is_dropped } in candidates {
+    for Candidate { member, dropped_index } in candidates {
         let key = Key::Log { collection_id: member.id, index };
         let Some(row) = rows::message::<LogRow>(view, &key)? else { continue };
         let mut entry = row.entry.unwrap_or_default();
         // Earlier feature levels have not marked their additions.
         entry.added |= catalog::newest_descriptor(view, member.id)?.created.index == index;
         siblings = row.siblings;
-        found.push(Logged { member, is_dropped, entry, given_name: row.given_name });
+        found.push(Logged { member, dropped_index, entry, given_name: row.given_name });
     }
     if found.is_empty() {
         let message = format!("the log of {scope} has no change at index {index}");
@@ -94,11 +94,13 @@ impl Logged {
     fn sides(&self, view: &dyn View) -> Result<Sides, RequestError> {
         let Logged { member, entry, given_name, .. } = self;
         let mut sides = Sides { base: None, ours: None, theirs: None };
-        if !entry.dropped {
+        // A collection that was restored and dropped again no longer has the content that the entry dropped.
+        let is_dropped_later = self.dropped_index.is_some_and(|index| index > entry.index);
+        if !entry.dropped || is_dropped_later {
             let name = if given_name.is_empty() { member.name.name.as_str() } else { given_name };
             sides.base = Some(name.to_owned());
         }
-        if !self.is_dropped {
+        if self.dropped_index.is_none() {
             let is_written = is_changed_since(view, member.id, entry.index)?;
             sides.ours = Some(Side { member: member.clone(), is_written });
         }
@@ -107,7 +109,7 @@ impl Logged {
             let name = CollectionName::parse(member.name.namespace.as_str(), name)?;
             sides.theirs = Some(Side {
                 member: Member { name, id: member.id },
-                is_written: entry.changed > 0,
+                is_written: entry.changed > 0 || entry.dropped,
             });
         }
         Ok(sides)
@@ -120,7 +122,7 @@ impl Logged {
         }
         let has_written = entry.changed > 0 && !entry.added && !entry.dropped;
         let contents =
-            if has_written && !self.is_dropped { Some(self.contents(view)?) } else { None };
+            if has_written && self.dropped_index.is_none() { Some(self.contents(view)?) } else { None };
         Ok(Reversal { decision, contents })
     }
 

@@ -3,7 +3,7 @@
 use ratoon_api::diff::CollectionChanges;
 
 use crate::kv::Family;
-use crate::proto::failure_from_proto;
+use crate::proto::{failure_from_proto, v1};
 use crate::state::key::BRANCH_BASE;
 use crate::state::read::{self, Against, DiffOptions, Direction};
 use crate::state::testing::*;
@@ -226,6 +226,21 @@ fn a_drop_conflicts_only_with_writes_that_its_side_has_never_received() {
         change(&mut replica, "pr", "drop a");
         assert_eq!(replica.run(merge(OnConflict::Refuse, 0)).is_err(), is_conflict);
     }
+}
+
+#[test]
+fn a_branch_from_a_tag_has_not_received_the_writes_after_that_tag() {
+    let mut replica = branched(Replica::new());
+    replica.run(Command::purge_namespace(name("pr"))).unwrap();
+    let namespace = "shop".into();
+    replica.run(v1::CreateTagRequest { namespace, tag: "v1".into(), ..Default::default() }).unwrap();
+    change(&mut replica, "shop", "put a k=2");
+    replica.run_steps_after(DAY_MS);
+    replica.run(Command::clone_namespace(name("shop"), name("pr"), Moment::Tag(name("v1")))).unwrap();
+    replica.run(Command::drop_tag(collection("shop/a"), name("v1"))).unwrap();
+    change(&mut replica, "pr", "drop a");
+    let refusal = replica.run(merge(OnConflict::Refuse, 0)).unwrap_err();
+    assert!(refusal.message.ends_with("shop has changed it"), "{refusal:?}");
 }
 
 #[test]

@@ -64,6 +64,7 @@ fn what_was_changed_again_later_is_a_conflict_of_the_revert() {
         ("rename a c", "rename c d", "conflict d", Some("b(k=b) d(k=a)"), Some(START)),
         ("put a k=2, put b k=2", "drop a", "conflict a", Some("b(k=b)"), None),
         ("drop a", "create a", "conflict a", None, None),
+        ("drop a", "undrop a, put a k=2, drop a", "conflict a", Some("b(k=b)"), Some("a(k=2) b(k=b)")),
     ];
     for (steps, later, expected_diff, if_ours, if_theirs) in table {
         let (mut replica, index) = merged(steps, 0);
