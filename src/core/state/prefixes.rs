@@ -168,17 +168,29 @@ impl Execution<'_> {
     /// Fails if a prefix now has two places. Call it after this entry has given a collection its
     /// name, or has published records in the scope.
     pub fn require_one_place(&self, changed: &Scope) -> Result<(), RequestError> {
+        let name = changed.collection().unwrap_or_else(|| root_of(&changed.namespace));
+        self.require_one_place_each(&changed.namespace, vec![name])
+    }
+
+    /// The same for some collections of a namespace. The check of other prefixes could fail for
+    /// lack of budget, so they are left alone unless the root has changed.
+    pub fn require_one_place_each(
+        &self,
+        namespace: &Name,
+        changed: Vec<CollectionName>,
+    ) -> Result<(), RequestError> {
         if self.state.feature_level() < BOUNDED_NAMESPACES {
             return Ok(());
         }
-        let root_name = root_of(&changed.namespace);
+        let root_name = root_of(namespace);
         let Some(root) = self.find::<CollectionEntry>(&Key::Collection(root_name.clone()))? else {
             return Ok(());
         };
         let root = self.current_read_view(root.collection_id)?;
-        let prefixes = match changed.collection() {
-            Some(name) if name != root_name => vec![name],
-            _ => read::collection_names(&self.transaction, &changed.namespace)?,
+        let prefixes = if changed.contains(&root_name) {
+            read::collection_names(&self.transaction, namespace)?
+        } else {
+            changed
         };
         let mut budget = PROOF_BUDGET;
         for prefix in prefixes.iter().filter(|prefix| !is_reserved(&prefix.name)) {

@@ -4,16 +4,28 @@ use crate::codec::stored::{Applied, Commit, MergeBase, Retention};
 use crate::proto::collection_from;
 use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart};
 use crate::proto::v1::{self, LogEntry, log_entry::Kind};
-use crate::types::{CollectionId, Scope};
+use crate::types::{CollectionId, CollectionName, Scope};
 
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
+use crate::state::prefixes::ROOT_COLLECTION;
 use crate::state::read::read_view::ReadView;
 use crate::state::write::Values;
 use crate::state::{catalog, rows};
 
 impl Merge {
+    /// The names that it gives to added, restored and renamed collections.
+    fn new_names(&self, target: &Scope) -> Result<Vec<CollectionName>, RequestError> {
+        let added = self.additions.iter().map(|addition| &addition.from);
+        let rearranged = self.rearrangements.iter().map(|step| &step.after);
+        let mut names = Vec::new();
+        for name in added.chain(rearranged).filter(|name| name.is_some()) {
+            names.push(target.with_name(collection_from(name.clone())?.name));
+        }
+        Ok(names)
+    }
+
     /// The entry for the log of one target.
     fn entry_for(
         &self,
@@ -34,22 +46,25 @@ impl Execution<'_> {
         merge: &mut Merge,
         unstaged: Vec<Values>,
     ) -> Result<(), RequestError> {
-        let target = merge.status_mut().target.parse()?;
+        let target: Scope = merge.status_mut().target.parse()?;
         self.recheck_rearrangements(merge)?;
         self.share_unwritten(merge)?;
         let mut changed = 0;
+        let mut placed = merge.new_names(&target)?;
         for (part, values) in merge.parts.iter().zip(&unstaged) {
-            changed += self.publish_part(merge, part, values)?;
+            let written = self.publish_part(merge, part, values)?;
+            let name = collection_from(part.target.clone())?;
+            if written > 0 && name.name.as_str() == ROOT_COLLECTION {
+                placed.push(name);
+            }
+            changed += written;
         }
         changed += self.rearrange(merge)?;
         for addition in &merge.additions {
             changed += self.publish_addition(merge, addition, &target)?;
         }
         self.record_arrangement(merge, &target)?;
-        // A revert can give a single collection another name.
-        let keeps_names = merge.rearrangements.is_empty();
-        let changed_scope = if keeps_names { target.clone() } else { (&target.namespace).into() };
-        self.require_one_place(&changed_scope)?;
+        self.require_one_place_each(&target.namespace, placed)?;
         if merge.kind() == Kind::Update && target.name.is_none() {
             let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
             row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());

@@ -1,6 +1,8 @@
 //! The places of S3 prefixes, and the limit of a namespace's collections.
 
-use crate::limits::{NAMESPACE_COLLECTIONS_MAX, PREFIX_COLLECTIONS_MAX};
+use crate::limits::{
+    MIB, NAMESPACE_COLLECTIONS_MAX, PREFIX_COLLECTIONS_MAX, SCAN_PAGE_READ_BYTES_MAX,
+};
 use crate::proto::internal::v1::{PlacePrefix, ReceivePage, Upload};
 use crate::proto::v1;
 use crate::state::links::UploadPages;
@@ -166,6 +168,24 @@ fn no_command_gives_the_root_objects_that_a_collection_would_hide() {
     let in_steps = replica.begin_merge(reset(1));
     assert_refused(replica.finish_merge(in_steps), Code::InvalidName);
     replica.assert_shows("s3.root", "");
+}
+
+#[test]
+fn deleted_objects_of_the_root_do_not_block_the_merge_of_other_collections() {
+    let mut replica = Replica::new();
+    replica.run(create("s3.root")).unwrap();
+    // Each prefix fits the budget of a check, but both together do not.
+    let value = "x".repeat(MIB);
+    for prefix in ["p", "q"] {
+        for number in 0..=SCAN_PAGE_READ_BYTES_MAX / 2 / MIB as u64 {
+            replica.edit("s3.root", &format!("{prefix}/{number}={value}"));
+            replica.edit("s3.root", &format!("{prefix}/{number}-"));
+        }
+        replica.run(create(prefix)).unwrap();
+    }
+    branch(&mut replica, "default", "lab");
+    replica.edit("lab/p", "k=1");
+    replica.run(merge("lab", OnConflict::Refuse)).unwrap();
 }
 
 #[test]
