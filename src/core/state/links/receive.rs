@@ -28,7 +28,7 @@ use crate::limits::{
 };
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Epoch, Link, Page, SourceCollection, WantedRange};
-use crate::proto::{decode_bounded, failure_to_proto, settings_from};
+use crate::proto::{decode_fields, failure_to_proto, settings_from};
 use crate::types::{
     CloneCollection, ClusterId, Code, Failure, Moment, Name, OPTIONAL_FILES, Right, Scope,
     SettingsChange, validate_content_type, validate_key, validate_value,
@@ -47,6 +47,8 @@ use crate::state::read::feed::cursor_after;
 const WANTED_BYTES_MAX: usize = 128 * KIB;
 /// The same for the ranges that one page invalidates, because each is compared with all wanted ones.
 const INVALIDATED_RANGES_MAX: usize = 256;
+/// The last field of a page that release 0.3.0 knows. All replicas must skip the same fields.
+const LEVEL_2_PAGE_FIELD_MAX: u32 = 20;
 /// The work of comparing two ranges.
 const COMPARISON_COST_BYTES: usize = 4;
 
@@ -116,7 +118,9 @@ impl Execution<'_> {
         page: &Bytes,
         age_ms: u64,
     ) -> Result<(), RequestError> {
-        let page: Page = decode_bounded("page", page.clone())?;
+        let has_new_fields = self.state.feature_level() >= OPTIONAL_FILES;
+        let number_max = if has_new_fields { u32::MAX } else { LEVEL_2_PAGE_FIELD_MAX };
+        let page: Page = decode_fields("page", page.clone(), number_max)?;
         // Every page has the hash of the catalog, but most omit the catalog itself.
         let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
@@ -219,9 +223,7 @@ impl Execution<'_> {
             link.wanted.clear();
         }
         link.note_position(page);
-        if self.state.feature_level() >= OPTIONAL_FILES {
-            link.source_file_bytes = page.source_file_bytes;
-        }
+        link.source_file_bytes = page.source_file_bytes;
         // Ranges of the last kind, `Verify`, are a periodic check that does not delay a
         // publication.
         let is_complete = page.caught_up && !link.wants_before(Kind::Verify);

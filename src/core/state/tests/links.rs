@@ -477,6 +477,25 @@ fn a_group_does_not_hide_the_fields_after_it() {
     assert!(decode_bounded::<Page>("page", bytes.into()).is_err());
 }
 
+#[test]
+fn below_level_3_a_page_is_applied_whatever_its_newer_fields_contain() {
+    let mut replica = Replica::at_level(2);
+    replica.run(Command::create_collection(collection("c"))).unwrap();
+    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
+    replica.run(Command::set_remote(remote, false)).unwrap();
+    replica.run(start("m", "c", 0)).unwrap();
+    replica.follow("m").unwrap();
+    replica.edit("c", "a=1");
+    let request = replica.link("m").1.unwrap();
+    let page = links::read_pages(&replica.view(), &request, replica.clock_ms).unwrap().remove(0);
+    let mut crafted = page.encode_to_vec();
+    for number in 21..100 {
+        prost::encoding::string::encode(number, &"no number".to_owned(), &mut crafted);
+    }
+    replica.receive("m", &crafted).unwrap();
+    replica.assert_shows("m", "a=1");
+}
+
 mod fuzz {
     use super::*;
 
