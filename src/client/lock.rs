@@ -15,7 +15,7 @@ use ratoon_api::types::{
     Code, CollectionName, Consistency, Failure, Index, LockName, LockTtl, Retry, Write,
 };
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::call::Kind;
@@ -27,6 +27,8 @@ const RENEWALS_PER_TTL: u32 = 4;
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 const RENEWAL_ATTEMPT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Timers stop while the machine is suspended, so the holder compares its clocks this often.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Each attempt to acquire a lock is a log entry, so the pauses of a long wait grow to this.
 const WAITING_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -227,20 +229,32 @@ impl Holder {
     }
 
     async fn renew_until_lost(&self) {
+        let expiry = async {
+            while !self.time_left().is_zero() {
+                sleep(self.time_left().min(CLOCK_CHECK_INTERVAL)).await;
+            }
+        };
+        tokio::select! {
+            () = expiry => {}
+            () = self.renew_until_refused() => {}
+        }
+    }
+
+    async fn renew_until_refused(&self) {
         let mut hasty = self.target.clone();
         hasty.client.options.timeout = RENEWAL_TIMEOUT;
         hasty.client.options.attempt_timeout = RENEWAL_ATTEMPT;
         let interval = Duration::from_millis(self.target.ttl.ms()) / RENEWALS_PER_TTL;
         let mut pause = interval.saturating_sub(self.renewed.lock().elapsed());
         loop {
-            let renewal = async {
-                sleep(pause).await;
-                self.renew(&hasty).await
-            };
-            pause = match timeout(self.time_left(), renewal).await {
-                Ok(Ok(())) => interval,
-                Ok(Err(failure)) if failure.retry != Retry::Never => RETRY_PAUSE,
-                Ok(Err(_)) | Err(_) => return,
+            sleep(pause).await;
+            if self.time_left().is_zero() {
+                return;
+            }
+            pause = match self.renew(&hasty).await {
+                Ok(()) => interval,
+                Err(failure) if failure.retry != Retry::Never => RETRY_PAUSE,
+                Err(_) => return,
             };
         }
     }
@@ -289,5 +303,30 @@ fn unless_refused<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
         Ok(answer) => Ok(Some(answer)),
         Err(failure) if failure.code == Code::ConditionFailed => Ok(None),
         Err(failure) => Err(failure),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::tests::{Trust, users};
+
+    #[tokio::test]
+    async fn a_holder_gives_up_when_its_machine_wakes_from_a_long_suspension() {
+        let hour = Duration::from_secs(3_600);
+        let profile = Trust::new().profile(&["127.0.0.1:1".parse().unwrap()]);
+        let target = Target {
+            client: Client::connect(&profile).unwrap(),
+            name: LockName::new(users(), "cron".into()).unwrap(),
+            ttl: LockTtl::from_ms(hour.as_millis() as u64).unwrap(),
+        };
+        let renewed = Mutex::new(Stopwatch::start());
+        let lost = CancellationToken::new();
+        let holder = Holder { target, form: Form::Cluster, fence: 1, renewed, lost };
+        let mut renewing = std::pin::pin!(holder.renew_until_lost());
+        assert!(futures::poll!(&mut renewing).is_pending());
+        holder.renewed.lock().time_of_day -= 2 * hour;
+        tokio::time::timeout(Duration::from_secs(60), renewing).await.unwrap();
     }
 }
