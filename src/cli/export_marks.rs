@@ -1,10 +1,27 @@
-//! The first and the last line of `export --format jsonl`.
+//! Marks both ends of `export --format jsonl`.
 //!
-//! A stream of lines that breaks off looks like a shorter one. So an export marks both of its ends, and an import
-//! refuses a beginning without an end. Files from earlier releases and other programs have neither mark.
+//! A stream of lines that breaks off looks like a shorter one. So the first line of an export begins with a
+//! tab, its last line ends with one, and an import refuses a beginning without an end:
+//!
+//! ```text
+//! \t{"key":"a",...}
+//! {"key":"b",...}\t
+//! ```
+//!
+//! JSON ignores white space, so earlier releases and other programs read a marked export as before. They
+//! would refuse or misread an extra line or field. Their own files have no marks.
 
-pub const BEGIN: &[u8] = b"{\"ratoon_export\":\"begin\"}\n";
-pub const END: &[u8] = b"{\"ratoon_export\":\"end\"}\n";
+use crate::format::Format;
+
+const MARK: &[u8] = b"\t";
+
+/// Adds the marks to the lines of one export. It holds back each newline until it knows what follows.
+pub enum Marker {
+    /// The format has no marks.
+    Off,
+    BeforeFirstLine,
+    AfterLine,
+}
 
 /// The marks of one input. It may consist of several exports.
 #[derive(Default)]
@@ -13,17 +30,38 @@ pub struct Marks {
     ended: u64,
 }
 
-impl Marks {
-    /// Counts a line if it is a mark, and returns whether it is.
-    pub fn count(&mut self, line: &[u8]) -> bool {
-        if line == BEGIN.trim_ascii_end() {
-            self.begun += 1;
-        } else if line == END.trim_ascii_end() {
-            self.ended += 1;
-        } else {
-            return false;
+impl Marker {
+    pub fn of(format: Format) -> Marker {
+        if format == Format::Jsonl { Marker::BeforeFirstLine } else { Marker::Off }
+    }
+
+    /// What to write instead of some whole lines.
+    pub fn mark(&mut self, lines: Vec<u8>) -> Vec<u8> {
+        let Some(unfinished) = lines.strip_suffix(b"\n") else { return lines };
+        let before = match self {
+            Marker::Off => return lines,
+            Marker::BeforeFirstLine => MARK,
+            Marker::AfterLine => b"\n",
+        };
+        *self = Marker::AfterLine;
+        [before, unfinished].concat()
+    }
+
+    /// What to write after all lines.
+    pub fn end(self) -> &'static [u8] {
+        match self {
+            Marker::Off => b"",
+            Marker::BeforeFirstLine => b"\t\t\n",
+            Marker::AfterLine => b"\t\n",
         }
-        true
+    }
+}
+
+impl Marks {
+    pub fn count(&mut self, line: &[u8]) {
+        let rest = line.strip_prefix(MARK);
+        self.begun += u64::from(rest.is_some());
+        self.ended += u64::from(rest.unwrap_or(line).ends_with(MARK));
     }
 
     pub fn are_present(&self) -> bool {

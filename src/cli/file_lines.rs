@@ -39,7 +39,7 @@ pub fn encode(chunks: &[Chunk]) -> Vec<u8> {
 
 /// Whether a line has the content of a file instead of a record.
 pub fn is_content(line: &[u8]) -> bool {
-    line.starts_with(br#"{"file_"#)
+    line.trim_ascii_start().starts_with(br#"{"file_"#)
 }
 
 /// Uploads the content in an export, and ignores its other lines. It blocks.

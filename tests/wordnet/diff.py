@@ -13,8 +13,6 @@ def load(path):
     with open(path, encoding="utf-8") as lines:
         for line in lines:
             record = json.loads(line)
-            if "ratoon_export" in record:
-                continue
             assert record["key"] not in records, "a key was exported twice"
             records[record["key"]] = record["value"]
     return records

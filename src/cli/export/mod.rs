@@ -27,7 +27,8 @@ use super::format::Format;
 use super::location::{self, Location};
 use super::progress::Progress;
 use super::text::{self, Listing};
-use super::{export_marks, file_lines, object, parse};
+use super::export_marks::Marker;
+use super::{file_lines, object, parse};
 use ratoon_api::diff::directory_of_marker;
 use ratoon_api::limits::EXPORT_PAGES_AHEAD;
 use ratoon_api::objects::PutMode;
@@ -47,7 +48,7 @@ Formats:
          jsonl` reads it.
 
 PATH `-` writes lines or jsonl to stdout. A failed export to a file leaves no file. jsonl marks its first and
-last line, so that an import refuses a part of it. Other readers of a pipe need `set -o pipefail`. A directory that is not empty requires --force; its other
+last line with a tab, so that an import refuses a part of it. Other readers of a pipe need `set -o pipefail`. A directory that is not empty requires --force; its other
 files remain, and equal files are not written again.
 
 A URL names one object, which gets lines or jsonl. It appears only when it is complete. The credentials of
@@ -151,14 +152,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         Location::Url(url) => {
             let mode = if force { PutMode::Overwrite } else { PutMode::Create };
             let fill = async |writer: &mut object::Writer| {
-                if format == Format::Jsonl {
-                    writer.write(export_marks::BEGIN).await?;
-                }
-                let counts = write_lines(&source, format, writer, progress).await?;
-                if format == Format::Jsonl {
-                    writer.write(export_marks::END).await?;
-                }
-                Ok::<_, CliError>(counts)
+                write_lines(&source, format, writer, progress).await
             };
             object::write(context, &url, mode, fill).await?
         }
@@ -213,30 +207,32 @@ async fn write_lines(
     progress: Progress,
 ) -> Result<Counts, CliError> {
     let mut counts = Counts::default();
+    let mut marker = Marker::of(format);
     let mut pages = source.pages(false);
     while let Some(page) = pages.next(u64::MAX).await? {
         let mut lines = Vec::new();
         for record in &page.records {
             let line = sink::line(record, format)?;
             if record.file().is_some() {
-                writer.write(&std::mem::take(&mut lines)).await?;
+                writer.write(&marker.mark(std::mem::take(&mut lines))).await?;
                 let mut file = source.client.read_file(
                     &source.collection,
                     record,
                     &pinned(&source.moment, page.index),
                 )?;
                 while let Some(chunks) = file.next_chunks().await? {
-                    writer.write(&file_lines::encode(&chunks)).await?;
+                    writer.write(&marker.mark(file_lines::encode(&chunks))).await?;
                 }
             }
             lines.extend(line);
             counts.records += 1;
             counts.bytes += record.key.len() as u64 + record.content_bytes();
         }
-        writer.write(&lines).await?;
+        writer.write(&marker.mark(lines)).await?;
         counts.index = page.index;
         progress.set(counts.bytes);
     }
+    writer.write(marker.end()).await?;
     pages.close().await;
     Ok(counts)
 }

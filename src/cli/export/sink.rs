@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 
 use super::path::PathChecker;
 use super::tree::{Content, TreeWriter, check_root, has_size};
-use crate::export_marks;
+use crate::export_marks::Marker;
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::output::output_error;
@@ -60,11 +60,15 @@ impl RemoteFile {
 
 pub enum Sink {
     Tree(TreeWriter, PathChecker),
+    Lines(Output, Format, Marker),
+}
+
+pub enum Output {
     /// A temporary file that is renamed to the path when it is complete.
-    File(BufWriter<NamedTempFile>, PathBuf, Format),
-    Stdout(BufWriter<io::Stdout>, Format),
+    File(BufWriter<NamedTempFile>, PathBuf),
+    Stdout(BufWriter<io::Stdout>),
     /// A pipe or a device, which must not be replaced by a file.
-    Stream(BufWriter<File>, Format),
+    Stream(BufWriter<File>),
 }
 
 /// Whether something at this path can only be written to.
@@ -110,42 +114,10 @@ fn directory_of(path: &Path) -> &Path {
 
 impl Sink {
     pub fn open(path: &Path, format: Format) -> Result<Self, CliError> {
-        let mut sink = Sink::create(path, format)?;
-        sink.mark(export_marks::BEGIN)?;
-        Ok(sink)
-    }
-
-    /// Only the format jsonl has marks.
-    fn mark(&mut self, mark: &[u8]) -> Result<(), CliError> {
-        match self {
-            Sink::File(file, path, Format::Jsonl) => file
-                .write_all(mark)
-                .map_err(CliError::file(format!("could not write {}", path.display()))),
-            Sink::Stream(stream, Format::Jsonl) => stream.write_all(mark).map_err(stream_failed()),
-            Sink::Stdout(stdout, Format::Jsonl) => stdout.write_all(mark).map_err(output_error),
-            _ => Ok(()),
-        }
-    }
-
-    fn create(path: &Path, format: Format) -> Result<Self, CliError> {
         if format == Format::Tree {
             return Ok(Sink::Tree(TreeWriter::create(path)?, PathChecker::below(path)?));
         }
-        if is_stdout(path) {
-            return Ok(Sink::Stdout(BufWriter::new(io::stdout()), format));
-        }
-        if is_stream(path) {
-            let stream = File::options().write(true).open(path);
-            let stream =
-                stream.map_err(CliError::file(format!("could not open {}", path.display())))?;
-            return Ok(Sink::Stream(BufWriter::new(stream), format));
-        }
-        let file = tempfile::Builder::new()
-            .prefix(".ratoon-")
-            .permissions(Permissions::from_mode(0o600))
-            .tempfile_in(directory_of(path))
-            .map_err(CliError::file(format!("could not create {}", path.display())))?;
-        Ok(Sink::File(BufWriter::new(file), path.to_owned(), format))
+        Ok(Sink::Lines(Output::open(path)?, format, Marker::of(format)))
     }
 
     /// Writes one record; returns false if the target already had it, or if `finish` will list it
@@ -170,38 +142,65 @@ impl Sink {
                     None => tree.write(&record.key, &record.value),
                 }
             }
-            Sink::File(.., format) | Sink::Stream(_, format) | Sink::Stdout(_, format) => {
+            Sink::Lines(output, format, marker) => {
                 let line = line(record, *format)?;
                 if let Some(mut file) = file {
                     while let Some(content) = file.next_lines()? {
-                        self.write_lines(&content)?;
+                        output.write(&marker.mark(content))?;
                     }
                 }
-                self.write_lines(&line)?;
+                output.write(&marker.mark(line))?;
                 Ok(true)
             }
         }
     }
 
-    fn write_lines(&mut self, lines: &[u8]) -> Result<(), CliError> {
+    /// Makes the export durable, and renames a file to its final name.
+    pub fn finish(self) -> Result<(), CliError> {
         match self {
-            Sink::Tree(..) => Err(CliError::defect("a tree has no lines")),
-            Sink::File(file, path, _) => file
-                .write_all(lines)
+            Sink::Tree(tree, _) => tree.finish(),
+            Sink::Lines(mut output, _, marker) => {
+                output.write(marker.end())?;
+                output.finish()
+            }
+        }
+    }
+}
+
+impl Output {
+    fn open(path: &Path) -> Result<Self, CliError> {
+        if is_stdout(path) {
+            return Ok(Output::Stdout(BufWriter::new(io::stdout())));
+        }
+        if is_stream(path) {
+            let stream = File::options().write(true).open(path);
+            let stream =
+                stream.map_err(CliError::file(format!("could not open {}", path.display())))?;
+            return Ok(Output::Stream(BufWriter::new(stream)));
+        }
+        let file = tempfile::Builder::new()
+            .prefix(".ratoon-")
+            .permissions(Permissions::from_mode(0o600))
+            .tempfile_in(directory_of(path))
+            .map_err(CliError::file(format!("could not create {}", path.display())))?;
+        Ok(Output::File(BufWriter::new(file), path.to_owned()))
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+        match self {
+            Output::File(file, path) => file
+                .write_all(bytes)
                 .map_err(CliError::file(format_args!("could not write {}", path.display()))),
-            Sink::Stream(stream, _) => stream.write_all(lines).map_err(stream_failed()),
-            Sink::Stdout(stdout, _) => stdout.write_all(lines).map_err(output_error),
+            Output::Stream(stream) => stream.write_all(bytes).map_err(stream_failed()),
+            Output::Stdout(stdout) => stdout.write_all(bytes).map_err(output_error),
         }
     }
 
-    /// Makes the export durable, and renames a file to its final name.
-    pub fn finish(mut self) -> Result<(), CliError> {
-        self.mark(export_marks::END)?;
+    fn finish(self) -> Result<(), CliError> {
         match self {
-            Sink::Tree(tree, _) => tree.finish(),
-            Sink::Stream(mut stream, _) => stream.flush().map_err(stream_failed()),
-            Sink::Stdout(mut stdout, _) => stdout.flush().map_err(output_error),
-            Sink::File(file, path, _) => {
+            Output::Stream(mut stream) => stream.flush().map_err(stream_failed()),
+            Output::Stdout(mut stdout) => stdout.flush().map_err(output_error),
+            Output::File(file, path) => {
                 let failed = || CliError::file(format!("could not write {}", path.display()));
                 let file = file.into_inner().map_err(|error| failed()(error.into_error()))?;
                 file.as_file().sync_all().map_err(failed())?;

@@ -157,13 +157,10 @@ impl<'a> Documents<'a> {
             None if !self.marks.are_paired() => return Err(truncated(self.source)),
             line => line,
         };
-        if let Some(Line::Whole(text)) = &line {
-            let is_mark = self.marks.count(text);
-            if is_mark {
-                return Ok(Some(Ok(Document::Blank)));
-            }
-        }
         let key = self.column.as_ref().or(self.mapping.key);
+        if let (Some(Line::Whole(text)), None) = (&line, key) {
+            self.marks.count(text);
+        }
         Ok(line.map(|line| match line {
             Line::Bad(problem) | Line::Broken(problem) => Err(problem),
             Line::TooLong(bytes) => {
@@ -182,7 +179,7 @@ fn truncated(source: &Source) -> CliError {
     CliError::refused(
         "truncated_input",
         format!("{source} is not a whole export; nothing was written"),
-        "the export has failed, or its file was cut short; export again",
+        "export again; if you have edited it, remove the tabs before its first and after its last line",
     )
 }
 

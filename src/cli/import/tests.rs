@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::input::{Input, Item, Plan, Skip, Wanted};
 use super::lines::KeyPath;
-use crate::export_marks;
+use crate::export_marks::Marker;
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::record_json;
@@ -169,8 +169,13 @@ fn an_input_that_marks_its_end_is_refused_wherever_it_is_cut() {
     let lines = b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n";
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
     gzip.write_all(lines).unwrap();
+    let mut marker = Marker::of(Format::Jsonl);
+    let mut export = marker.mark(lines.to_vec());
+    export.extend(marker.end());
+    // Other readers see the same documents. The last newline carries no information.
+    assert!(export.trim_ascii() == lines.trim_ascii() && export.pop() == Some(b'\n'));
     let inputs = [
-        [export_marks::BEGIN, lines, export_marks::END.trim_ascii_end()].concat(),
+        export,
         br#"[{"key":"a","value":"1"}, {"key":"b","value":"2"}]"#.to_vec(),
         gzip.finish().unwrap(),
         zstd::encode_all(&lines[..], 1).unwrap(),
