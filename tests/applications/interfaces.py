@@ -145,6 +145,15 @@ class Grpc(Interface):
     def revert(self, index):
         return self._call("Changes/Revert", scope=self.scope, index=index).changed
 
+    def begin_load(self):
+        return self._call("Changes/BeginLoad", collection=self._collection, idle_ms=600_000).index
+
+    def end_load(self, index):
+        self._call("Changes/EndLoad", namespace=self.namespace, began_index=index)
+
+    def cancel(self):
+        return self._call("Changes/CancelMerge", namespace=self.namespace, target=self.name).cancelled
+
     def lock(self, key):
         return self._call("Records/AcquireLock", **self._record(key, ttl_ms=600_000)).fence
 
@@ -223,6 +232,9 @@ class Rest(Interface):
 
     def revert(self, index):
         return self._call("POST revert", index=index).json["changed"]
+
+    def cancel(self):
+        return self._call("POST cancel").json["cancelled"]
 
     def lock(self, key):
         return self._call("POST locks", key, ttl="10m").json["fence"]
@@ -309,6 +321,9 @@ class Python(Interface):
 
     def revert(self, index):
         return self._call("revert", index)
+
+    def cancel(self):
+        return self._call("cancel")
 
     def lock(self, key):
         lock = self._call("try_lock", key, ttl=600)
@@ -424,6 +439,9 @@ class CommandLine(Interface):
 
     def revert(self, index):
         return self._json("revert", at=index)[0]["changed_records"]
+
+    def cancel(self):
+        return {0: True, 1: False}[self._run("collection cancel").returncode]
 
 
 ALL = [Grpc, Rest, Python, S3, CommandLine]

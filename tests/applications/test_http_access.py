@@ -63,6 +63,7 @@ ROUTES = {
     "reset": ("own", "POST /v1/reset/N/items?at=none"),
     "revert": ("own", "POST /v1/revert/N/items?index=1"),
     "revertNamespace": ("own", "POST /v1/revert/N?index=1"),
+    "cancel": ("write", "POST /v1/cancel/N/items"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
     "watchNamespace": ("read", "GET /v1/watch/N"),
 }

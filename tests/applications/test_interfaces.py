@@ -4,7 +4,7 @@ import json
 import random
 
 import pytest
-from interfaces import ALL, MIB, CommandLine, Python, Refused
+from interfaces import ALL, MIB, CommandLine, Grpc, Python, Refused
 from support import wait_for
 
 FILE = random.Random(1).randbytes(5 * MIB)
@@ -199,6 +199,15 @@ def test_a_revert_keeps_later_changes(api, put):
     put(api, "later", b"1")
     assert api.revert(api.versions("k")[0]) == 1
     assert content_of(api) == {"k": b"good", "later": b"1"}
+
+
+@through_all_with("cancel")
+def test_a_large_write_can_be_cancelled_from_anywhere(api, apis):
+    assert not api.cancel()
+    load = apis[Grpc].begin_load()
+    assert api.cancel()
+    with refused("cancelled"):
+        apis[Grpc].end_load(load)
 
 
 @through_all_with("lock")

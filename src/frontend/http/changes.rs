@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ratoon_core::proto::v1::cancel_merge_request::Which;
 use ratoon_core::proto::{failure_from_proto, v1};
 use ratoon_core::types::{Code, Failure, KeyBounds};
 use schemars::JsonSchema;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::Call;
-use super::input::{Json, Optional};
+use super::input::{Json, NoQuery, Optional};
 use super::problem::Problem;
 use super::route::Handled;
 use crate::grpc::Changes;
@@ -186,6 +187,22 @@ pub(super) async fn revert(
     };
     let began = call.services().changes.revert(call.caller(), request).await?;
     await_end(&call, began).await
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Cancelled {
+    /// False: nothing was running, or it was published first.
+    cancelled: bool,
+}
+
+pub(super) async fn cancel(call: Call, _: NoQuery, (): ()) -> Handled<Json<Cancelled>> {
+    let request = v1::CancelMergeRequest {
+        namespace: call.name("namespace")?.to_string(),
+        which: Some(Which::Target(call.name("collection")?.to_string())),
+        session: call.session()?,
+    };
+    let answer = call.services().changes.cancel_merge(call.caller(), request).await?;
+    Ok(Json(Cancelled { cancelled: answer.cancelled }))
 }
 
 /// A large merge runs in the background.

@@ -113,6 +113,8 @@ fn changes() -> Vec<Route> {
             .named("revert", "Undo one merge, import or reset of a collection, and keep later changes.").headers(ONCE),
         Route::new("POST /v1/revert/{namespace}", "Changes/Revert", changes::revert)
             .named("revertNamespace", "Undo one entry of the log in all collections of a namespace.").headers(ONCE),
+        Route::new("POST /v1/cancel/{namespace}/{collection}", "Changes/CancelMerge", changes::cancel)
+            .named("cancel", "Cancel the merge, reset or import that is writing to a collection.").headers(ONCE),
         Route::new("GET /v1/log/{namespace}/{collection}", "Changes/Log", changes::log)
             .named("log", "One page of the tags, merges, resets and imports of a collection."),
         Route::new("GET /v1/log/{namespace}", "Changes/Log", changes::log)
