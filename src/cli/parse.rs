@@ -12,7 +12,7 @@ use super::failure::CliError;
 use ratoon_api::limits::{BULK_RATE_MIN, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX};
 pub use ratoon_api::parse::{byte_count, duration, duration_or_none, milliseconds};
 use ratoon_api::proto::check_address;
-use ratoon_api::types::{Name, NodeId, unescape};
+use ratoon_api::types::{Code, Name, NodeId, unescape};
 
 /// A profile name, which is also a file name.
 pub fn profile_name(text: &str) -> Result<String, String> {
@@ -81,10 +81,7 @@ pub fn key(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
         return Err(CliError::usage("the key is empty", "keys have 1 to 4096 bytes"));
     }
     if bytes.len() > KEY_BYTES_MAX {
-        return Err(CliError::usage(
-            format!("the key has {} bytes", bytes.len()),
-            format!("keys have 1 to {KEY_BYTES_MAX} bytes"),
-        ));
+        return Err(key_too_large(&bytes));
     }
     Ok(bytes)
 }
@@ -96,12 +93,16 @@ pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
         true => decode_hex(text.as_bytes(), "the key")?,
     };
     if bytes.len() > SCAN_BOUND_BYTES_MAX {
-        return Err(CliError::usage(
-            format!("the key has {} bytes", bytes.len()),
-            format!("keys have at most {KEY_BYTES_MAX} bytes"),
-        ));
+        return Err(key_too_large(&bytes));
     }
     Ok(bytes)
+}
+
+/// Has the code of every interface, and the exit code of a wrong argument.
+fn key_too_large(key: &[u8]) -> CliError {
+    let message = format!("the key has {} bytes", key.len());
+    let hint = format!("keys have at most {KEY_BYTES_MAX} bytes");
+    CliError { code: Code::KeyTooLarge.as_str(), ..CliError::usage(message, hint) }
 }
 
 /// A cursor printed by `scan`.

@@ -4,7 +4,7 @@ import json
 import random
 
 import pytest
-from interfaces import ALL, MIB, CommandLine, Grpc, Python, Refused
+from interfaces import ALL, MIB, Grpc, Python, Refused
 from support import wait_for
 
 FILE = random.Random(1).randbytes(5 * MIB)
@@ -236,9 +236,7 @@ def test_mistakes_have_the_same_codes(api):
 @through_all_with("put_if_version")
 def test_keys_and_values_have_the_same_limits(api):
     api.put("k" * 4096, FILE[: 4 * MIB])
-    # The command line checks its own arguments, and scripts rely on its exit code for that.
-    is_local = isinstance(api, CommandLine)
-    with refused("usage" if is_local else "key_too_large"):
+    with refused("key_too_large"):
         api.put("k" * 4097, b"1")
     with refused("value_too_large"):
         api.put("k", FILE[: 4 * MIB + 1])
