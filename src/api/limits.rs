@@ -136,6 +136,9 @@ pub const EVENTS_MAX: u64 = 100_000;
 pub const SLOTS_MAX: usize = 2_000;
 /// A link moves its slot at its source, and so reports its progress, at this interval.
 pub const SLOT_INTERVAL_MS: u64 = 20_000;
+/// A cluster with slots keeps its commit times at least this long, to prove the cursors of links.
+/// Otherwise a slow link to a source without history would restart its comparison with each request.
+pub const CURSOR_PROOF_MS: u64 = HISTORY_MS_DEFAULT;
 pub const SLOTS_OF_CLIENT_MAX: usize = SLOTS_MAX / 4;
 /// About 25 million changes of short keys.
 pub const SLOT_BYTES_DEFAULT: u64 = GIB as u64;

@@ -63,8 +63,9 @@ pub fn may_have_committed(
     monotonic_ms: u64,
 ) -> Result<bool, StateError> {
     let before = last_commit(view, monotonic_ms - 1)?;
-    let by = last_commit(view, monotonic_ms)?;
-    Ok(before.is_none_or(|it| it.index < index) && by.is_none_or(|it| it.index >= index))
+    // If that time is forgotten, the index must at least not be newer than the oldest known one.
+    let by = last_commit(view, monotonic_ms)?.map_or_else(|| oldest_commit(view), Ok)?;
+    Ok(before.is_none_or(|it| it.index < index) && by.index >= index)
 }
 
 /// The last entry that is at least `age_ms` old; None if it is no longer known.

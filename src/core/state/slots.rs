@@ -25,6 +25,10 @@ impl Slots {
         rows::slots().all(view).map(Slots)
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The slots whose readers need the changes of a layer.
     fn of(
         &self,

@@ -30,8 +30,9 @@ use crate::codec::stored::{
 };
 use crate::kv::View;
 use crate::limits::{
-    GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, LAYERS_PER_PLAN_MAX, PASS_INTERVAL_MS_MIN,
-    PASS_UNCOUNTED_ROWS_PER_MS, SUPERFLUOUS_SHARE, TIME_STEP_MS_MIN, TIMES_TRIMMED_MIN,
+    CURSOR_PROOF_MS, GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, LAYERS_PER_PLAN_MAX,
+    PASS_INTERVAL_MS_MIN, PASS_UNCOUNTED_ROWS_PER_MS, SUPERFLUOUS_SHARE, TIME_STEP_MS_MIN,
+    TIMES_TRIMMED_MIN,
 };
 use crate::types::{Command, Index, LayerId, Purge, Request};
 
@@ -651,7 +652,9 @@ impl Inspector<'_> {
     /// `last_to_trim`, its changes would never be due.
     fn needed_ms(&mut self, layer: &Layer, horizon: Commit) -> Result<u64, StateError> {
         let last_to_trim = self.last_to_trim(layer)?.unwrap_or_default();
-        Ok(last_to_trim.time.monotonic_ms.min(horizon.time.monotonic_ms))
+        let proof_ms = if self.slots.is_empty() { 0 } else { CURSOR_PROOF_MS };
+        let provable_from_ms = self.now.monotonic_ms.saturating_sub(proof_ms);
+        Ok(last_to_trim.time.monotonic_ms.min(horizon.time.monotonic_ms).min(provable_from_ms))
     }
 
     fn trim_limit(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<Index, StateError> {

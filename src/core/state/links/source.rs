@@ -415,6 +415,14 @@ impl Source<'_> {
         }
         self.header.caught_up = moment.is_some();
         self.wanted.retain(|range| self.collections.contains_key(&range.collection_id));
+        // This cluster may have been started from old disks since, so the receiver must compare
+        // everything. It gets the changes first, which normally leave no difference to repair.
+        if let Some(cursor) = &self.header.cursor
+            && cursor.is_unprovable(self.view)?
+        {
+            self.header.has_gap = true;
+            self.wanted.clear();
+        }
 
         let size = page_size(*page_bytes);
         let mut budget = AnswerBudget::of(self.request);
@@ -423,6 +431,7 @@ impl Source<'_> {
             let Some(page) = self.next_page(size)? else { return Ok(vec![self.gap()?]) };
             budget.count_page(page.encoded_len());
             self.header.previous = page.cursor.clone();
+            self.header.has_gap = false;
             pages.push(page);
             let is_complete = self.header.caught_up && self.wanted.is_empty();
             if is_complete || budget.is_spent(self.work_bytes) {

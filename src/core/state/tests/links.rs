@@ -13,7 +13,7 @@ use crate::proto::internal::v1::{LinkProgress, ReceivePage};
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::v1::{self, LinkState};
 use crate::state::testing::*;
-use crate::state::{RequestError, links, read};
+use crate::state::{Planner, RequestError, links, read};
 
 /// A collection of `default`, or with a trailing `/` a namespace.
 fn scope(name: &str) -> Scope {
@@ -364,6 +364,76 @@ fn a_source_that_was_started_from_an_old_disk_stops_its_mirror() {
     replica.run(Command::report_link_failure(&scope("m"), request.step, &failure)).unwrap();
     assert_eq!(replica.link("m").1, None);
     assert_refused(replica.run(start("m", "c", 0)), Code::Diverged);
+}
+
+/// Lets a day pass, with enough entries that garbage collection deletes the earlier commit times.
+fn forget_commit_times(source: &mut Replica) {
+    source.planner = Planner::new(SMALL);
+    for _ in 0..8 {
+        source.run_steps_after(3 * 3_600_000);
+        source.edit("c", "b=2");
+    }
+}
+
+#[test]
+fn a_cursor_that_the_source_cannot_prove_leads_to_a_comparison_before_any_publication() {
+    for command in [start("m", "c", 0), fetch("m", 0)] {
+        let mut replica = Replica::mirrored(&[]);
+        replica.run(command.clone()).unwrap();
+        replica.follow("m").unwrap();
+        let mut restored = replica.fork();
+        replica.edit("c", "lost=1");
+        replica.run(command.clone()).unwrap();
+        replica.follow("m").unwrap();
+        restored.clock_ms += 9;
+        restored.edit("c", &format!("a=new {}", ["b=2"; 20].join(" ")));
+        forget_commit_times(&mut restored);
+
+        replica.run(command).unwrap();
+        for _ in 0..6 {
+            let Some(request) = replica.link("m").1 else { break };
+            for page in links::read_pages(&restored.view(), &request, 0).unwrap() {
+                replica.receive("m", &page.encode_to_vec()).unwrap();
+                let shown = replica.shown("m");
+                assert!(["a=1 b=1 lost=1", "a=new b=2"].contains(&&*shown), "{shown}");
+            }
+        }
+        replica.assert_shows("m", "a=new b=2");
+    }
+}
+
+#[test]
+fn a_cursor_that_is_older_than_an_entry_before_it_stops_its_mirror() {
+    let mut replica = Replica::mirrored(&["m"]);
+    let mut restored = replica.fork();
+    replica.edit("c", &["a=lost"; 100].join(" "));
+    replica.follow("m").unwrap();
+    forget_commit_times(&mut restored);
+    restored.edit("c", &["b=new"; 100].join(" "));
+    let request = replica.link("m").1.unwrap();
+    assert_refused(links::read_pages(&restored.view(), &request, 0), Code::Diverged);
+}
+
+#[test]
+fn a_source_without_history_proves_the_cursor_of_a_slow_mirror() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.planner = Planner::new(SMALL);
+    for _ in 0..20 {
+        replica.run_steps_after(60_000);
+        replica.edit("c", "a=2");
+    }
+    let request = replica.link("m").1.unwrap();
+    assert!(!links::read_pages(&replica.view(), &request, 0).unwrap()[0].has_gap);
+}
+
+#[test]
+fn a_comparison_after_a_long_outage_sends_only_the_changed_keys() {
+    let mut replica = Replica::mirrored(&["m"]);
+    replica.write((0..100).map(|number| put(&format!("k{number}"), "v")).collect()).unwrap();
+    replica.follow("m").unwrap();
+    forget_commit_times(&mut replica);
+    assert_eq!(replica.follow("m"), Ok(1));
+    assert_eq!(replica.shown("m"), replica.shown("c"));
 }
 
 #[test]

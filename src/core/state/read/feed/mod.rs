@@ -33,7 +33,7 @@ use super::lookup::Value;
 use super::merge_iterator::ScanBudget;
 use super::page_cursor::invalid;
 use super::read_view::{require_applied, tag_row};
-use crate::state::commits::{index_at, may_have_committed};
+use crate::state::commits::{index_at, last_commit, may_have_committed};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, UNINDEXED_EXPIRIES};
 use crate::state::{catalog, epochs, namesakes, read, rows};
@@ -74,6 +74,11 @@ impl FeedCursor {
     /// The newest index of which its reader has seen something.
     pub fn read_at(&self) -> Index {
         self.min_index.max(self.index.saturating_sub(1))
+    }
+
+    /// Whether its commit time is forgotten. A feed then cannot tell if it comes from another log.
+    pub fn is_unprovable(&self, view: &dyn View) -> Result<bool, StateError> {
+        Ok(self.min_ms > 0 && last_commit(view, self.min_ms)?.is_none())
     }
 }
 
