@@ -70,6 +70,9 @@ pub const BOUNDED_NAMESPACES: FeatureLevel = 3;
 /// From this level on, a drop materializes only clones that its client owns. Since 0.4.0.
 pub const OWNED_COPIES: FeatureLevel = 3;
 
+/// From this level on, a mirror keeps a collection with tags that its source drops. Since 0.4.0.
+pub const KEPT_TAGS: FeatureLevel = 3;
+
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Release {

@@ -143,14 +143,24 @@ impl Execution<'_> {
         }
         require_idle(from, &self.layer(entry.layer)?)?;
         self.require_no_archive(from, entry.collection_id)?;
+        self.move_collection(from, to, &entry)?;
+        self.require_one_place(&to.into())?;
+        Ok(Reply::Done)
+    }
+
+    /// A rename without its checks. `to` must be free.
+    pub fn move_collection(
+        &mut self,
+        from: &CollectionName,
+        to: &CollectionName,
+        entry: &CollectionEntry,
+    ) -> Result<(), StateError> {
         self.move_link(from, Some(to))?;
         self.transaction.delete(&Key::Collection(from.clone()));
         self.mark_rearranged(from)?;
-        self.put_name(to, &entry)?;
-        self.require_one_place(&to.into())?;
+        self.put_name(to, entry)?;
         // A clone that takes the place of its source must not vanish later.
-        self.set_deadline(Expiring::Collection(entry.collection_id), None)?;
-        Ok(Reply::Done)
+        self.set_deadline(Expiring::Collection(entry.collection_id), None)
     }
 
     /// Gives a collection another name, after its old one was deleted.

@@ -14,7 +14,9 @@ use crate::codec::stored::{CommitTime, Layer};
 use crate::limits::LINK_VERIFY_MS;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Link, Member, Page, Published};
-use crate::types::{Code, CollectionName, Failure, LayerId, Name, Scope, SettingsChange};
+use crate::types::{
+    Code, CollectionName, Failure, KEPT_TAGS, LayerId, Name, Scope, SettingsChange,
+};
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
@@ -102,21 +104,27 @@ impl Execution<'_> {
         link: &mut Link,
     ) -> Result<Vec<LayerId>, RequestError> {
         let mut renamed = Vec::new();
+        let mut tagged = Vec::new();
         for member in link.members.iter().filter(|member| !member.is_hidden) {
             let id = self.layer(member.layer)?.collection_id;
             let name = catalog::current_name(&self.transaction, id)?;
             let name = name.ok_or_else(|| StateError::corrupt("a member of a link has no name"))?;
             let is_dropped_at_source = member.source_id() == 0;
             if is_dropped_at_source {
-                self.require_droppable(scope, link, &name)?;
+                let must_stay = self.must_keep_tags(link) && has_tags(&self.transaction, &name)?;
                 self.release_member(member)?;
-                self.drop_one(&name, self.collection(&name)?)?;
+                if must_stay {
+                    tagged.push(name);
+                } else {
+                    self.drop_one(&name, self.collection(&name)?)?;
+                }
             } else if name != name_of(scope, member)? {
                 renamed.push((name_of(scope, member)?, self.collection(&name)?));
                 self.move_link(&name, None)?;
                 self.transaction.delete(&Key::Collection(name));
             }
         }
+        self.keep_tagged(scope, link, &tagged)?;
         link.members.retain(|member| member.source_id() > 0);
         // Two collections may swap their names, so all old names are deleted first.
         for (name, entry) in &renamed {
@@ -140,24 +148,43 @@ impl Execution<'_> {
         })
     }
 
-    /// Fails if a fetch or push would drop a collection with tags without `--overwrite`, because
-    /// tagged copies serve as backups. A mirror may drop it, because a mirror must not stop.
-    fn require_droppable(
-        &self,
+    /// The `--overwrite` of a mirror is no consent to drop tags: most of them are created after it.
+    fn must_keep_tags(&self, link: &Link) -> bool {
+        match &link.options {
+            Some(options) if options.mirror => self.state.feature_level() >= KEPT_TAGS,
+            options => options.as_ref().is_none_or(|options| options.overwrite == 0),
+        }
+    }
+
+    /// Keeps the collections with tags that the source has dropped. A fetch or push fails. A mirror
+    /// moves them into a new namespace: if it stopped, a tag could widen the loss in a disaster, or
+    /// block the writes of a source with a maximum lag.
+    fn keep_tagged(
+        &mut self,
         scope: &Scope,
         link: &Link,
-        name: &CollectionName,
+        tagged: &[CollectionName],
     ) -> Result<(), RequestError> {
-        let is_permitted =
-            link.options.as_ref().is_some_and(|options| options.mirror || options.overwrite > 0);
-        if is_permitted || !has_tags(&self.transaction, name)? {
-            return Ok(());
+        let Some(first) = tagged.first() else { return Ok(()) };
+        let message = format!("the source no longer has {}, but {first} has tags", first.name);
+        let refusal = Failure::new(Code::HasDependants, message);
+        if !link.options.as_ref().is_some_and(|options| options.mirror) {
+            let id = catalog::scope_id(&self.transaction, scope)?;
+            let hint =
+                format!("clone what you need into another namespace, then pass --overwrite {id}");
+            return Err(refusal.hint(hint).into());
         }
-        let message = format!("the source no longer has {}, but {name} has tags", name.name);
-        let id = catalog::scope_id(&self.transaction, scope)?;
-        let hint =
-            format!("clone what you need into another namespace, then pass --overwrite {id}");
-        Err(Failure::new(Code::HasDependants, message).hint(hint).into())
+        let kept = self.name_beside(&Scope::from(&scope.namespace), "dropped")?;
+        if self.is_beyond_grant(&kept.namespace) {
+            let hint = "clone what you need into another namespace, then drop the tags";
+            return Err(refusal.hint(hint).into());
+        }
+        self.create_namespace(&kept.namespace)?;
+        for name in tagged {
+            let entry = self.collection(name)?;
+            self.move_collection(name, &kept.with_name(name.name.clone()), &entry)?;
+        }
+        Ok(())
     }
 
     /// Records a publication in the link. If a mirror is due for its periodic comparison of all

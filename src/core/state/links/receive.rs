@@ -314,8 +314,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// The first name for the clone of a scope that is valid and not in use.
-    fn name_for_lost(&self, scope: &Scope) -> Result<Scope, Failure> {
+    /// The first name like `SCOPE.SUFFIX` that is valid and not in use.
+    pub(super) fn name_beside(&self, scope: &Scope, suffix: &str) -> Result<Scope, Failure> {
         let if_free = |text: String| {
             let name = Name::parse("clone", &text).ok()?;
             let lost = match scope.name {
@@ -327,20 +327,24 @@ impl Execution<'_> {
         };
         let name = scope.name.as_ref().unwrap_or(&scope.namespace);
         let index = self.index();
-        let names =
-            [format!("{name}.lost"), format!("{name}.lost-{index}"), format!("lost-{index}")];
+        let names = [
+            format!("{name}.{suffix}"),
+            format!("{name}.{suffix}-{index}"),
+            format!("{suffix}-{index}"),
+        ];
         let lost = names.into_iter().find_map(if_free);
         lost.ok_or_else(|| Failure::new(Code::AlreadyExists, "no name is free for a clone"))
     }
 
+    /// Whether the page was pushed by a client that does not own this namespace.
+    pub(super) fn is_beyond_grant(&self, namespace: &Name) -> bool {
+        self.client.as_ref().is_some_and(|sender| sender.require(namespace, Right::Own).is_err())
+    }
+
     /// Clones a scope whose last writes the new source lacks, so that an operator can recover them.
     fn clone_lost(&mut self, scope: &Scope) -> Result<Scope, RequestError> {
-        let lost = self.name_for_lost(scope)?;
-        let is_beyond_grant = self
-            .client
-            .as_ref()
-            .is_some_and(|sender| sender.require(&lost.namespace, Right::Own).is_err());
-        if is_beyond_grant {
+        let lost = self.name_beside(scope, "lost")?;
+        if self.is_beyond_grant(&lost.namespace) {
             let id = catalog::scope_id(&self.transaction, scope)?;
             let message = format!("{scope} has writes that its source has lost");
             let hint = format!("clone it to keep them, then start again with --overwrite {id}");

@@ -497,6 +497,66 @@ fn a_mirror_of_a_namespace_creates_renames_and_drops_collections() {
     assert_eq!(followed(&mut replica), ["e"]);
 }
 
+/// `copy` mirrors `default`, and has tagged `copy/c`, which the source has then changed and dropped.
+fn with_tag_on_dropped(mut replica: Replica, start: Command) -> Replica {
+    replica.run(Command::create_collection(collection("c"))).unwrap();
+    replica.edit("c", "a=1");
+    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
+    replica.run(Command::set_remote(remote, false)).unwrap();
+    replica.run(start).unwrap();
+    replica.follow("copy/").unwrap();
+    replica.run(create_tag("copy/c", "audit", Moment::Now)).unwrap();
+    replica.edit("c", "a=2");
+    replica.follow("copy/").unwrap();
+    replica.run(Command::drop_collection(collection("c"))).unwrap();
+    replica.run(Command::create_collection(collection("d"))).unwrap();
+    replica.edit("d", "b=1");
+    replica
+}
+
+#[test]
+fn a_mirror_moves_a_tagged_collection_that_its_source_drops_and_goes_on() {
+    let mut replica = with_tag_on_dropped(Replica::new(), start("copy/", "default/", 0));
+    replica.follow("copy/").unwrap();
+    replica.run_steps_after(86_400_000);
+    assert_eq!(replica.shown_at("copy.dropped/c", Moment::Tag(name("audit"))).unwrap(), "a=1");
+    replica.assert_shows("copy.dropped/c", "a=2");
+    replica.assert_shows("copy/d", "b=1");
+    assert_refused(replica.shown_at("copy/c", Moment::Now), Code::CollectionNotFound);
+    replica.run(Command::purge_namespace(name("copy.dropped"))).unwrap();
+}
+
+#[test]
+fn a_pushed_mirror_that_may_not_move_a_tagged_collection_waits_until_the_tag_is_dropped() {
+    let scope = "copy".to_owned();
+    let source = "default".to_owned();
+    let writers = vec![vec![7; 16].into()];
+    let pushed =
+        v1::StartLinkRequest { scope, source, writers, mirror: true, ..Default::default() };
+    let mut replica = with_tag_on_dropped(Replica::new(), pushed.into());
+    let site = replica.create_client("site", &["copy=own"]);
+    let refusal = (0..3).find_map(|_| {
+        let request = replica.link("copy/").1.unwrap();
+        let page = links::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+        let page = page.encode_to_vec().into();
+        let receive =
+            ReceivePage { scope: "copy".into(), step: request.step, page, ..Default::default() };
+        replica.run_as(&site, receive).err()
+    });
+    assert_eq!(refusal.map(|failure| failure.code), Some(Code::HasDependants));
+    replica.run(drop_tag("copy/c", "audit")).unwrap();
+    replica.follow("copy/").unwrap();
+    replica.assert_shows("copy/d", "b=1");
+}
+
+#[test]
+fn below_level_3_a_mirror_drops_a_tagged_collection() {
+    let mut replica = with_tag_on_dropped(Replica::at_level(2), start("copy/", "default/", 0));
+    replica.follow("copy/").unwrap();
+    replica.assert_shows("copy/d", "b=1");
+    assert_refused(replica.shown_at("copy.dropped/c", Moment::Now), Code::CollectionNotFound);
+}
+
 #[test]
 fn a_mirror_that_has_lost_contact_is_promoted_only_by_force() {
     let mut replica = Replica::mirrored(&["m"]);
