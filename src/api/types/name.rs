@@ -51,7 +51,7 @@ impl Name {
         Name(format!("{TEMPORARY_PREFIX}{number:08x}").into())
     }
 
-    /// Such collections are not copied or mirrored with their namespace.
+    /// Below feature level 3, such collections are not tagged, merged or mirrored with their namespace.
     pub fn is_temporary(&self) -> bool {
         self.0.starts_with(TEMPORARY_PREFIX)
     }

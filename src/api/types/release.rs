@@ -73,6 +73,9 @@ pub const OWNED_COPIES: FeatureLevel = 3;
 /// From this level on, a mirror keeps a collection with tags that its source drops. Since 0.4.0.
 pub const KEPT_TAGS: FeatureLevel = 3;
 
+/// From this level on, a collection belongs to its namespace whatever its name. Since 0.4.0.
+pub const ORDINARY_NAMES: FeatureLevel = 3;
+
 /// A version of the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Release {

@@ -13,7 +13,8 @@ use crate::codec::stored::{
 use crate::kv::View;
 use crate::limits::CLONES_PER_COMMAND_MAX;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, ShownTime,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, ORDINARY_NAMES, Scope,
+    ShownTime,
 };
 
 use super::commits::time_of;
@@ -42,7 +43,13 @@ pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEn
     })
 }
 
-/// The collection of a scope, or those of a namespace that are not temporary, by name.
+/// Whether work on a whole namespace omits a collection. No released client needs that: `ratoon diff`
+/// keeps its temporary clone in a namespace of its own.
+pub fn is_omitted(view: &dyn View, name: &CollectionName) -> Result<bool, StateError> {
+    Ok(name.name.is_temporary() && super::read::feature_level(view)? < ORDINARY_NAMES)
+}
+
+/// The collection of a scope, or those of a namespace that are not omitted, by name.
 pub fn collections_in(
     view: &dyn View,
     scope: &Scope,
@@ -52,7 +59,7 @@ pub fn collections_in(
     }
     require_namespace(view, &scope.namespace)?;
     let all = rows::collections(Some(&scope.namespace)).rows(view);
-    let mut all: Vec<_> = all.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
+    let all: Vec<_> = all.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
     if all.len() > CLONES_PER_COMMAND_MAX {
         let message = format!(
             "namespace {scope} has more than {CLONES_PER_COMMAND_MAX} collections, the limit of one command"
@@ -61,8 +68,13 @@ pub fn collections_in(
             .hint("name single collections")
             .into());
     }
-    all.retain(|(name, _)| !name.name.is_temporary());
-    Ok(all)
+    let mut included = Vec::new();
+    for (name, entry) in all {
+        if !is_omitted(view, &name)? {
+            included.push((name, entry));
+        }
+    }
+    Ok(included)
 }
 
 /// Counts the collections of a namespace, but no more than `most`.

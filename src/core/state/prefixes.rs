@@ -92,10 +92,6 @@ pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, Reque
     if read::feature_level(view)? < BOUNDED_NAMESPACES {
         return Ok(Place::Collection);
     }
-    // Merges, tags and mirrors would skip such a collection.
-    if prefix.name.is_temporary() {
-        return Ok(Place::Root);
-    }
     for namespace in ancestors(view, &prefix.namespace)? {
         let inherited = CollectionName { namespace, name: prefix.name.clone() };
         if let Some(place) = present_place(view, &inherited)? {

@@ -304,8 +304,8 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     async fn create(&self, names: Vec<CollectionName>, into: &Scope) -> Result<(), Failure> {
-        let names = names.into_iter().filter(|it| !it.name.is_temporary());
         let pairs: Vec<_> = names
+            .into_iter()
             .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
             .collect();
         // Each collection needs a link, and a namespace can have fewer links than collections.

@@ -184,7 +184,7 @@ impl Execution<'_> {
     fn mark_rearranged(&mut self, name: &CollectionName) -> Result<(), StateError> {
         let key = Key::Namespace(name.namespace.clone());
         if let Some(row) = self.find::<Namespace>(&key)?
-            && !name.name.is_temporary()
+            && !catalog::is_omitted(&self.transaction, name)?
         {
             self.transaction.put(&key, &Namespace { rearranged_index: self.index(), ..row });
         }

@@ -85,7 +85,7 @@ impl Execution<'_> {
             let (name, entry) = row?;
             let origin = catalog::newest_descriptor(&self.transaction, entry.collection_id)?.origin;
             if let Some(origin) = origin
-                && !is_internal(&name)
+                && !is_internal(&self.transaction, &name)?
             {
                 let in_clone =
                     Partner { collection_id: entry.collection_id, shared_to: self.index() };

@@ -132,9 +132,9 @@ pub(super) fn source_id(
     })
 }
 
-/// Temporary collections and unfinished uploads are no content of their namespace.
-pub fn is_internal(name: &CollectionName) -> bool {
-    name.name.is_temporary() || name.name.as_str() == UPLOADS_COLLECTION
+/// Omitted collections and unfinished uploads are no content of their namespace.
+pub fn is_internal(view: &dyn View, name: &CollectionName) -> Result<bool, StateError> {
+    Ok(catalog::is_omitted(view, name)? || name.name.as_str() == UPLOADS_COLLECTION)
 }
 
 /// The collections of a scope that existed at an index, and still do.
@@ -146,7 +146,7 @@ pub fn members(
     let mut members = Vec::new();
     for (name, entry) in catalog::collections_in(view, scope)? {
         let descriptor = catalog::newest_descriptor(view, entry.collection_id)?;
-        let is_content = descriptor.created.index <= index && !is_internal(&name);
+        let is_content = descriptor.created.index <= index && !is_internal(view, &name)?;
         if is_content || scope.name.is_some() {
             members.push((Member { name, id: entry.collection_id }, descriptor));
         }
@@ -167,7 +167,7 @@ pub fn dropped_members(
     let mut found = Vec::new();
     for row in rows::dropped(Some(&scope.namespace)).rows(view) {
         let ((name, id), dropped) = row?;
-        if dropped.index > created_index && !is_internal(&name) {
+        if dropped.index > created_index && !is_internal(view, &name)? {
             found.push((Member { name, id }, dropped.index));
         }
     }

@@ -481,6 +481,30 @@ fn a_fetch_reserves_its_name_until_it_fails_for_good() {
 }
 
 #[test]
+fn from_level_3_on_a_name_that_looks_temporary_is_mirrored_and_tagged_like_any_other() {
+    let mut replica = Replica::at_level(2);
+    replica.run(Command::create_collection(collection("c"))).unwrap();
+    replica.run(Command::create_collection(collection("ratoon-tmp-1"))).unwrap();
+    replica.edit("ratoon-tmp-1", "a=1");
+    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
+    replica.run(Command::set_remote(remote, false)).unwrap();
+    replica.run(start("copy/", "default/", 0)).unwrap();
+    let mirrored_and_tagged = |replica: &mut Replica, tag: &str| {
+        replica.follow("copy/").unwrap();
+        let namespace = "default".to_owned();
+        replica
+            .run(v1::CreateTagRequest { namespace, tag: tag.into(), ..Default::default() })
+            .unwrap();
+        [("copy/ratoon-tmp-1", Moment::Now), ("ratoon-tmp-1", Moment::Tag(name(tag)))]
+            .map(|(collection, moment)| replica.shown_at(collection, moment).is_ok())
+    };
+    assert_eq!(mirrored_and_tagged(&mut replica, "before"), [false; 2]);
+    replica.finalize();
+    assert_eq!(mirrored_and_tagged(&mut replica, "after"), [true; 2]);
+    replica.assert_shows("copy/ratoon-tmp-1", "a=1");
+}
+
+#[test]
 fn a_mirror_of_a_namespace_creates_renames_and_drops_collections() {
     let mut replica = Replica::mirrored(&[]);
     let followed = |replica: &mut Replica| {

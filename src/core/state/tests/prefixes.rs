@@ -126,11 +126,6 @@ fn a_full_list_lasts_until_the_last_clone_is_dropped() {
 }
 
 #[test]
-fn a_prefix_never_becomes_a_collection_that_merges_and_mirrors_skip() {
-    assert_eq!(store(&mut Replica::new(), Name::temporary(1).as_str(), "k=1"), Place::Root);
-}
-
-#[test]
 fn no_command_creates_a_collection_that_would_hide_objects() {
     let mut replica = Replica::new();
     let mut commands = arrivals(&mut replica, "p", "k");
