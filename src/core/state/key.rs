@@ -100,6 +100,7 @@ pub const UNINDEXED_EXPIRIES: u8 = 0xa0;
 pub const TRIMMED_EXPIRIES: u8 = 0xa1;
 pub const STORED_EXPIRY: u8 = 0xa2;
 pub const COLLECTED_EXPIRY: u8 = 0xa3;
+pub const EXPIRY_CURSOR: u8 = 0xa4;
 
 /// Each part has its own limit, so that the owner of a namespace cannot displace changes of access.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -265,6 +266,8 @@ pub enum Key {
     UnindexedExpiries(LayerId),
     /// The index up to which expiries of this layer are forgotten.
     TrimmedExpiries(LayerId),
+    /// The row of the expiry index at which the thaw of this layer continues.
+    ExpiryCursor(LayerId),
     /// A version of a record.
     Record {
         layer: LayerId,
@@ -492,6 +495,7 @@ impl Key {
             Key::Expiry(expiry) => expiry.encode(),
             Key::UnindexedExpiries(layer) => tagged(UNINDEXED_EXPIRIES, &[&layer.to_be_bytes()]),
             Key::TrimmedExpiries(layer) => tagged(TRIMMED_EXPIRIES, &[&layer.to_be_bytes()]),
+            Key::ExpiryCursor(layer) => tagged(EXPIRY_CURSOR, &[&layer.to_be_bytes()]),
             Key::Time(monotonic_ms) => monotonic_ms.to_be_bytes().to_vec(),
         }
     }
@@ -659,6 +663,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         COLLECTED_EXPIRY => ExpiryKey::decode(ExpiryTable::Collected, rest).map(Key::Expiry),
         UNINDEXED_EXPIRIES => number(rest).map(Key::UnindexedExpiries),
         TRIMMED_EXPIRIES => number(rest).map(Key::TrimmedExpiries),
+        EXPIRY_CURSOR => number(rest).map(Key::ExpiryCursor),
         DROPPED => {
             let (rest, collection_id) = rest.split_last_chunk::<8>()?;
             let name = collection_name(rest.strip_suffix(&[0])?)?;

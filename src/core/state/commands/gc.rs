@@ -32,7 +32,8 @@ pub fn end_copy(step: EndCopy) -> Result<Plan, DecodeError> {
 
 pub fn advance_layer(step: AdvanceLayer) -> Result<Plan, DecodeError> {
     Ok(Rules::admin()
-        .call(move |execution| Ok(execution.advance_layer(&step).map(|()| Reply::Done)?)))
+        .overdraws_quota()
+        .call(move |execution| execution.advance_layer(&step).map(|()| Reply::Done)))
 }
 
 pub fn advance_merge(step: AdvanceMerge) -> Result<Plan, DecodeError> {

@@ -16,6 +16,7 @@
 //! with the same distance between the clocks pass in order. They form a *series*. Only a step of the time of
 //! day begins a new one.
 
+mod ahead;
 mod layer_clock;
 mod upkeep;
 
@@ -31,7 +32,7 @@ use crate::types::{Index, LayerId};
 pub use layer_clock::LayerClock;
 pub use upkeep::first_to_trim;
 
-/// The planner looks at this many series of a layer, so that no layer can stall it.
+/// The planner and a thaw look at this many series of a layer, so that no layer can stall them.
 const PLANNED_SERIES_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -113,6 +113,65 @@ fn a_mirror_reports_an_expiry_when_its_readers_see_it() {
     assert_eq!(watch.poll(&replica).unwrap(), "x expired, a=2");
 }
 
+/// In `m`, ten records have expired by the source's clock, which is 20 s ahead. `later` has not.
+fn with_source_ahead(mut replica: Replica) -> (Replica, Watch) {
+    replica.run(create_with_history("c", 3_600_000)).unwrap();
+    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
+    replica.run(Command::set_remote(remote, false)).unwrap();
+    for number in 0..10 {
+        replica.run(expiring("c", &format!("e{number}"), 10_000)).unwrap();
+    }
+    replica.run(expiring("c", "later", 10_000)).unwrap();
+    replica.run(start("m", "c", 0)).unwrap();
+    replica.follow("m").unwrap();
+    replica.run(expiring("c", "later", 60_000)).unwrap();
+    replica.follow("m").unwrap();
+    let watch = Watch::now(&replica, "default/m");
+    let request = replica.link("m").1.unwrap();
+    let mut page = links::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+    page.time.as_mut().unwrap().ms += 20_000;
+    replica.receive("m", &page.encode_to_vec()).unwrap();
+    (replica, watch)
+}
+
+#[test]
+fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
+    for (action, has_staged_rows) in [
+        (LinkAction::ForcePromote, false),
+        (LinkAction::ForcePromote, true),
+        (LinkAction::Drop, false),
+    ] {
+        let (mut replica, mut watch) = with_source_ahead(Replica::new());
+        replica.planner = Planner::new(SMALL);
+        if has_staged_rows {
+            replica.edit("c", "e1=staged");
+            let request = replica.link("m").1.unwrap();
+            let page = links::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+            replica.receive("m", &Page { caught_up: false, ..page }.encode_to_vec()).unwrap();
+        }
+        replica.run(set_quota("default", 1)).unwrap();
+        replica.run(change("m", action)).unwrap();
+        loop {
+            replica.assert_shows("m", "later={\"v\":1}");
+            if replica.one_step().is_none() {
+                break;
+            }
+        }
+        replica.run_steps_after(30_000);
+        let events = watch.poll(&replica).unwrap();
+        assert_eq!(events.matches("expired").count(), 10, "{events}");
+        replica.edit("m", "later-");
+    }
+}
+
+#[test]
+fn below_level_3_a_promotion_deletes_no_expired_record() {
+    let (mut replica, _) = with_source_ahead(Replica::at_level(2));
+    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.edit("m", "a=1");
+    assert!(replica.shown("m").contains("e0="));
+}
+
 #[test]
 fn a_mirror_replaces_content_that_fills_its_quota_but_does_not_outgrow_it() {
     let mut replica = Replica::mirrored(&[]);

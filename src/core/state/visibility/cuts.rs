@@ -29,7 +29,7 @@ use crate::types::{Code, CollectionName, Failure, Index, LayerId};
 
 use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from};
-use crate::state::error::StateError;
+use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
@@ -160,12 +160,14 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Abandons the staged rows. Without any, the layer thaws at once. Otherwise it is marked, so
-    /// that the leader proposes steps of `roll_back`.
+    /// Abandons the staged rows. If there are some, or if a thaw would revive expired records, the layer
+    /// is marked, so that the leader proposes steps of `roll_back`. Otherwise it thaws at once.
     pub fn discard_staged(&mut self, id: LayerId, layer: &mut Layer) -> Result<(), StateError> {
+        // `published_counts` is set when the first row is staged.
+        let has_staged_rows = layer.frozen.is_some_and(|it| it.published_counts.is_some());
+        let needs_steps = has_staged_rows || self.has_expired_ahead(id, layer)?;
         match &mut layer.frozen {
-            // `published_counts` is set when the first row is staged.
-            Some(Frozen { reason, cut, published_counts: Some(_) }) => {
+            Some(Frozen { reason, cut, .. }) if needs_steps => {
                 *reason = FreezeReason::Rollback(cut.index + 1);
                 Ok(())
             }
@@ -182,23 +184,25 @@ impl Execution<'_> {
     }
 
     /// Applies one step of the rollback for which a layer is frozen. Does nothing if that has ended.
-    pub fn advance_layer(&mut self, step: &AdvanceLayer) -> Result<(), StateError> {
+    pub fn advance_layer(&mut self, step: &AdvanceLayer) -> Result<(), RequestError> {
         let Some(mut layer) = self.find::<Layer>(&Key::Layer(step.layer))? else { return Ok(()) };
         if let Some(Frozen { reason: FreezeReason::Rollback(from), .. }) = layer.frozen {
-            self.roll_back(step.layer, &mut layer, from, ScanBudget::of_step(step.rows).rows)?;
+            self.roll_back(step.layer, &mut layer, from, ScanBudget::of_step(step.rows))?;
             self.put_layer(step.layer, &layer)?;
         }
         Ok(())
     }
 
-    /// Deletes up to `rows_max` staged rows, from the version `from` on. Thaws the layer after the last.
+    /// Deletes some staged rows, from the version `from` on. After the last, it deletes the records that
+    /// have expired only at the cut, and then thaws the layer.
     fn roll_back(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
         from: Index,
-        rows_max: usize,
-    ) -> Result<(), StateError> {
+        budget: ScanBudget,
+    ) -> Result<(), RequestError> {
+        let rows_max = budget.rows;
         // One more row than the limit shows where the next step begins.
         let staged = changes_from(&self.transaction, id, from, Bytes::new());
         let staged: Vec<_> = staged.take(rows_max + 1).collect::<Result<_, _>>()?;
@@ -215,7 +219,12 @@ impl Execution<'_> {
         // A running pass of garbage collection may have counted a staged version as the newest of
         // its key.
         layer.counts.inexact |= layer.pass.is_some() && layer.stored.has_expiry;
-        self.thaw(id, layer)
+        let is_done = self.delete_expired_ahead(id, layer, budget)?;
+        if is_done {
+            return Ok(self.thaw(id, layer)?);
+        }
+        // A cut publishes the tombstones, so that the next step does not roll them back.
+        Ok(self.cut(id, layer, FreezeReason::Rollback(self.index() + 1), frozen.cut.time)?)
     }
 
     /// Deletes one staged version and its change. Returns the bytes of its key and value.

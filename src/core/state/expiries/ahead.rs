@@ -1,0 +1,101 @@
+//! Keeps the records that have expired in a mirror from returning when it becomes writable.
+//!
+//! A mirror expires records by the time of its cut, which is that of its source. A writable layer uses
+//! the time of this cluster, which may be earlier. So the layer stays frozen until the records with a
+//! deadline between the two have tombstones. Moving this cluster's clock instead would expire the
+//! records and locks of other collections early.
+
+use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX, decode_key};
+use crate::codec::stored::{Encoded, Layer};
+use crate::kv::Family;
+use crate::state::apply::Execution;
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::read::ScanBudget;
+use crate::state::read::lookup::Lookup;
+use crate::state::read::read_view::ReadView;
+use crate::state::rows::KeyRange;
+use crate::state::write::Values;
+use crate::types::{EXPIRY_EVENTS, LayerId};
+
+impl Execution<'_> {
+    /// Whether a frozen layer needs `delete_expired_ahead` before it thaws.
+    pub fn has_expired_ahead(&self, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
+        Ok(!self.expired_ahead(id, layer, &[], 1)?.is_empty())
+    }
+
+    /// Stages the next tombstones in a layer without other staged rows. Returns whether they are the last.
+    pub fn delete_expired_ahead(
+        &mut self,
+        id: LayerId,
+        layer: &mut Layer,
+        mut budget: ScanBudget,
+    ) -> Result<bool, RequestError> {
+        let cursor_key = Key::ExpiryCursor(id);
+        let cursor = self.find::<Encoded>(&cursor_key)?;
+        let from = cursor.as_ref().map_or(&[][..], |Encoded(from)| from);
+        let cut = ReadView::published(id, layer, self.index(), self.time());
+        let mut lookup = Lookup::new(&self.transaction);
+        let mut tombstones = Values::new();
+        let mut next = None;
+        // One more row than the budget shows where the next step begins.
+        for row in self.expired_ahead(id, layer, from, budget.rows + 1)? {
+            if budget.is_spent() {
+                next = Some(row.encode());
+                break;
+            }
+            // The row may be that of a replaced version.
+            let found = lookup.find(&cut, &row.key, |_, value| value.len())?;
+            let bytes = row.key.len() + found.as_ref().map_or(0, |found| found.taken);
+            budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
+            if found.is_some_and(|found| found.is_expired) {
+                tombstones.insert(row.key, None);
+            }
+        }
+        drop(lookup);
+        if !tombstones.is_empty() {
+            self.write_values(id, layer, &tombstones, u64::MAX)?;
+        }
+        let is_done = next.is_none();
+        match next {
+            Some(next) => self.transaction.put(&cursor_key, &Encoded(next)),
+            None if cursor.is_some() => self.transaction.delete(&cursor_key),
+            None => {}
+        }
+        Ok(is_done)
+    }
+
+    /// The rows of the expiry index that have passed at the cut, but not now, from an encoded key on.
+    fn expired_ahead(
+        &self,
+        id: LayerId,
+        layer: &Layer,
+        from: &[u8],
+        count_max: usize,
+    ) -> Result<Vec<ExpiryKey>, StateError> {
+        let now = self.time();
+        let mut cut = ReadView::published(id, layer, self.index(), now);
+        let is_ahead = now.not_before(cut.time) != now;
+        let mut rows = Vec::new();
+        if !is_ahead || layer.closed_at.is_some() || self.state.feature_level() < EXPIRY_EVENTS {
+            return Ok(rows);
+        }
+        // In this order, the encoded keys ascend.
+        cut.layers.sort_by_key(|part| part.layer);
+        let view = &self.transaction;
+        for part in &cut.layers {
+            for series in ExpiryTable::Stored.series(view, part.layer, PLANNED_SERIES_MAX)? {
+                let start = series.bound_at(now, part.shift).encode().max(from.to_vec());
+                let end = series.bound_at(cut.time, part.shift).encode();
+                if start >= end {
+                    continue;
+                }
+                let range = KeyRange { family: Family::Meta, start, end };
+                for row in range.map(view, |row, _| decode_key(row)).take(count_max - rows.len()) {
+                    rows.push(row?);
+                }
+            }
+        }
+        Ok(rows)
+    }
+}
