@@ -73,3 +73,20 @@ fn the_collector_deletes_the_rows_of_a_dropped_collection() {
     cluster.run(Command::drop_collection(collection("c"))).unwrap();
     cluster.until(|| rows() == 0);
 }
+
+#[test]
+fn an_idle_cluster_hides_a_record_within_4_s_of_its_deadline() {
+    let cluster = Cluster::of(1).with_jobs();
+    let mut lags_ms = Vec::new();
+    for ttl_ms in (100..5_000).step_by(300) {
+        cluster.run(expiring("c", "a", ttl_ms)).unwrap();
+        cluster.machine.pass(ttl_ms - 1);
+        // The worst case: another entry has just advanced the time.
+        cluster.edit("b-");
+        assert_ne!(cluster.shown(), "", "no record expires early");
+        cluster.machine.pass(1);
+        lags_ms.push(cluster.until(|| cluster.shown().is_empty()));
+    }
+    let longest_ms = lags_ms.iter().max().unwrap();
+    assert!((3_000..=4_000).contains(longest_ms), "{lags_ms:?}");
+}

@@ -154,6 +154,26 @@ fn layers_take_turns() {
 }
 
 #[test]
+fn an_expiry_waits_at_most_3_s_and_one_round_over_all_layers() {
+    const CALLS_PER_ROUND: u64 = 5;
+    for phase in 0..CALLS_PER_ROUND {
+        let mut replica = Replica::new();
+        replica.planner = Planner::new(StepSizes { layers: 1, ..StepSizes::default() });
+        for number in 0..CALLS_PER_ROUND {
+            replica.run(Command::create_collection(collection(&format!("c{number}")))).unwrap();
+        }
+        for _ in 0..phase {
+            replica.run_steps_after(1_000);
+        }
+        replica.run(expiring("c4", "a", 1)).unwrap();
+        for _ in 0..3 + CALLS_PER_ROUND {
+            replica.run_steps_after(1_000);
+        }
+        replica.assert_shows("c4", "");
+    }
+}
+
+#[test]
 fn an_idle_leader_proposes_time_only_for_expired_records() {
     let mut replica = Replica::with_history(60_000);
     replica.put("stays", "x");
