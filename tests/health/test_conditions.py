@@ -419,6 +419,18 @@ def test_the_store_of_the_backups_disappears(lab):
         ends(cluster, "backup_failing")
 
 
+@proves("restore_points_lost")
+def test_the_store_of_the_backups_loses_its_objects(lab):
+    cluster = lab.cluster()
+    store = cluster.schedule_backups()
+    for path in (store / "data").iterdir():
+        path.unlink()
+    cluster.ok("backup create", store)
+    begins(cluster, "restore_points_lost")
+    cluster.ok("backup prune --keep 0s", store)
+    ends(cluster, "restore_points_lost")
+
+
 @proves("backup_late")
 def test_the_first_backup_is_too_slow(lab):
     cluster = lab.cluster()

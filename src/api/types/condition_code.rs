@@ -137,6 +137,9 @@ conditions! {
     /// The last backup has failed, or its store has lost an object.
     BackupFailing = "backup_failing", Warning, after 0 s,
         "check the store and its credentials; `ratoon backup list` shows more";
+    /// The store of a backup has lost objects, so earlier restore points are gone or lack files.
+    RestorePointsLost = "restore_points_lost", Warning, after 0 s,
+        "find out what damages the store; this ends when those points expire, or with a `ratoon backup prune` that would delete them";
     /// A destination has no backup yet, or its last one is too old or unproved.
     BackupLate = "backup_late", Warning, after 0 s,
         "`ratoon backup list` shows the progress; check the rate limit and the store";

@@ -53,7 +53,7 @@ pub const CLUSTER_LOCKS: FeatureLevel = 3;
 /// From this level on, the content digest reads the layers that clones share only once. Since 0.4.0.
 pub const LAYERED_DIGEST: FeatureLevel = 3;
 
-/// From this level on, the progress of a backup counts its restore points. Since 0.4.0.
+/// From this level on, the progress of a backup counts its restore points, and names lost ones. Since 0.4.0.
 pub const COUNTED_RESTORE_POINTS: FeatureLevel = 3;
 
 /// From this level on, a full audit evicts from the client with the most entries. Since 0.4.0.

@@ -7,6 +7,9 @@
 //! | a part of a snapshot, or a log segment | the points that need it are gone; the next round stores a snapshot if necessary |
 //! | the contents of a point | they are stored again if this session has read them, and are gone otherwise |
 //! | a manifest | the one before it counts. After each inspection, the last two are equal |
+//!
+//! The progress names the newest restore point that has suffered, until that would have expired. So long, the
+//! condition `restore_points_lost` lasts.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +19,7 @@ use super::timeline::restore_points;
 use super::writer::Writer;
 use crate::files::PackId;
 use crate::limits::MIB;
-use crate::proto::internal::v1::ObjectRef;
+use crate::proto::internal::v1::{BackupPoint, ObjectRef};
 use crate::state::files;
 use crate::types::{Code, Failure};
 
@@ -123,9 +126,26 @@ impl Writer {
             Some(id) => self.store_pack_again(id).await?,
             None => None,
         };
+        let before = self.timeline.summaries();
+        let incomplete = match replacement {
+            Some(_) => BTreeSet::new(),
+            None => self.timeline.points_with_pack(object),
+        };
         self.timeline.replace(object, replacement);
         self.forget_plans(object);
+        let after = self.timeline.summaries();
+        let left =
+            BTreeSet::from_iter(restore_points(&after).iter().map(|(position, _)| *position));
+        for (position, point) in restore_points(&before) {
+            if !left.contains(&position) || incomplete.contains(&position) {
+                self.note_lost_point(point);
+            }
+        }
         Ok(())
+    }
+
+    pub fn note_lost_point(&mut self, point: &BackupPoint) {
+        self.lost_point = self.lost_point.max(Some((point.monotonic_ms, point.unix_ms)));
     }
 
     /// None: the cluster has no intact copy either.

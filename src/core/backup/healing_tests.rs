@@ -69,6 +69,12 @@ impl Cluster {
         objects.is_ok() && plan.lost_objects().is_empty() && manifests.damaged.is_empty()
     }
 
+    fn reports_lost_points(&self) -> bool {
+        self.machine.pass(2_000);
+        let conditions = self.host().jobs().conditions.list(self.host().local_time().monotonic_ms);
+        conditions.iter().any(|condition| condition.code == "restore_points_lost")
+    }
+
     /// Like a restore with `--allow-missing`.
     fn restore_what_is_left(&self) -> Result<(Restore, MemoryState), Failure> {
         let store = ObjectSnapshotStore(self.volume());
@@ -121,6 +127,58 @@ fn a_pack_that_the_cluster_still_has_is_also_healed_for_earlier_points() {
     let (plan, db) = cluster.restore(Moment::Index(first)).unwrap();
     let content = cluster.read_file_from(&*db.view(), &plan.chunks(db.view()), "f");
     assert_eq!((content, cluster.progress().lost_objects), (Ok(noise(1, 600)), 1));
+}
+
+#[test]
+fn healing_that_loses_a_restore_point_raises_a_condition() {
+    for has_new_leader in [false, true] {
+        for_each_loss(|mut cluster, first, case| {
+            let last = cluster.progress().index;
+            if has_new_leader {
+                cluster.restart_jobs();
+            }
+            cluster.serve(request(BackupAction::Heal)).unwrap();
+            let is_whole =
+                [first, last].iter().all(|at| cluster.restore(Moment::Index(*at)).is_ok());
+            assert!(is_whole || cluster.reports_lost_points(), "{case}");
+        });
+    }
+}
+
+/// The store has lost the pack of a file that the first restore point has, and the backup is healed.
+fn healed_after_loss_of_pack(cluster: Cluster, is_file_deleted: bool) -> Cluster {
+    cluster.write_file("f", &noise(1, 600));
+    cluster.back_up().unwrap();
+    let (plan, db) = cluster.restore(Moment::Now).unwrap();
+    let (_, _, object) = plan.packs(&*db.view()).unwrap().stored.remove(0);
+    if is_file_deleted {
+        cluster.edit("f-");
+        cluster.until(|| cluster.packs().is_empty());
+    }
+    cluster.machine.suspend(5 * HOUR_MS);
+    cluster.back_up().unwrap();
+    cluster.volume().content().remove(&store::data_name(object.id()));
+    cluster.serve(request(BackupAction::Heal)).unwrap();
+    assert_eq!(cluster.progress().lost_objects, 1);
+    cluster
+}
+
+#[test]
+fn lost_restore_points_are_reported_until_they_would_have_expired() {
+    let mut cluster = healed_after_loss_of_pack(Cluster::of(1).with_jobs(), true);
+    cluster.restart_jobs();
+    cluster.schedule(600_000, 7 * HOUR_MS);
+    assert!(cluster.reports_lost_points());
+    cluster.machine.suspend(2 * HOUR_MS);
+    cluster.until(|| !cluster.reports_lost_points());
+}
+
+#[test]
+fn no_restore_point_is_reported_as_lost_if_its_pack_is_stored_again_or_below_level_3() {
+    assert!(!healed_after_loss_of_pack(Cluster::of(1).with_jobs(), false).reports_lost_points());
+    assert!(
+        !healed_after_loss_of_pack(Cluster::at_level(2).with_jobs(), true).reports_lost_points()
+    );
 }
 
 #[test]

@@ -475,7 +475,12 @@ impl Session {
         if serves_request || now.monotonic_ms >= self.thinned_ms + PERIODS_MS[0] {
             // Without a schedule, nothing expires until a person asks for that.
             let expires = request == Request::Prune || backup.every_ms > 0;
-            writer.thin(now.monotonic_ms, if expires { backup.keep_ms } else { u64::MAX });
+            let keep_ms = if expires { backup.keep_ms } else { u64::MAX };
+            writer.thin(now.monotonic_ms, keep_ms);
+            if now.monotonic_ms.saturating_sub(self.progress.lost_point_ms) >= keep_ms {
+                self.progress.lost_point_ms = 0;
+                self.progress.lost_point_unix_ms = 0;
+            }
             self.thinned_ms = now.monotonic_ms;
         }
         writer.manifest.is_scheduled = backup.every_ms > 0;
@@ -519,6 +524,16 @@ impl Session {
         writer: &mut Writer,
     ) -> Result<(), BackupError> {
         let level = read::feature_level(&*destination.host.state()?)?;
+        // This comes first: after the manifest, the next leader would find no trace of the loss.
+        if let Some(lost) = writer.lost_point
+            && level >= COUNTED_RESTORE_POINTS
+        {
+            let progress = &mut self.progress;
+            (progress.lost_point_ms, progress.lost_point_unix_ms) =
+                lost.max((progress.lost_point_ms, progress.lost_point_unix_ms));
+            self.report(destination).await?;
+            writer.lost_point = None;
+        }
         writer.publish().await?;
         let kept = times_of_points(writer);
         if level >= COUNTED_RESTORE_POINTS {

@@ -221,6 +221,21 @@ impl Timeline {
         PackId::from_bytes(&packs.find(|pack| pack.object.as_ref() == Some(object))?.id)
     }
 
+    /// The positions of the points that have the pack in this object.
+    pub fn points_with_pack(&self, object: &ObjectRef) -> BTreeSet<usize> {
+        let mut positions = BTreeSet::new();
+        let mut present = None;
+        for (position, Point { contents, .. }) in self.points.iter().enumerate() {
+            let added = contents.added_packs.iter().find(|it| it.object.as_ref() == Some(object));
+            let kept = present.filter(|id| !contents.removed_packs.contains(id));
+            present = added.map(|pack| pack.id.clone()).or(kept);
+            if present.is_some() {
+                positions.insert(position);
+            }
+        }
+        positions
+    }
+
     /// Removes every reference to a lost object. `pack`: an object with the same pack. Points that needed
     /// its log or its snapshot are no restore points afterwards.
     pub fn replace(&mut self, lost: &ObjectRef, pack: Option<ObjectRef>) {

@@ -88,6 +88,8 @@ pub(super) struct Writer {
     pub has_new_snapshot: bool,
     /// Objects whose content is to be checked; see `healing.rs`.
     pub unread: Vec<ObjectRef>,
+    /// The monotonic time and the time of day of the newest lost restore point that is not reported yet.
+    pub lost_point: Option<(u64, u64)>,
 }
 
 /// A snapshot that is being stored. Its parts stay readable, even if the node deletes it.
@@ -341,8 +343,20 @@ impl Writer {
             last_unreferenced: BTreeSet::new(),
             has_new_snapshot: false,
             unread: Vec::new(),
+            lost_point: None,
         };
+        let newest = restore_points(&points).pop().map(|(_, point)| point.clone());
         writer.timeline = writer.load(points).await?;
+        // A point without its contents also takes its packs from all later points.
+        let has_emptied = writer.timeline.points.iter().any(|it| it.summary.contents.is_none());
+        match newest {
+            // Only a lost manifest had the last point that was reported.
+            Some(newest) if newest.index < progress.index => {
+                writer.lost_point = Some((progress.current_ms, progress.unix_ms));
+            }
+            Some(newest) if has_emptied => writer.note_lost_point(&newest),
+            _ => {}
+        }
         if witness.is_some() && writer.manifest.epoch() < keyring.epoch() {
             writer.timeline.keep_last_restore_point();
             // The old cluster may still write here. It would take each next number before a whole round ends.

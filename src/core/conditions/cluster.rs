@@ -6,7 +6,7 @@ use super::{Finding, Observation, node_name, seconds};
 use crate::kv::View;
 use crate::proto::v1::{self, LinkState};
 use crate::state::{StateError, backups, files, links, read, scrub};
-use crate::types::{ConditionCode as Code, Node, NodeId, ShownSize};
+use crate::types::{ConditionCode as Code, Node, NodeId, ShownSize, ShownTime};
 
 const LAG_MS_MAX: u64 = 60_000;
 const QUOTA_PERCENT_MAX: u64 = 95;
@@ -29,7 +29,9 @@ pub(super) fn findings(
         found.push(Finding::new(Code::RivalTakeOver, "", refusal.message));
     }
     found.extend(scrubs(&scrub::status(view)?, read::created_unix_ms(view)?, observation));
-    found.extend(backups::list(view, now)?.iter().filter_map(backup));
+    let backups = backups::list(view, now)?;
+    found.extend(backups.iter().filter_map(backup));
+    found.extend(backups.iter().filter_map(lost_points));
     found.extend(links::list_links(view, now)?.iter().filter_map(|(_, status)| link(status)));
     found.extend(links::list_pushes(view, now)?.into_iter().filter_map(push));
     found.extend(read::list_slots(view, now, |_| true)?.iter().filter_map(slot));
@@ -128,6 +130,16 @@ fn backup(backup: &v1::Backup) -> Option<Finding> {
     };
     let message = || format!("backup to {}: {}", backup.url, backup.warning);
     (!backup.warning.is_empty()).then(|| Finding::new(code, &backup.url, message()))
+}
+
+fn lost_points(backup: &v1::Backup) -> Option<Finding> {
+    let progress = backup.progress.as_ref().filter(|progress| progress.lost_point_ms > 0)?;
+    let message = format!(
+        "backup to {}: restore points up to {} may be gone, or lack files",
+        backup.url,
+        ShownTime(progress.lost_point_unix_ms)
+    );
+    Some(Finding::new(Code::RestorePointsLost, &backup.url, message))
 }
 
 /// The sender of a push judges the receiver's link by the same rules as the receiver.
