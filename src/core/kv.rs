@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use thiserror::Error;
 
+use crate::types::RegisteredClient;
+
 /// A column family of the state database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Family {
@@ -87,6 +89,12 @@ pub trait View: Send + Sync {
     /// Whether a log entry is reading. How far it gets with a budget must be the same in every release.
     fn is_applying(&self) -> bool {
         false
+    }
+
+    /// The client whose permissions limit the history that clones inherit; see `state/read/sources.rs`.
+    /// None: there is no limit.
+    fn reader(&self) -> Option<&RegisteredClient> {
+        None
     }
 
     /// The space that the rows from `start` to before `end` take. A store with files estimates it from their

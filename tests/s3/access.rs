@@ -47,6 +47,32 @@ async fn credentials_have_the_grants_of_their_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_interface_shows_a_guest_what_the_source_of_its_clone_has_deleted() {
+    let (server, s3) = Server::start().await;
+    s3.ok("PUT /media/c/k", "secret").await;
+    s3.ok("DELETE /media/c/k", "").await;
+    server.script("ratoon clone media/ copy/; ratoon client create native --grant copy=read");
+    let index = s3.ok("GET /media?prefix=c%2Fk&versions=", "").await.one("VersionId");
+
+    let guest = server.create_client("guest", "copy=read").await;
+    for (uri, leak) in [
+        (format!("/copy/c%40{index}/k"), "secret"),
+        (format!("/copy/c/k?versionId={index}"), "secret"),
+        (format!("/copy?prefix=c%40{index}%2F"), "/k</Key>"),
+        ("/copy?prefix=c%2Fk&versions=".to_owned(), "/k</Key>"),
+    ] {
+        assert!(s3.get(&uri).await.contains(leak), "{uri}");
+        assert!(!guest.send(&format!("GET {uri}"), "").await.body.contains(leak), "{uri}");
+    }
+    for command in [format!("get copy/c@{index} k"), format!("file get copy/c@{index} k -")] {
+        assert!(server.script(&format!("ratoon {command}")).contains("secret"), "{command}");
+        let printed = server.script(&format!("ratoon --profile native {command} || true"));
+        assert!(printed.contains("its history begins at"), "{command}: {printed}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_can_be_created_twice_and_deleted_only_without_objects() {
     let (server, s3) = Server::start().await;
     for head in ["PUT /media", "HEAD /media", "GET /media?location", "GET /media?versioning"] {

@@ -80,6 +80,21 @@ impl Reference {
         }
     }
 
+    /// Whether the running command may use the history that a clone inherits from this collection.
+    pub(super) fn may_read_source(&self, source: u64) -> bool {
+        let Some(sender) = &self.sender else { return true };
+        let grants = &self.clients[sender].grants;
+        if grants.admin || self.feature_level < STRICT_IDENTITY {
+            return true;
+        }
+        let mut names = self.collections[&source].names.iter().rev();
+        let last = names.find_map(|(since, name)| Some((*since, &name.as_ref()?.namespace)));
+        last.is_some_and(|(since, namespace)| {
+            grants.namespaces.contains_key(namespace)
+                && self.namespaces.get(namespace).is_some_and(|created| *created <= since)
+        })
+    }
+
     pub fn set_feature_level(&mut self, level: FeatureLevel) {
         if self.feature_level < STRICT_IDENTITY && level >= STRICT_IDENTITY {
             self.access_tokens.retain(|(name, _)| !self.clients[name].disabled);

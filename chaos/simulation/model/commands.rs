@@ -87,6 +87,13 @@ impl Reference {
     }
 
     fn execute(&mut self, client: Option<&Name>, command: &Command) -> Result {
+        self.sender = client.cloned();
+        let result = self.perform(client, command);
+        self.sender = None;
+        result
+    }
+
+    fn perform(&mut self, client: Option<&Name>, command: &Command) -> Result {
         match command {
             Command::CreateNamespace(create) => self.create_namespace(name_of(&create.name)),
             Command::DropNamespace(drop) => self.drop_namespace(&name_of(&drop.name)),

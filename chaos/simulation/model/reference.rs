@@ -163,6 +163,8 @@ pub struct Reference {
     pub clients: BTreeMap<Name, RegisteredClient>,
     /// By client. They outlast every run.
     pub access_tokens: BTreeSet<(Name, TokenId)>,
+    /// The client whose command is being executed.
+    pub sender: Option<Name>,
 }
 
 /// What a read sees: an era up to an index.
@@ -321,6 +323,7 @@ impl Reference {
             sessions: BTreeMap::new(),
             keyed: BTreeMap::new(),
             access_tokens: BTreeSet::new(),
+            sender: None,
             clients: BTreeMap::from([(first.name.clone(), first)]),
         }
     }
@@ -439,6 +442,9 @@ impl Reference {
             if index >= taken {
                 let clock = created_at.plus(shift);
                 return Ok(ReadView { collection_id, era, index, shift, clock });
+            }
+            if !self.may_read_source(source) {
+                return Err(Code::BelowGcHorizon);
             }
             shift = sum(shift, created_at.since(taken_at));
             collection_id = source;

@@ -21,6 +21,9 @@ impl Execution<'_> {
         let known = register.clients.get(name).ok_or_else(|| client_not_found(name))?;
         let client = register.sender(known, key)?;
         plan.permit(&client)?;
+        if self.has_strict_identity() {
+            self.transaction.reader = Some(client.clone());
+        }
         self.client = Some(client);
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! Many entries share one batch, and a later entry must see the writes of earlier ones.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
@@ -10,6 +11,7 @@ use twox_hash::XxHash3_64;
 use crate::codec::stored::{self, Row};
 use crate::fault::{self, Point};
 use crate::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, View};
+use crate::types::RegisteredClient;
 
 use super::key::Key;
 
@@ -22,6 +24,8 @@ pub fn chained(chain: u64, family: Family, key: &[u8], value: &[u8]) -> u64 {
 
 pub struct Transaction<'a> {
     pub chain: u64,
+    /// See [`View::reader`].
+    pub reader: Option<Arc<RegisteredClient>>,
     view: &'a dyn View,
     batch: &'a mut Batch,
     undo: Vec<Undo>,
@@ -52,7 +56,7 @@ pub struct ChainedPut {
 impl<'a> Transaction<'a> {
     pub fn new(view: &'a dyn View, batch: &'a mut Batch) -> Self {
         let undo_keys = Vec::with_capacity(UNDO_KEYS_BYTES);
-        Transaction { chain: 0, view, batch, undo: Vec::new(), undo_keys }
+        Transaction { chain: 0, reader: None, view, batch, undo: Vec::new(), undo_keys }
     }
 
     pub fn put<T: Row>(&mut self, key: &Key, row: &T) {
@@ -173,6 +177,10 @@ impl<'a> Transaction<'a> {
 }
 
 impl View for Transaction<'_> {
+    fn reader(&self) -> Option<&RegisteredClient> {
+        self.reader.as_deref()
+    }
+
     fn is_applying(&self) -> bool {
         true
     }

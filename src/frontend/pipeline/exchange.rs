@@ -11,7 +11,9 @@ use parking_lot::Mutex;
 use ratoon_api::in_flight::Entered;
 use ratoon_api::panics;
 use ratoon_core::files::User;
+use ratoon_core::kv::View;
 use ratoon_core::limits::ANONYMOUS_REQUEST_MS_MAX;
+use ratoon_core::state::read;
 use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
 use ratoon_net::Validity;
 use ratoon_node::meters::trace;
@@ -257,6 +259,11 @@ impl Admission {
 }
 
 impl Caller {
+    /// Every read of records for this client must use such a view.
+    pub fn restrict(&self, view: Arc<dyn View>) -> Arc<dyn View> {
+        read::view_for(self.client.clone(), view)
+    }
+
     pub fn user(&self, namespace: Name) -> User {
         User { namespace, client: Some(self.client.clone()) }
     }

@@ -7,6 +7,7 @@
 //! "The library" is the crate `s3s`, which parses requests and writes responses.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -98,6 +99,11 @@ impl Bucket {
         Ok(Bucket { handle: handle.clone(), client, name })
     }
 
+    /// The state, for reads that may reach into the past.
+    pub fn view(&self) -> Result<Arc<dyn View>, Failure> {
+        Ok(self.client.restrict(self.handle.state()?))
+    }
+
     pub fn require_existing(&self) -> Outcome<()> {
         read::require_namespace(&*self.handle.state()?, &self.name)?;
         Ok(())
@@ -110,14 +116,14 @@ impl Bucket {
 
     /// The record that a deletion of this key removes. Fails for a key in the past.
     pub fn locate(&self, key: &str) -> Outcome<Location> {
-        let view = &*self.handle.state()?;
+        let view = &*self.view()?;
         self.require_changeable(view, key)?;
         Ok(Location::of_object(view, &self.name, key)?)
     }
 
     /// The record that a put of this key writes. Its collection may not exist yet.
     pub async fn place(&self, key: &str) -> Outcome<Location> {
-        self.require_changeable(&*self.handle.state()?, key)?;
+        self.require_changeable(&*self.view()?, key)?;
         let Some(own) = Location::in_own_collection(&self.name, key) else {
             return Ok(Location::in_root(&self.name, key));
         };
@@ -164,7 +170,7 @@ impl Bucket {
 
     /// The current or an earlier version of an object. Fails if there is none.
     pub fn object(&self, key: &str, version_id: Option<&str>) -> Outcome<Stored> {
-        let view = &*self.handle.state()?;
+        let view = &*self.view()?;
         if let Some(past) = Meaning::of(view, &self.name, key)?.for_read()? {
             return match VersionId::parse(version_id) {
                 Some(VersionId::Current) => past.object(view, key)?.ok_or_else(no_such_key),

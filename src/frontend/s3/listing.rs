@@ -334,7 +334,7 @@ impl Bucket {
     }
 
     fn page(&self, query: &Query<'_>) -> Outcome<Page> {
-        let view = self.handle.state()?;
+        let view = self.view()?;
         // A page can take many reads from the disk.
         tokio::task::block_in_place(|| Page::read(&RangeMeter::new(&*view), &self.name, query))
     }

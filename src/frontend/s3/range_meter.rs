@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ratoon_core::kv::{Cursor, Family, KvError, View};
 use ratoon_core::limits::SCAN_PAGE_READ_BYTES_MAX;
 use ratoon_core::state::read::ROW_COST_BYTES;
+use ratoon_core::types::RegisteredClient;
 
 pub(super) struct RangeMeter<'a> {
     view: &'a dyn View,
@@ -52,6 +53,10 @@ impl<'a> RangeMeter<'a> {
 }
 
 impl View for RangeMeter<'_> {
+    fn reader(&self) -> Option<&RegisteredClient> {
+        self.view.reader()
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
         self.view.get(family, key)
     }

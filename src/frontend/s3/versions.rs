@@ -45,7 +45,7 @@ impl Bucket {
             input.key_marker.as_deref(),
             input.max_keys,
         )?;
-        let view = self.handle.state()?;
+        let view = self.view()?;
         let view = &RangeMeter::new(&*view);
         let listing = VersionListing { view, namespace: &self.name, query: &query };
         let after_id = input.version_id_marker.as_deref().filter(|id| !id.is_empty());

@@ -111,8 +111,8 @@ impl Reads {
     ) -> Result<(Option<Record>, Index), Failure> {
         self.wait_for(consistency).await?;
         // After any failure, the read on the blocking pool finds the record or the real reason.
-        let cached =
-            self.handle.cached_view(consistency).and_then(|view| Ok((reading(&view)?, view.index)));
+        let cached = self.handle.cached_view(consistency).map(|view| restricted(view, &client));
+        let cached = cached.and_then(|view| Ok((reading(&view)?, view.index)));
         if let Ok((record, index)) = cached
             && client.budget.try_reserve_read(record.as_ref().map_or(0, Record::encoded_len))
         {
@@ -145,6 +145,11 @@ impl Reads {
         client.budget.reserve_read().await;
         let view = self.handle.current_view(consistency)?;
         self.handle.confirm_client(client)?;
-        Ok(view)
+        Ok(restricted(view, client))
     }
+}
+
+fn restricted(mut state: StateView, client: &Caller) -> StateView {
+    state.view = client.restrict(state.view);
+    state
 }

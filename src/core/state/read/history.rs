@@ -24,6 +24,7 @@ use crate::types::{
 use super::page_cursor::{PageCursor, invalid};
 use super::range_deletions::RangeDeletion;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
+use super::sources;
 use crate::state::catalog;
 use crate::state::commits::{oldest_timed_index, time_of};
 use crate::state::error::{RequestError, StateError};
@@ -96,17 +97,19 @@ pub fn history(
         true => HistoryCursor { below: Index::MAX, oldest: Vec::new() },
         false => HistoryCursor::decode(&options.cursor, collection_id)?,
     };
+    let spans = layer_spans(view, collection_id, read_view.clone())?;
+    let oldest_layers = spans.last().map_or(&[][..], |span| &span.layers);
     let mut reader = HistoryReader {
         view,
         options,
         below,
+        lowest: sources::lowest_version(view, collection_id, oldest_layers, &options.key)?,
         time: read_view.time,
         oldest_timed: oldest_timed_index(view)?,
         range_deleted_at: None,
         bytes: 0,
         page: HistoryPage { index: read_view.index, ..HistoryPage::default() },
     };
-    let spans = layer_spans(view, collection_id, read_view)?;
     let is_last = reader.read_spans(&spans)?;
     if is_first && is_last {
         return Ok(reader.page);
@@ -173,6 +176,8 @@ struct HistoryReader<'a> {
     options: &'a HistoryOptions,
     /// Earlier pages had the versions from this index on.
     below: Index,
+    /// Older versions belong to a source that the client may not read.
+    lowest: Index,
     /// Commit time of the read.
     time: CommitTime,
     /// Commit times are known from this index on.
@@ -341,7 +346,8 @@ impl HistoryReader<'_> {
         let shown_at_horizon = self.newest_version(layer, horizon)?.unwrap_or(0);
         let deleted_before_horizon =
             range_deletions.iter().copied().find(|index| *index <= horizon).unwrap_or(0);
-        Ok(shown_at_horizon.max(deleted_before_horizon).max(copies_to.saturating_add(1)))
+        let kept = shown_at_horizon.max(deleted_before_horizon).max(copies_to.saturating_add(1));
+        Ok(kept.max(self.lowest))
     }
 
     /// For each layer that has a history of the key: the indexes from its oldest change on.

@@ -21,6 +21,7 @@ pub(super) mod range_deletions;
 pub(super) mod read_view;
 pub(super) mod reversal;
 mod scan;
+mod sources;
 mod space;
 mod usage;
 
@@ -69,6 +70,7 @@ pub use merge_iterator::ScanBudget;
 pub use modified::{modified_unix_ms, published_unix_ms};
 pub use range_deletions::ROW_COST_BYTES;
 pub use scan::scan;
+pub use sources::view_for;
 pub use space::space;
 pub use usage::{UsageOptions, usage};
 

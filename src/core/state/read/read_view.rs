@@ -16,6 +16,7 @@ use crate::types::{
     Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name, Scope, ShownTime,
 };
 
+use super::sources;
 use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descriptor};
 use crate::state::commits::{index_at, oldest_commit, time_of};
 use crate::state::error::{RequestError, StateError};
@@ -245,6 +246,9 @@ pub fn read_view_at(
         if index >= origin.at.index {
             let read_view = ReadView::below_layer(&layer, index, first.created.time);
             return Ok(read_view.shifted(shift));
+        }
+        if !sources::may_read(view, origin.collection_id)? {
+            return Err(sources::refusal(name, index, origin.at.index).into());
         }
         shift = shift.after(first.created.time.since(origin.at.time));
         source = origin.collection_id;

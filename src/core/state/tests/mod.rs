@@ -48,6 +48,7 @@ mod scans;
 mod serial_order;
 mod sessions;
 mod sharing;
+mod sources;
 mod space;
 mod staging;
 mod tokens;
