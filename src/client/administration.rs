@@ -33,7 +33,7 @@ impl Client {
     ) -> Result<v1::CreateTokenResponse, Failure> {
         let host = host.to_owned();
         let request = v1::CreateTokenRequest { ttl_ms, learner, host };
-        self.call(Kind::Once, request, rpc::cluster::create_token).await
+        self.call_in_order(Kind::Once, request, rpc::cluster::create_token).await
     }
 
     /// One page of the audit: which client has changed what, with the entries after a log index. An empty
@@ -57,7 +57,7 @@ impl Client {
     /// [`Code::TokenUnknown`] if there is no unused token with this id.
     pub async fn revoke_token(&self, id: TokenId) -> Result<Index, Failure> {
         let request = v1::RevokeTokenRequest { id: id.to_string() };
-        Ok(self.call(Kind::Once, request, rpc::cluster::revoke_token).await?.index)
+        Ok(self.call_in_order(Kind::Once, request, rpc::cluster::revoke_token).await?.index)
     }
 
     /// Redeems a join token. The profile needs no client certificate. If the outcome is unknown,
@@ -110,7 +110,8 @@ impl Client {
             certificate_request: Bytes::copy_from_slice(certificate_request),
         };
         // Repeating the request has no further effect.
-        let answer = self.call(Kind::Session, request, rpc::clients::create_client).await?;
+        let answer =
+            self.call_in_order(Kind::Session, request, rpc::clients::create_client).await?;
         answer.certificates.ok_or_else(|| missing("certificates"))
     }
 
@@ -121,13 +122,13 @@ impl Client {
         request: v1::UpdateClientRequest,
     ) -> Result<v1::UpdateClientResponse, Failure> {
         // Repeating the request has no further effect.
-        self.call(Kind::Session, request, rpc::clients::update_client).await
+        self.call_in_order(Kind::Session, request, rpc::clients::update_client).await
     }
 
     /// Removes a client of the cluster. Returns the log index.
     pub async fn drop_client(&self, name: &Name) -> Result<Index, Failure> {
         let request = v1::DropClientRequest { name: name.to_string() };
-        Ok(self.call(Kind::Once, request, rpc::clients::drop_client).await?.index)
+        Ok(self.call_in_order(Kind::Once, request, rpc::clients::drop_client).await?.index)
     }
 
     /// The clients of the cluster, by name; only this one unless it is an administrator.
@@ -154,14 +155,14 @@ impl Client {
         request: v1::CreateAccessTokenRequest,
     ) -> Result<v1::CreateAccessTokenResponse, Failure> {
         // If an answer is lost, its token is known to no one, and expires.
-        self.call(Kind::Session, request, rpc::clients::create_access_token).await
+        self.call_in_order(Kind::Session, request, rpc::clients::create_access_token).await
     }
 
     /// Ends an access token, also for its requests under way. Returns the log index.
     pub async fn revoke_access_token(&self, client: &Name, id: TokenId) -> Result<Index, Failure> {
         let request =
             v1::RevokeAccessTokenRequest { client: client.to_string(), id: id.to_string() };
-        Ok(self.call(Kind::Once, request, rpc::clients::revoke_access_token).await?.index)
+        Ok(self.call_in_order(Kind::Once, request, rpc::clients::revoke_access_token).await?.index)
     }
 
     /// The access tokens of a client that have not expired, without their secrets.
@@ -178,7 +179,7 @@ impl Client {
         grace_ms: u64,
     ) -> Result<v1::RotateAuthorityResponse, Failure> {
         let request = v1::RotateAuthorityRequest { grace_ms };
-        self.call(Kind::Once, request, rpc::cluster::rotate_authority).await
+        self.call_in_order(Kind::Once, request, rpc::cluster::rotate_authority).await
     }
 
     /// Makes a learner a voter. Returns the log index.
@@ -216,8 +217,9 @@ impl Client {
     /// Confirms that the clock of the cluster is right, after it went ahead by a large step. Until
     /// then, nothing expires because of that step. Without such a step, this changes nothing.
     pub async fn confirm_clock(&self) -> Result<v1::ConfirmClockResponse, Failure> {
-        // A confirmation is idempotent, so it may be repeated like a read.
-        self.call(Kind::Read, v1::ConfirmClockRequest {}, rpc::cluster::confirm_clock).await
+        // A confirmation is idempotent, so it may be repeated.
+        self.call_in_order(Kind::Session, v1::ConfirmClockRequest {}, rpc::cluster::confirm_clock)
+            .await
     }
 
     /// Raises the feature level of the cluster to the highest one that any node supports. Afterwards, releases

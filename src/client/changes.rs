@@ -179,7 +179,7 @@ impl Client {
         let scope = scope.to_string();
         let name = name.to_string();
         let request = v1::SetSlotRequest { scope, name, index, bytes_max };
-        Ok(self.call(Kind::Session, request, rpc::changes::set_slot).await?.slot_index)
+        Ok(self.call_in_order(Kind::Session, request, rpc::changes::set_slot).await?.slot_index)
     }
 
     /// Removes a slot. Returns the log index.

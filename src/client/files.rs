@@ -182,7 +182,11 @@ impl Client {
     pub async fn set_file_store(&self, namespace: &Name, url: &str) -> Result<Index, Failure> {
         let request =
             v1::SetFileStoreRequest { namespace: namespace.to_string(), url: url.to_owned() };
-        Ok(self.call_long(Kind::Session, request, rpc::files::set_file_store).await?.index)
+        // The node first tries the store, which may take long.
+        let limit = self.options.timeout;
+        let setting =
+            self.call_in_order_within(Kind::Session, limit, request, rpc::files::set_file_store);
+        Ok(setting.await?.index)
     }
 
     /// How much space files take, and where.
@@ -226,7 +230,7 @@ impl Client {
 
     /// New credentials of a client for the S3 endpoint. Its earlier ones become invalid.
     pub async fn create_s3_key(&self, client: &Name) -> Result<v1::CreateS3KeyResponse, Failure> {
-        self.call(
+        self.call_in_order(
             Kind::Once,
             v1::CreateS3KeyRequest { client: client.to_string() },
             rpc::files::create_s3_key,
@@ -236,7 +240,7 @@ impl Client {
 
     /// Adds or changes a destination of backups, or requests a backup. Returns the log index.
     pub async fn set_backup(&self, request: v1::SetBackupRequest) -> Result<Index, Failure> {
-        Ok(self.call(Kind::Session, request, rpc::backups::set_backup).await?.index)
+        Ok(self.call_in_order(Kind::Session, request, rpc::backups::set_backup).await?.index)
     }
 
     /// The destinations of backups, with their progress and warnings.

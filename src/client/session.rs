@@ -13,7 +13,8 @@
 //! any session:                                      put "new" -->
 //! ```
 
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -27,6 +28,7 @@ use super::Client;
 use super::call::{AnyAnswer, Failed, Kind, Times, unknown};
 use super::endpoints::Choice;
 use super::rpc::{self, Method, Sending};
+use super::status::SESSION_HEADER;
 
 /// A fence closes this lease, which cannot exist. Every release lets every client try that, even on a full disk.
 const NO_LEASE: u64 = u64::MAX;
@@ -34,6 +36,16 @@ const NO_LEASE: u64 = u64::MAX;
 /// Starts one attempt of a write, with its sequence number.
 type StartWrite<'a> =
     dyn Fn(Choice, Request<()>, SessionSequence) -> Sending<'a, AnyAnswer> + Sync + 'a;
+
+/// How the attempts of a write are sent.
+#[derive(Clone, Copy)]
+struct Attempts {
+    kind: Kind,
+    /// The time limit of each.
+    limit: Duration,
+    /// Each has a sequence number of its own, so the session orders them, but does not deduplicate them.
+    are_numbered: bool,
+}
 
 /// Sessions opened by a client.
 pub(super) struct Sessions {
@@ -50,6 +62,8 @@ pub(super) struct SessionLease<'a> {
     sessions: &'a Sessions,
     /// None until a session is opened, and after it has expired.
     session: Option<SessionSequence>,
+    /// Counts the attempts that had numbers of their own, from that of `session` on.
+    numbered_attempts: AtomicU64,
     is_in_doubt: bool,
     _permit: SemaphorePermit<'a>,
 }
@@ -65,7 +79,13 @@ impl Sessions {
     pub(super) async fn lease(&self) -> SessionLease<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let session = self.idle.lock().pop();
-        SessionLease { sessions: self, session, is_in_doubt: false, _permit: permit }
+        SessionLease {
+            sessions: self,
+            session,
+            numbered_attempts: AtomicU64::new(0),
+            is_in_doubt: false,
+            _permit: permit,
+        }
     }
 
     /// Lets a session that was in doubt continue after its fence.
@@ -95,12 +115,14 @@ impl SessionLease<'_> {
     /// Forgets the session, which the cluster no longer knows.
     pub(super) fn expired(&mut self) {
         self.session = None;
+        *self.numbered_attempts.get_mut() = 0;
     }
 }
 
 impl Drop for SessionLease<'_> {
     fn drop(&mut self) {
-        let Some(session) = self.session else { return };
+        let Some(mut session) = self.session else { return };
+        session.sequence += *self.numbered_attempts.get_mut();
         if self.is_in_doubt {
             self.sessions.in_doubt.lock().push(session);
         } else {
@@ -124,6 +146,38 @@ impl Client {
             .write_in_session_at(message, |choice, request| method(choice.channel, request))
             .await
             .map_err(|failed| failed.failure)
+    }
+
+    /// Like `call`, for a replicated write whose message has no session. It gets its place in the order of
+    /// writes through a header.
+    pub(super) async fn call_in_order<Message: Clone + Sync, Answer: Send + 'static>(
+        &self,
+        kind: Kind,
+        message: Message,
+        method: Method<Message, Answer>,
+    ) -> Result<Answer, Failure> {
+        self.call_in_order_within(kind, self.attempt_max(kind), message, method).await
+    }
+
+    /// Like `call_in_order`, with this time limit for an attempt.
+    pub(super) async fn call_in_order_within<Message: Clone + Sync, Answer: Send + 'static>(
+        &self,
+        kind: Kind,
+        limit: Duration,
+        message: Message,
+        method: Method<Message, Answer>,
+    ) -> Result<Answer, Failure> {
+        let client = self.after_earlier_writes(self.write_order.orphans_ended()).await?;
+        let start = |choice: Choice, mut request: Request<()>, position: SessionSequence| {
+            let text = format!("{}/{}", position.session, position.sequence);
+            request.metadata_mut().insert(SESSION_HEADER, text.parse().expect("it is ASCII"));
+            AnyAnswer::of(method(choice.channel, request.map(|()| message.clone())))
+        };
+        // A node makes a new secret for each attempt of some of these writes. Under one number, the
+        // session would refuse the second as another command.
+        let attempts = Attempts { kind, limit, are_numbered: true };
+        let answer = client.retry_in_session(attempts, &start).await;
+        answer.map(AnyAnswer::downcast).map_err(|failed| failed.failure)
     }
 
     /// Waits until earlier writes have `ended`. Returns this client with the time that is left for the call.
@@ -153,10 +207,16 @@ impl Client {
             *message.session_mut() = Some(sequence);
             AnyAnswer::of(send(choice, request.map(|()| message)))
         };
-        Ok(self.retry_in_session(&start).await?.downcast())
+        let kind = Kind::Session;
+        let attempts = Attempts { kind, limit: self.attempt_max(kind), are_numbered: false };
+        Ok(self.retry_in_session(attempts, &start).await?.downcast())
     }
 
-    async fn retry_in_session(&self, start: &StartWrite<'_>) -> Result<AnyAnswer, Failed> {
+    async fn retry_in_session(
+        &self,
+        attempts: Attempts,
+        start: &StartWrite<'_>,
+    ) -> Result<AnyAnswer, Failed> {
         let not_sent = |failure| Failed { failure, earlier_may_have_run: false };
         let deadline = Instant::now() + self.options.timeout;
         let in_doubt = self.sessions.in_doubt.lock().clone();
@@ -174,15 +234,16 @@ impl Client {
                     lease.opened(Box::pin(self.open_session(deadline)).await.map_err(not_sent)?)
                 }
             };
-            let times = Times::until(deadline, self.attempt_max(Kind::Session));
-            let answer = self
-                .retry(
-                    Kind::Session,
-                    times,
-                    &|choice, request| start(choice, request, sequence),
-                    &mut lease.is_in_doubt,
-                )
-                .await;
+            let times = Times::until(deadline, attempts.limit);
+            let numbered_attempts = &lease.numbered_attempts;
+            let start = |choice, request| {
+                let mut position = sequence;
+                if attempts.are_numbered {
+                    position.sequence += numbered_attempts.fetch_add(1, Ordering::Relaxed);
+                }
+                start(choice, request, position)
+            };
+            let answer = self.retry(attempts.kind, times, &start, &mut lease.is_in_doubt).await;
             let failed = match answer {
                 Ok(answer) => return Ok(answer),
                 Err(failed) => failed,

@@ -18,6 +18,9 @@ pub const DATA_AGE_HEADER: &str = "ratoon-data-age-ms";
 pub const ENDPOINTS_HEADER: &str = "ratoon-endpoints";
 /// A response has this header if the caller should renew its certificate.
 pub const RENEW_HEADER: &str = "ratoon-renew";
+/// In the header of a write whose message has no session: `SESSION/SEQUENCE`. Nodes before 0.4.0 would
+/// refuse a new field, but ignore this.
+pub const SESSION_HEADER: &str = "ratoon-session";
 
 const FAILURE_TYPE_URL: &str = "type.googleapis.com/ratoon.v1.Failure";
 

@@ -356,6 +356,39 @@ mod tests {
         assert_eq!(known.map(|(path, _)| path).collect::<BTreeSet<_>>(), paths);
     }
 
+    /// A new write needs a session in its message, or a place in one of these lists.
+    #[test]
+    fn every_write_without_a_session_is_ordered_by_a_header_or_needs_no_order() {
+        // `tests/cancellation/order.rs` tries each.
+        let by_header = "ConfirmClock CreateAccessToken CreateClient CreateS3Key CreateToken \
+            DropClient RevokeAccessToken RevokeToken RotateAuthority SetBackup SetFileStore \
+            SetSlot UpdateClient";
+        let not_replicated = "AnnounceTakeOver CancelTransfer CompactLog CreateSnapshot \
+            LimitTransfers TransferLeader TrustNode";
+        let undoes_no_later_write = "FinalizeUpgrade Join OpenSession PromoteNode PutChunks \
+            RemoveNode RenewLock RepairChunks RequestToken StartScrub";
+        let of_links = "PollPush Push ReadPages WritePages";
+        let not_sent_by_our_libraries = "PushCollection PutFile";
+        let lists =
+            [by_header, not_replicated, undoes_no_later_write, of_links, not_sent_by_our_libraries];
+
+        let own = prost_types::FileDescriptorSet::decode(grpc::FILE_DESCRIPTOR_SET).unwrap();
+        let with_session: BTreeSet<String> = (own.file.iter().flat_map(|file| &file.message_type))
+            .filter(|it| it.field.iter().any(|it| it.type_name() == ".ratoon.v1.SessionSequence"))
+            .map(|message| format!(".ratoon.v1.{}", message.name()))
+            .collect();
+        let mut found = BTreeSet::new();
+        for service in own.file.iter().flat_map(|file| &file.service) {
+            for method in &service.method {
+                let effect = Method::named(&format!("{}/{}", service.name(), method.name())).effect;
+                if effect != Nothing && !with_session.contains(method.input_type()) {
+                    found.insert(method.name());
+                }
+            }
+        }
+        assert_eq!(found, lists.iter().flat_map(|list| list.split(' ')).collect());
+    }
+
     #[test]
     fn only_enrollment_and_probes_are_open_to_everybody() {
         let open = METHODS.clone().into_iter().filter(|(_, method)| method.access == Anyone);

@@ -9,7 +9,7 @@ use ratoon_core::admin::{self, Enrolled, Enrollment, NewToken, TokenFacts};
 use ratoon_core::codec::keys::encode_join_register;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{
-    Addresses, Code, Digest, Failure, FeatureLevels, JoinToken, RegisteredClient,
+    Addresses, Code, Digest, Failure, FeatureLevels, JoinToken, RegisteredClient, SessionSequence,
 };
 use ratoon_net::{BootstrapSecret, Proof, PublicKey, is_own_address};
 
@@ -27,6 +27,7 @@ impl Handle {
     pub async fn create_token(
         &self,
         client: &RegisteredClient,
+        session: Option<SessionSequence>,
         ttl_ms: u64,
         learner: bool,
         host: String,
@@ -34,7 +35,7 @@ impl Handle {
         let secret: [u8; 32] = rand::random();
         let token = NewToken { secret_hash: Digest::of(&secret).0, ttl_ms, learner, host };
         let TokenFacts { ca_fingerprint, expires_unix_ms } =
-            admin::create_token(&self.host(), client, token).await?;
+            admin::create_token(&self.host(), client, session, token).await?;
         Ok((self.token(secret, ca_fingerprint), expires_unix_ms))
     }
 

@@ -7,7 +7,7 @@ use super::Handle;
 use ratoon_core::admin::{self, Credentials, Validity};
 use ratoon_core::proto::v1;
 use ratoon_core::state::files;
-use ratoon_core::types::{BearerToken, Failure, Keyring, Name, RegisteredClient};
+use ratoon_core::types::{BearerToken, Failure, Keyring, Name, RegisteredClient, SessionSequence};
 use ratoon_net::{ApiCertificate, CertificateAuthority, ClientCertificate, PublicKey};
 
 impl Handle {
@@ -63,11 +63,18 @@ impl Handle {
     pub async fn rotate_authority(
         &self,
         client: &RegisteredClient,
+        session: Option<SessionSequence>,
         grace_ms: u64,
     ) -> Result<v1::RotateAuthorityResponse, Failure> {
-        admin::rotate_authority(&self.host(), client, grace_ms, |keyring, grace_ends_unix_ms| {
-            Ok(self.authority(keyring)?.rotate(grace_ends_unix_ms)?.keyring().clone())
-        })
+        admin::rotate_authority(
+            &self.host(),
+            client,
+            session,
+            grace_ms,
+            |keyring, grace_ends_unix_ms| {
+                Ok(self.authority(keyring)?.rotate(grace_ends_unix_ms)?.keyring().clone())
+            },
+        )
         .await
     }
 

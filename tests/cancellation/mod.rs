@@ -4,6 +4,7 @@
 //! afterwards does the node get the stalled request. It must change nothing, and nothing may stay held.
 
 mod methods;
+mod order;
 mod relay;
 
 use std::cell::Cell;

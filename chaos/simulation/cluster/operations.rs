@@ -126,7 +126,7 @@ async fn serve(
             let secret_hash = keys::key(number);
             let ttl_ms = TOKEN_TTL_MS;
             let token = NewToken { secret_hash, ttl_ms, learner, host: String::new() };
-            admin::create_token(host, &client, token).await?;
+            admin::create_token(host, &client, None, token).await?;
         }
         Operation::Enroll { number, addresses, levels, old } => {
             let secret_hash = keys::key(number);
@@ -149,7 +149,7 @@ async fn serve(
         }
         Operation::Rotate { old } => {
             let client = authorize(host, &operator_name()).await?;
-            admin::rotate_authority(host, &client, 0, |newest, grace_ends_unix_ms| {
+            admin::rotate_authority(host, &client, None, 0, |newest, grace_ends_unix_ms| {
                 let rotated = old.as_deref().unwrap_or(newest).rotated(grace_ends_unix_ms);
                 Ok(keys::with_new_authority(rotated))
             })

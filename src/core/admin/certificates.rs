@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::limits::{CERTIFICATE_LIFE_MS, CERTIFICATE_RENEWAL_MS};
 use crate::proto::v1;
 use crate::replica::shutting_down;
-use crate::types::{Command, Digest, Failure, Keyring, RegisteredClient, Request};
+use crate::types::{Command, Digest, Failure, Keyring, RegisteredClient, Request, SessionSequence};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Validity {
@@ -101,6 +101,7 @@ pub fn issuing_unix_ms(host: &Arc<dyn Host>) -> u64 {
 pub async fn rotate_authority(
     host: &Arc<dyn Host>,
     client: &RegisteredClient,
+    session: Option<SessionSequence>,
     grace_ms: u64,
     rotate: impl FnOnce(&Keyring, u64) -> Result<Keyring, Failure>,
 ) -> Result<v1::RotateAuthorityResponse, Failure> {
@@ -109,7 +110,7 @@ pub async fn rotate_authority(
     let next = rotate(&*issuing_keyring(host)?, grace_ends_unix_ms)?;
     let ca_fingerprint = Digest::of(&next.ca_certificate).to_string();
     let command = Command::rotate_authority(next);
-    let request = Request { session: None, client: Some(client.principal()), command };
+    let request = Request { session, client: Some(client.principal()), command };
     let mut revoked_s3_keys = clients_with_s3_keys(host);
     let (index, _) = host.commit(request).await?;
     let kept_s3_keys = clients_with_s3_keys(host);

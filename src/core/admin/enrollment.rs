@@ -11,7 +11,7 @@ use crate::replica::{StateView, refuse_loopback};
 use crate::state::{files, read};
 use crate::types::{
     Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
-    MembershipChange, Node, NodeId, Principal, RegisteredClient, Reply, Request,
+    MembershipChange, Node, NodeId, Principal, RegisteredClient, Reply, Request, SessionSequence,
 };
 
 /// A machine that has asked for a token uses it at once.
@@ -55,9 +55,10 @@ pub struct Enrolled {
 pub async fn create_token(
     host: &Arc<dyn Host>,
     client: &RegisteredClient,
+    session: Option<SessionSequence>,
     token: NewToken,
 ) -> Result<TokenFacts, Failure> {
-    commit_token(host, Some(client.principal()), token).await
+    commit_token(host, Some(client.principal()), session, token).await
 }
 
 /// Creates a token for a machine that has the bootstrap secret and no data. If a node has advertised its
@@ -78,7 +79,7 @@ pub async fn readmit(
         learner = old.learner && !voters.contains(&old.id.0);
     }
     let token = NewToken { secret_hash, ttl_ms: READMISSION_MS, learner, host: String::new() };
-    commit_token(host, None, token).await
+    commit_token(host, None, None, token).await
 }
 
 async fn remove_lost(host: &Arc<dyn Host>, old: &Node) -> Result<(), Failure> {
@@ -109,11 +110,12 @@ async fn is_running(host: &Arc<dyn Host>, node: NodeId) -> bool {
 async fn commit_token(
     host: &Arc<dyn Host>,
     client: Option<Principal>,
+    session: Option<SessionSequence>,
     token: NewToken,
 ) -> Result<TokenFacts, Failure> {
     let command = Command::create_token(token.secret_hash, token.ttl_ms, token.learner, token.host);
     // Afterwards this node knows the authority that the token must name.
-    host.commit(Request { session: None, client, command }).await?;
+    host.commit(Request { session, client, command }).await?;
     Ok(TokenFacts {
         ca_fingerprint: Digest::of(&host.live().register().keyring.ca_certificate).0,
         expires_unix_ms: host.now().after(token.ttl_ms).unix_ms,

@@ -34,7 +34,7 @@ fn with_token() -> Cluster {
     let cluster = Cluster::of(1);
     let token =
         NewToken { secret_hash: SECRET_HASH, ttl_ms: 1_000, learner: false, host: String::new() };
-    cluster.machine.run(create_token(&cluster.host(), &administrator(), token)).unwrap();
+    cluster.machine.run(create_token(&cluster.host(), &administrator(), None, token)).unwrap();
     cluster
 }
 
@@ -186,7 +186,7 @@ fn a_node_keeps_its_certificate_until_the_renewal_is_due() {
     cluster.machine.pass(31 * DAY_MS);
     assert_eq!([current(3), current(4)], [3, 3]);
     let client = administrator();
-    let rotation = rotate_authority(&host, &client, 0, |keyring, _| {
+    let rotation = rotate_authority(&host, &client, None, 0, |keyring, _| {
         Ok(Keyring { rotations: keyring.rotations + 1, ..keyring.clone() })
     });
     cluster.machine.run(rotation).unwrap();

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use hyper::Request;
 use hyper::header::{CONTENT_TYPE, HeaderName};
-use ratoon_client::status::{DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, failure_to_status};
+use hyper::{HeaderMap, Request};
+use ratoon_client::status::{
+    DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, SESSION_HEADER, failure_to_status,
+};
 use ratoon_core::limits::ENROLLMENT_MESSAGE_BYTES_MAX;
-use ratoon_core::types::Failure;
+use ratoon_core::proto::{invalid, session_from};
+use ratoon_core::types::{Failure, SessionSequence};
 use ratoon_net::Validity;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic_health::pb::health_server::HealthServer;
@@ -43,8 +46,9 @@ impl Protocol for Grpc {
                 admission.admit_anyone()?;
                 return self.call(exchange, method, None, request).await;
             }
-            let (caller, of_certificate) = admission.admit_by_certificate().await?;
+            let (mut caller, of_certificate) = admission.admit_by_certificate().await?;
             validity = Some(of_certificate);
+            caller.session = session_in(request.headers())?;
             self.call(exchange, method, Some(caller), request).await
         };
         let result = exchange.run(serve).await;
@@ -93,6 +97,16 @@ impl Grpc {
         let body = Body::new(ResponseBody::Messages(responses));
         Ok(([(CONTENT_TYPE, GRPC_CONTENT_TYPE)], body).into_response())
     }
+}
+
+fn session_in(headers: &HeaderMap) -> Result<Option<SessionSequence>, Failure> {
+    let Some(value) = headers.get(SESSION_HEADER) else { return Ok(None) };
+    let position = value.to_str().ok().and_then(|text| {
+        let (session, sequence) = text.split_once('/')?;
+        Some(SessionSequence { session: session.parse().ok()?, sequence: sequence.parse().ok()? })
+    });
+    let malformed = || invalid(format!("the header {SESSION_HEADER} must be SESSION/SEQUENCE"));
+    session_from(Some(position.ok_or_else(malformed)?))
 }
 
 /// Health and reflection. Their clients expect standard errors, without details.

@@ -14,7 +14,9 @@ use ratoon_core::files::User;
 use ratoon_core::kv::View;
 use ratoon_core::limits::ANONYMOUS_REQUEST_MS_MAX;
 use ratoon_core::state::read;
-use ratoon_core::types::{Code, Failure, Name, RegisteredClient};
+use ratoon_core::types::{
+    Code, Command, Failure, Name, RegisteredClient, Request, SessionSequence,
+};
 use ratoon_net::Validity;
 use ratoon_node::meters::trace;
 use tokio::time::{Instant, timeout_at};
@@ -54,6 +56,8 @@ pub(crate) struct Caller {
     client: Arc<RegisteredClient>,
     pub budget: Arc<Budget>,
     pub connection: Arc<Connection>,
+    /// From a header, for a write whose message has no session.
+    pub session: Option<SessionSequence>,
 }
 
 impl Arrival {
@@ -254,7 +258,7 @@ impl Admission {
         if method.working_bytes > 0 {
             budget.reserve_working(method.working_bytes).await;
         }
-        Ok(Caller { client, budget, connection })
+        Ok(Caller { client, budget, connection, session: None })
     }
 }
 
@@ -262,6 +266,11 @@ impl Caller {
     /// Every read of records for this client must use such a view.
     pub fn restrict(&self, view: Arc<dyn View>) -> Arc<dyn View> {
         read::view_for(self.client.clone(), view)
+    }
+
+    /// The request for a command whose message has no session.
+    pub fn request(&self, command: Command) -> Request {
+        Request { session: self.session, client: Some(self.principal()), command }
     }
 
     pub fn user(&self, namespace: Name) -> User {

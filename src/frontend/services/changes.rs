@@ -196,8 +196,7 @@ impl Changes for ChangesService {
     ) -> Result<SetSlotResponse, Failure> {
         let slot = internal::SetSlot { slot: Some(request), ..Default::default() };
         let command = admit(Command::SetSlot(slot), &client)?;
-        let request = types::Request { session: None, client: Some(client.principal()), command };
-        let (index, reply) = self.handle.execute(request).await?;
+        let (index, reply) = self.handle.execute(client.request(command)).await?;
         match reply {
             Reply::Collections { index: slot_index, .. } => {
                 Ok(SetSlotResponse { slot_index, index })

@@ -20,13 +20,8 @@ pub(super) struct ClientsService {
 
 impl ClientsService {
     /// Executes a command about a client, in the name of the caller.
-    async fn change(
-        &self,
-        caller: &types::RegisteredClient,
-        command: Command,
-    ) -> Result<Index, Failure> {
-        let request = types::Request { session: None, client: Some(caller.principal()), command };
-        Ok(self.handle.execute(request).await?.0)
+    async fn change(&self, caller: &Caller, command: Command) -> Result<Index, Failure> {
+        Ok(self.handle.execute(caller.request(command)).await?.0)
     }
 }
 
@@ -107,8 +102,7 @@ impl Clients for ClientsService {
         }
         let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
         let command = admit(command, &caller)?;
-        let request = types::Request { session: None, client: Some(caller.principal()), command };
-        let (_, reply) = self.handle.execute(request).await?;
+        let (_, reply) = self.handle.execute(caller.request(command)).await?;
         match reply {
             Reply::Moment { time_unix_ms: expires_unix_ms, .. } => {
                 let id = token.id().to_string();

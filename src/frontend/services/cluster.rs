@@ -61,8 +61,10 @@ impl Cluster for ClusterService {
         request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, Failure> {
         let ttl_ms = token_ttl(request.ttl_ms)?;
-        let created =
-            self.handle.create_token(&client, ttl_ms, request.learner, request.host).await;
+        let created = self
+            .handle
+            .create_token(&client, client.session, ttl_ms, request.learner, request.host)
+            .await;
         let (token, expires_unix_ms) = created?;
         Ok(CreateTokenResponse {
             id: token.id().to_string(),
@@ -90,15 +92,12 @@ impl Cluster for ClusterService {
         client: Caller,
         request: RevokeTokenRequest,
     ) -> Result<RevokeTokenResponse, Failure> {
-        let client = Some(client.principal());
         // The text is not repeated: it may be a whole token.
         let id = request.id.parse().map_err(|_| {
             Failure::new(Code::InvalidArgument, "this is not the id of a join token")
                 .hint("`ratoon token list` shows the ids: 16 hexadecimal digits")
         })?;
-        let command = Command::revoke_token(id);
-        let request = types::Request { session: None, client, command };
-        let (index, _) = self.handle.execute(request).await?;
+        let (index, _) = self.handle.execute(client.request(Command::revoke_token(id))).await?;
         Ok(RevokeTokenResponse { index })
     }
 
@@ -185,7 +184,7 @@ impl Cluster for ClusterService {
         if grace_ms > limits::ROTATION_GRACE_MS_MAX {
             return Err(Failure::new(Code::InvalidArgument, "the grace period is at most 30 days"));
         }
-        Ok(self.handle.rotate_authority(&client, grace_ms).await?)
+        Ok(self.handle.rotate_authority(&client, client.session, grace_ms).await?)
     }
 
     async fn finalize_upgrade(
@@ -203,9 +202,7 @@ impl Cluster for ClusterService {
         _: ConfirmClockRequest,
     ) -> Result<ConfirmClockResponse, Failure> {
         let command = Command::step_clock(0, true);
-        let client = Some(client.principal());
-        let request = types::Request { session: None, client, command };
-        let (index, reply) = self.handle.execute(request).await?;
+        let (index, reply) = self.handle.execute(client.request(command)).await?;
         match reply {
             Reply::ClockConfirmed(confirmed_ms) => Ok(ConfirmClockResponse { confirmed_ms, index }),
             other => Err(unexpected(&other)),

@@ -57,11 +57,7 @@ impl FilesService {
     }
 
     async fn execute(&self, client: &Caller, command: Command) -> Result<Index, Failure> {
-        Ok(self
-            .handle
-            .execute(types::Request { session: None, client: Some(client.principal()), command })
-            .await?
-            .0)
+        Ok(self.handle.execute(client.request(command)).await?.0)
     }
 
     async fn record(
