@@ -16,6 +16,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::newer_fields::{newest_in, require_known};
+
 /// A request in flight.
 pub type Sending<'a, Answer> = BoxFuture<'a, Result<Response<Answer>, Status>>;
 
@@ -29,7 +31,9 @@ fn unary<Answer: Message + Default>(
     path: &'static str,
     request: Request<impl Message + 'static>,
 ) -> Sending<'static, Answer> {
+    let field = newest_in(request.get_ref());
     let sending = send_unary(channel, path, request.map(|message| Box::new(message) as _));
+    let sending = require_known(field, sending);
     Box::pin(async move {
         let (headers, bytes, extensions) = sending.await?.into_parts();
         match Answer::decode(bytes) {
@@ -53,7 +57,8 @@ fn server_streaming<Answer: Message + Default + 'static>(
     path: &'static str,
     request: Request<impl Message + 'static>,
 ) -> Sending<'static, Streaming<Answer>> {
-    streaming(channel, path, request.map(tokio_stream::once))
+    let field = newest_in(request.get_ref());
+    require_known(field, streaming(channel, path, request.map(tokio_stream::once)))
 }
 
 fn streaming<Sent: Message + 'static, Answer: Message + Default + 'static>(

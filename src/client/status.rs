@@ -16,6 +16,8 @@ pub const DATA_AGE_HEADER: &str = "ratoon-data-age-ms";
 /// In the header of each response to a registered client: the API addresses that the nodes advertise,
 /// separated by commas.
 pub const ENDPOINTS_HEADER: &str = "ratoon-endpoints";
+/// In the header of each response since 0.4.0: the highest feature level that the node supports.
+pub const HIGHEST_LEVEL_HEADER: &str = "ratoon-highest-level";
 /// A response has this header if the caller should renew its certificate.
 pub const RENEW_HEADER: &str = "ratoon-renew";
 /// In the header of a write whose message has no session: `SESSION/SEQUENCE`. Nodes before 0.4.0 would

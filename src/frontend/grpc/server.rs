@@ -8,11 +8,12 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName};
 use hyper::{HeaderMap, Request};
 use ratoon_client::status::{
-    DATA_AGE_HEADER, ENDPOINTS_HEADER, RENEW_HEADER, SESSION_HEADER, failure_to_status,
+    DATA_AGE_HEADER, ENDPOINTS_HEADER, HIGHEST_LEVEL_HEADER, RENEW_HEADER, SESSION_HEADER,
+    failure_to_status,
 };
 use ratoon_core::limits::ENROLLMENT_MESSAGE_BYTES_MAX;
 use ratoon_core::proto::{invalid, session_from};
-use ratoon_core::types::{Failure, SessionSequence};
+use ratoon_core::types::{Failure, Release, SessionSequence};
 use ratoon_net::Validity;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic_health::pb::health_server::HealthServer;
@@ -54,6 +55,8 @@ impl Protocol for Grpc {
         let result = exchange.run(serve).await;
         let mut response = result.unwrap_or_else(|failure| failure_to_status(&failure).into_http());
         let headers = response.headers_mut();
+        let level = Release::THIS.levels.highest;
+        headers.insert(const { HeaderName::from_static(HIGHEST_LEVEL_HEADER) }, level.into());
         if let Some(age_ms) = (self.data_age_ms)() {
             headers.insert(const { HeaderName::from_static(DATA_AGE_HEADER) }, age_ms.into());
         }

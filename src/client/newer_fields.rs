@@ -1,0 +1,124 @@
+//! Refuses the answer of a node that has ignored a field of a read, and so has answered another question.
+
+use std::any::Any;
+
+use ratoon_api::types::{COMPLETE_MERGES, Code, Failure, FeatureLevel, OPTIONAL_FILES, Retry};
+use ratoon_api::v1;
+use ratoon_api::v1::rehearse_request::Command;
+use tonic::Status;
+
+use super::rpc::Sending;
+use super::status::{HIGHEST_LEVEL_HEADER, failure_in_status, failure_to_status};
+
+/// A field of a read that changes its answer, and that some releases do not know.
+pub struct NewerField {
+    /// With its message.
+    pub name: &'static str,
+    /// A node knows the field if it supports this level.
+    level: FeatureLevel,
+    is_set: fn(&dyn Any) -> bool,
+}
+
+/// A test of the frontend compares this with the records of the releases.
+pub static NEWER_FIELDS: [NewerField; 3] = [
+    NewerField {
+        name: "DiffRequest.revert_index",
+        level: COMPLETE_MERGES,
+        is_set: |any| any.downcast_ref::<v1::DiffRequest>().is_some_and(|it| it.revert_index > 0),
+    },
+    NewerField {
+        name: "PullCollectionRequest.without_files",
+        level: OPTIONAL_FILES,
+        is_set: |any| {
+            any.downcast_ref::<v1::PullCollectionRequest>().is_some_and(|it| it.without_files)
+        },
+    },
+    NewerField {
+        name: "RehearseRequest.revert",
+        level: COMPLETE_MERGES,
+        is_set: |any| {
+            let request = any.downcast_ref::<v1::RehearseRequest>();
+            request.is_some_and(|it| matches!(it.command, Some(Command::Revert(_))))
+        },
+    },
+];
+
+/// The newest field that a request uses.
+pub(super) fn newest_in(request: &dyn Any) -> Option<&'static NewerField> {
+    NEWER_FIELDS.iter().filter(|field| (field.is_set)(request)).max_by_key(|field| field.level)
+}
+
+/// Replaces the answer with a refusal unless the node knows the field.
+pub(super) fn require_known<Answer: 'static>(
+    field: Option<&'static NewerField>,
+    sending: Sending<'static, Answer>,
+) -> Sending<'static, Answer> {
+    let Some(field) = field else { return sending };
+    Box::pin(async move {
+        let answer = sending.await;
+        let headers = match &answer {
+            Ok(response) => response.metadata(),
+            Err(status) if is_about_request(status) => status.metadata(),
+            Err(_) => return answer,
+        };
+        let level = headers.get(HIGHEST_LEVEL_HEADER).and_then(|it| it.to_str().ok()?.parse().ok());
+        if level >= Some(field.level) {
+            return answer;
+        }
+        let message = format!("the node is too old to know {}", field.name);
+        let hint = "upgrade the cluster, or do not use this feature of the client";
+        Err(failure_to_status(&Failure::new(Code::Incompatible, message).hint(hint)))
+    })
+}
+
+/// A refusal may be the answer to another question, too.
+fn is_about_request(status: &Status) -> bool {
+    failure_in_status(status).is_some_and(|failure| {
+        failure.retry == Retry::Never
+            && !matches!(failure.code, Code::Unauthenticated | Code::CertificateOutdated)
+    })
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use tonic::service::Routes;
+    use tonic::{Request, Response};
+
+    use super::*;
+    use crate::grpc_server::changes_server::{Changes, ChangesServer};
+    use crate::tests::{Trust, options, serve_routes, users};
+    use crate::{Client, Moment};
+
+    struct OldNode;
+
+    #[tonic::async_trait]
+    impl Changes for OldNode {
+        async fn diff(
+            &self,
+            _: Request<v1::DiffRequest>,
+        ) -> Result<Response<v1::DiffResponse>, Status> {
+            Ok(Response::new(v1::DiffResponse::default()))
+        }
+
+        async fn rehearse(
+            &self,
+            _: Request<v1::RehearseRequest>,
+        ) -> Result<Response<v1::RehearseResponse>, Status> {
+            Err(failure_to_status(&Failure::new(Code::InvalidArgument, "there is no command")))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_answer_of_a_node_that_ignores_a_field_is_refused() {
+        let trust = Trust::new();
+        let address = serve_routes(&trust, Routes::new(ChangesServer::new(OldNode))).await;
+        let client = Client::connect_with(&trust.profile(&[address]), options()).unwrap();
+        let mut diff = client.diff((&users(), &Moment::Now), (&users(), &Moment::Now), false);
+        assert!(diff.next().await.is_ok());
+        let mut diff = client.diff_of_revert(&(&users()).into(), 7, &Default::default(), false);
+        assert_eq!(diff.next().await.unwrap_err().code, Code::Incompatible);
+        let rehearsed = client.rehearse(Command::Revert(Default::default())).await;
+        assert_eq!(rehearsed.unwrap_err().code, Code::Incompatible);
+    }
+}
