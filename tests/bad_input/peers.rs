@@ -167,7 +167,7 @@ fn propose(request: Bytes) -> Bytes {
 }
 
 fn membership(kind: i32, node: u64) -> Bytes {
-    let call = MembershipCall { kind, node, client: String::new() };
+    let call = MembershipCall { kind, node, ..Default::default() };
     encode_call(&PeerRequest { body: Some(peer_request::Body::Membership(call)) })
 }
 

@@ -7,7 +7,7 @@ use slog::info;
 
 use super::within;
 use crate::host::{Host, Route};
-use crate::raft::{Answer, ClientRequest, RaftStatus};
+use crate::raft::{Answer, CheckedClient, ClientRequest, RaftStatus};
 use crate::state::{files, read};
 use crate::types::{
     Code, Consistency, Failure, Index, MembershipChange, NodeId, RegisteredClient, Role,
@@ -23,9 +23,11 @@ pub async fn change_membership(
     change: MembershipChange,
 ) -> Result<Index, Failure> {
     // Raft adopts the change before the state could refuse it, so the newest rights are checked here.
-    host.catch_up().await?;
+    // The leader refuses the change if its log changes a client after that.
+    let index = host.view(Consistency::Linearizable).await?.index;
     host.live().register().confirm(client, host.now())?;
-    let request = ClientRequest::Membership(change, Some(client.name.clone()));
+    let checked = CheckedClient { name: client.name.clone(), index: Some(index) };
+    let request = ClientRequest::Membership(change, Some(checked));
     match (host.request(request, Route::AnyLeader).await, change) {
         (Ok(Answer::Applied(index, _)), _) => Ok(index),
         (Ok(other), _) => Err(other.unexpected()),

@@ -7,13 +7,15 @@ use prost::Message;
 
 use super::DecodeError;
 use crate::limits::{BATCH_WRITES_MAX, ENTRY_BYTES_MAX, REQUEST_BYTES_MAX};
-use crate::proto::fields::count_nested;
+use crate::proto::fields::{Fields, count_nested};
 use crate::proto::internal::v1 as wire;
 use crate::proto::{client_from, session_from};
 use crate::types::{Code, Failure, Principal, Reply, Request};
 
 /// The field numbers of the commands with a list of writes, and of that list: a batch, and a run of a load.
 const WRITE_LISTS: [(u32, u32); 2] = [(6, 1), (68, 3)];
+/// The field numbers of `UpdateClient` and `DropClient`.
+const CLIENT_CHANGES: [u32; 2] = [37, 38];
 
 /// Returns the bytes of a `wire::Request`. That type would own a copy of the command, so the fields
 /// before and after the command are encoded separately.
@@ -67,6 +69,11 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
         name => Some(Principal { name: client_from(name)?, key: message.client_key.to_le_bytes() }),
     };
     Ok(Request { session: session_from(message.session)?, client, command })
+}
+
+/// Whether an encoded request updates or drops a client. It does not look into the command.
+pub fn changes_client(request: &[u8]) -> bool {
+    Fields::of(request).flatten().any(|(number, _)| CLIENT_CHANGES.contains(&number))
 }
 
 /// An entry with an empty request only advances the commit time. `monotonic_ms` is the time by the

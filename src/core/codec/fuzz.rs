@@ -215,7 +215,8 @@ fn known_addresses() -> wire::KnownAddresses {
 fn calls() {
     use wire::peer_request::Body;
     let propose = wire::ProposeCall { request: Bytes::from_static(b"request") };
-    let membership = wire::MembershipCall { kind: 2, node: 3, client: "a".into() };
+    let membership =
+        wire::MembershipCall { kind: 2, node: 3, client: "a".into(), checked_index: 4 };
     let bodies = [
         ("propose", Body::Propose(propose)),
         (

@@ -19,6 +19,7 @@ mod fuzz;
 
 pub use crate::proto::DecodeError;
 pub use entry::{
-    decode_entry, decode_reply, decode_request, encode_entry, encode_reply, encode_request,
+    changes_client, decode_entry, decode_reply, decode_request, encode_entry, encode_reply,
+    encode_request,
 };
 pub use install_plan::{INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan};

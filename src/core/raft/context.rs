@@ -34,6 +34,8 @@ pub(super) struct Leadership {
     /// The last entry that may have changed the clock of the state in a way that this node does not
     /// know yet.
     pub clock_set_at: Index,
+    /// The last entry that may have taken permissions from a client.
+    pub clients_changed_at: Index,
     /// The clock of the state is known, so entries get the right time.
     pub has_time: bool,
 }
@@ -148,7 +150,13 @@ impl Context {
         proposal.set_entries(entries.collect());
         let first = self.raw.raft.raft_log.last_index() + 1;
         let proposed = self.raw.raft.step(proposal);
-        Ok(first..=self.proposed_index(proposed)?)
+        let last = self.proposed_index(proposed)?;
+        if let Some(leadership) = &mut self.leadership
+            && requests.iter().any(|request| codec::changes_client(request.as_ref()))
+        {
+            leadership.clients_changed_at = last;
+        }
+        Ok(first..=last)
     }
 
     /// An entry with this index and term is committed. A leader tells that with its messages, but a

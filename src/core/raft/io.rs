@@ -12,6 +12,14 @@ use crate::types::{
     Name, Node, NodeId, Pin, Reply, Role, SnapshotId, SnapshotOffer, Term,
 };
 
+/// A client whose permissions a node has checked.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CheckedClient {
+    pub name: Name,
+    /// The check has seen all entries up to this one. None: an older release has not said so.
+    pub index: Option<Index>,
+}
+
 /// Identifies a request until it is answered. Chosen by the runtime.
 pub type RequestId = u64;
 
@@ -219,7 +227,7 @@ pub enum ClientRequest {
     /// almost full.
     ProposeData(Bytes),
     /// The client that wants the change; None: a node.
-    Membership(MembershipChange, Option<Name>),
+    Membership(MembershipChange, Option<CheckedClient>),
     TransferLeader(NodeId),
     /// Compact the log of this node (never forwarded).
     CompactLog,

@@ -98,8 +98,12 @@ impl Core {
 
     fn begin_to_lead(&mut self) {
         let first_index = self.cx.raw.store().last();
-        self.cx.leadership =
-            Some(Leadership { first_index, clock_set_at: first_index, has_time: false });
+        self.cx.leadership = Some(Leadership {
+            first_index,
+            clock_set_at: first_index,
+            clients_changed_at: first_index,
+            has_time: false,
+        });
         self.progress.begin_to_lead(&mut self.cx);
         self.membership.begin_to_lead();
     }

@@ -16,12 +16,11 @@ use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 use super::context::{Context, unavailable};
 use super::wire::conf_state_from_raft;
-use super::{Answer, Condition, Output, PeerReport, RequestId};
+use super::{Answer, CheckedClient, Condition, Output, PeerReport, RequestId};
 use crate::codec;
 use crate::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX};
 use crate::types::{
-    Code, Command, ConfState, Failure, Index, MembershipChange, Name, Node, NodeId, Principal,
-    Request,
+    Code, Command, ConfState, Failure, Index, MembershipChange, Node, NodeId, Principal, Request,
 };
 
 /// Interval between attempts to promote a learner.
@@ -267,7 +266,7 @@ impl Membership {
         &self,
         cx: &mut Context,
         change: MembershipChange,
-        client: Option<Name>,
+        client: Option<CheckedClient>,
     ) -> Result<Option<Index>, Failure> {
         let (kind, node, command) = match change {
             MembershipChange::AddLearner(node) => {
@@ -290,13 +289,20 @@ impl Membership {
             let message = "another membership change is in progress";
             return Err(Failure::new(Code::MembershipBusy, message).hint("try again"));
         }
+        let checked_at = client.as_ref().and_then(|client| client.index);
+        let changed_at = cx.leadership.as_ref().map(|term| term.clients_changed_at);
+        if checked_at.is_some() && checked_at < changed_at {
+            return Err(unavailable(
+                "a client may have changed since the permissions were checked",
+            ));
+        }
         let mut single = ConfChangeSingle::default();
         single.set_change_type(kind);
         single.node_id = node.0;
         let mut conf_change = ConfChangeV2::default();
         conf_change.mut_changes().push(single);
         // The state cannot refuse a membership change, so it needs only the name, for the audit.
-        let client = client.map(|name| Principal { name, key: [0; 8] });
+        let client = client.map(|client| Principal { name: client.name, key: [0; 8] });
         let request = codec::encode_request(&Request { session: None, client, command });
         conf_change.context = codec::encode_entry(cx.clock.stamp(cx.now), &request);
         let proposed = cx.raw.propose_conf_change(Vec::new(), conf_change);

@@ -11,11 +11,9 @@ use crate::proto::internal::v1::{
     membership_call, peer_request, peer_response,
 };
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
-use crate::raft::{Answer, ClientRequest, Input, RequestId};
+use crate::raft::{Answer, CheckedClient, ClientRequest, Input, RequestId};
 use crate::state::{plan_request, stores_data};
-use crate::types::{
-    Addresses, Code, Failure, Index, MembershipChange, Name, NodeId, Request, Term,
-};
+use crate::types::{Addresses, Code, Failure, Index, MembershipChange, NodeId, Request, Term};
 
 /// A call from another node.
 #[derive(Debug)]
@@ -62,11 +60,12 @@ pub fn encode_request(request: &ClientRequest) -> Bytes {
                 MembershipChange::Promote(node) => (Kind::Promote, node),
                 MembershipChange::Remove(node) => (Kind::Remove, node),
             };
-            let client = client.as_ref().map(Name::to_string).unwrap_or_default();
+            let client = client.as_ref();
             peer_request::Body::Membership(MembershipCall {
                 kind: kind.into(),
                 node: node.0,
-                client,
+                client: client.map(|client| client.name.to_string()).unwrap_or_default(),
+                checked_index: client.and_then(|client| client.index).unwrap_or(0),
             })
         }
         ClientRequest::TransferLeader(to) => {
@@ -100,9 +99,10 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
                 membership_call::Kind::Promote => MembershipChange::Promote(node),
                 membership_call::Kind::Remove => MembershipChange::Remove(node),
             };
+            let index = (call.checked_index > 0).then_some(call.checked_index);
             let client = match &*call.client {
                 "" => None,
-                name => Some(client_from(name)?),
+                name => Some(CheckedClient { name: client_from(name)?, index }),
             };
             // A joining node sends this to any other node, which may have to forward it.
             Call::Client { request: ClientRequest::Membership(change, client), forwarded: false }

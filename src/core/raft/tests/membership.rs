@@ -4,8 +4,9 @@ use raft::eraftpb::MessageType;
 
 use super::{ELECTION_TICKS, TICK_MS, Tester, entry, message};
 use crate::raft::membership::FIRST_ANSWER_MS_MAX;
-use crate::raft::{ClientRequest, Input};
-use crate::types::{Code, MembershipChange, NodeId, Role};
+use crate::raft::{CheckedClient, ClientRequest, Input};
+use crate::replica::calls::{self, Call};
+use crate::types::{Code, Command, MembershipChange, Name, NodeId, Role};
 
 #[test]
 fn a_node_with_many_unapplied_entries_does_not_campaign() {
@@ -107,4 +108,34 @@ fn a_node_without_a_leader_learns_from_others_what_is_committed() {
     assert_eq!(node.core.applied_index(), 6, "this node has another entry there");
     node.input(Input::Committed(7, 2));
     assert_eq!(node.core.applied_index(), 7);
+}
+
+#[test]
+fn a_membership_change_is_refused_if_a_client_has_changed_since_its_check() {
+    let name = Name::parse("client", "alice").unwrap();
+    // As another node forwards it.
+    let removal = |index| {
+        let client = Some(CheckedClient { name: name.clone(), index: Some(index) });
+        let request = ClientRequest::Membership(MembershipChange::Remove(NodeId(4)), client);
+        match calls::decode(calls::encode_request(&request)) {
+            Ok(Call::Client { request, .. }) => request,
+            _ => panic!("it is the request of a client"),
+        }
+    };
+    let disable = Command::update_client(name.clone(), None, None, Some(true));
+    for command in [disable, Command::drop_client(name.clone())] {
+        let mut leader = Tester::leader();
+        let of_earlier_term = leader.request(removal(1));
+        assert_eq!(leader.refusal(of_earlier_term), Some(Code::Unavailable));
+
+        let before = leader.core.applied_index();
+        leader.request(calls::proposal(&command.into()));
+        let outdated = leader.request(removal(before));
+        assert_eq!(leader.refusal(outdated), Some(Code::Unavailable));
+
+        let after = leader.core.applied_index();
+        leader.request(calls::proposal(&Command::OPEN_SESSION.into()));
+        let current = leader.request(removal(after));
+        assert!(leader.answer(current).unwrap().is_ok());
+    }
 }
