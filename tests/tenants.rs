@@ -49,6 +49,24 @@ fn a_refusal_names_no_namespace_that_its_client_may_not_read() {
 }
 
 #[test]
+fn the_drop_of_a_namespace_names_the_clients_whose_grants_stay() {
+    let cluster = Cluster::of_one(&[]);
+    script(
+        &cluster,
+        "ratoon client create owner --grant lab=own; ratoon client create reader --grant lab=read
+        ratoon client create other --grant lab-2=read --grant 'lab*=read'",
+    );
+    for (profile, named) in [("test", "owner, reader"), ("owner", "owner")] {
+        script(&cluster, "ratoon namespace create lab");
+        for flag in ["--dry-run", ""] {
+            let printed =
+                script(&cluster, &format!("ratoon --profile {profile} namespace drop lab {flag}"));
+            assert!(printed.contains(&format!("a new namespace lab: {named}\n")), "{printed}");
+        }
+    }
+}
+
+#[test]
 fn the_token_of_the_console_and_one_with_a_grant_to_read_cannot_write() {
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/c"]);

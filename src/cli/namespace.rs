@@ -8,6 +8,7 @@ use super::failure::CliError;
 use super::{parse, text};
 use ratoon_api::types::{Code, Failure, Name, NamespacePattern};
 use ratoon_api::v1;
+use ratoon_client::Client;
 
 const QUOTA_EXAMPLES: &str = "\
 Writes beyond the quota fail with quota_exceeded. A pattern limits the sum of all namespaces that it matches.
@@ -107,6 +108,14 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 false => client.drop_namespace(&name).await?,
             };
             let done = if purge { "purged" } else { "dropped" };
+            // The drop has succeeded, so this must not fail the command.
+            match remaining_grants(&client, &name).await {
+                Ok(Some(note)) => output.note(&note),
+                Ok(None) => {}
+                Err(failure) => {
+                    output.note(&format!("cannot list the grants for {name}: {}", failure.message))
+                }
+            }
             let document = json!({"namespace": name.as_str(), "index": index});
             output.result(document, &format!("{done} namespace {name}"))
         }
@@ -145,6 +154,21 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 .await
         }
     }
+}
+
+/// Names the clients that would get access to a new namespace with this name. The cluster shows other
+/// clients only to an administrator.
+pub async fn remaining_grants(client: &Client, name: &Name) -> Result<Option<String>, Failure> {
+    let prefix = format!("{name}=");
+    let mut clients = client.list_clients().await?;
+    clients.retain(|client| client.grants.iter().any(|grant| grant.starts_with(&prefix)));
+    let names: Vec<String> = clients.into_iter().map(|client| client.name).collect();
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "the grants of these clients also apply to a new namespace {name}: {}",
+            names.join(", ")
+        )
+    }))
 }
 
 async fn set_protection(

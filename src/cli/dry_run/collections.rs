@@ -155,7 +155,8 @@ pub async fn drop_namespace(
     let namespace::DropArguments { ref name, recursive, purge } = arguments;
     let client = context.default_client()?;
     let is_inside = |scope: &str| scope.split('/').next() == Some(name.as_str());
-    let mut losses = vec![Loss::new("drop", "namespace", name)];
+    let grants = namespace::remaining_grants(&client, name).await?.unwrap_or_default();
+    let mut losses = vec![Loss::new("drop", "namespace", name).note(grants)];
     if recursive {
         for found in client.list_collections(Some(name)).await? {
             losses.push(
