@@ -67,12 +67,13 @@ fn the_drop_of_a_namespace_names_the_clients_whose_grants_stay() {
 }
 
 #[test]
-fn the_token_of_the_console_and_one_with_a_grant_to_read_cannot_write() {
+fn the_token_of_the_console_and_one_with_a_grant_to_read_can_only_read_and_revoke_themselves() {
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/c"]);
     cluster.put("default/c", "k", "v");
     let console = cluster.ok(&["console"]);
     let (_, of_console) = console["link"].as_str().unwrap().split_once("#token=").unwrap();
+    let of_console = of_console.strip_suffix("&revoke").unwrap();
     let created = cluster.ok(&["client", "token", "create", "admin", "--grant", "default=read"]);
     let url = format!("http://{}/v1", cluster.node(1).addresses.http);
     let record = format!("{url}/records/default/c/k");
@@ -83,6 +84,8 @@ fn the_token_of_the_console_and_one_with_a_grant_to_read_cannot_write() {
                 (http.get(&record), 200),
                 (http.delete(&record), 403),
                 (http.get(format!("{url}/status")), of_status),
+                (http.delete(format!("{url}/token")), 200),
+                (http.get(&record), 401),
             ] {
                 assert_eq!(request.bearer_auth(token).send().await.unwrap().status(), status);
             }

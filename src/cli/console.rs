@@ -58,7 +58,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         created.id,
         text::time(created.expires_unix_ms)
     ));
-    let link = link(&url, &created.token);
+    // Nothing else uses this token, so the console revokes it when its user signs out.
+    let link = format!("{}&revoke", link(&url, &created.token));
     let document = json!({
         "link": link,
         "id": created.id,

@@ -41,7 +41,7 @@ def page(browser):
         context.expose_function("reportViolation", incidents.append)
         context.add_init_script(REPORT_VIOLATIONS)
         context.on("request", lambda request: origins.add(urlsplit(request.url).netloc))
-        context.on("request", lambda request: request.method == "GET" or incidents.append(request))
+        context.on("request", lambda request: request.method == "GET" or request.url.endswith("/v1/token") or incidents.append(request))
         context.on("dialog", lambda dialog: (incidents.append(dialog.message), dialog.dismiss()))
         context.on("weberror", lambda error: incidents.append(error.error))
         page = context.new_page()
@@ -289,6 +289,17 @@ def test_the_token_leaves_the_address_and_stays_in_the_tab(page, admin):
     page.get_by_role("button", name="Sign out").click()
     expect(page.get_by_label("Access token")).to_be_visible()
     assert page.evaluate("sessionStorage.length + localStorage.length") == 0
+    expect(page.locator("form")).to_contain_text("The token is still valid")
+    admin.ok("GET /v1/status")
+
+
+def test_signing_out_revokes_the_token_of_a_link(page, admin, ratoon_cluster):
+    link = command(ratoon_cluster, "console", "--url", admin.url)["link"]
+    page.goto(link)
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.locator("form")).to_contain_text("The token was revoked")
+    page.goto(link)
+    expect(page.locator("form")).to_contain_text("was refused")
 
 
 def test_a_wrong_token_leads_to_the_form(page, admin):

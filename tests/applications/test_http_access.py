@@ -66,6 +66,8 @@ ROUTES = {
     "cancel": ("write", "POST /v1/cancel/N/items"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
     "watchNamespace": ("read", "GET /v1/watch/N"),
+    # It ends the token, so it comes last.
+    "revokeToken": ("nothing", "DELETE /v1/token"),
 }
 PERMITS = {
     "elsewhere=own": {"nothing"},
@@ -102,7 +104,7 @@ def test_every_route_needs_exactly_its_grant(ratoon_cluster, db, grant):
     for name, needs, answer in call_all_routes(caller, db):
         assert answer.status < 500 and answer.status not in (400, 401), (name, answer)
         assert (answer.status != 403) == (needs in PERMITS[grant]), (name, answer)
-        if needs == "nothing":
+        if needs == "nothing" and name != "revokeToken":
             assert (db.namespace.encode() in answer.body) == bool(LISTED_FOR[name] & PERMITS[grant]), name
 
 

@@ -166,6 +166,8 @@ class Corpus:
         keys["acquireLock"] = ["lock"]
         for method, path, operation in self.operations():
             name = operation["operationId"]
+            if name == "revokeToken":  # All other requests need the token.
+                continue
             for key in keys.get(name, ["a"]):
                 filled = path.format(namespace="data" if method == "GET" else "scratch", collection="c", key=key, tag="t")
                 yield Http(name, method, filled, queries.get(name, {}), body=bodies.get(name, b""))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Code, CommitTime, Failure, Grants, GuestRights, Name, Right};
+use super::{Code, CommitTime, Failure, Grants, GuestRights, Name, Right, TokenId};
 use crate::messages::internal::v1::S3Key;
 
 /// A program or person that may use the cluster. `Register` returns it with the permissions of one request.
@@ -104,6 +104,14 @@ impl RegisteredClient {
     /// This client as the sender of a command.
     pub fn principal(&self) -> Principal {
         Principal { name: self.name.clone(), key: std::array::from_fn(|at| self.key[at]) }
+    }
+
+    /// The access token of this request, if it has one.
+    pub fn token_id(&self) -> Option<TokenId> {
+        match &self.credential {
+            Credential::Token(token) => Some(TokenId::of(&token.hash)),
+            Credential::Key | Credential::S3Key(_) => None,
+        }
     }
 
     /// The client that a new cluster begins with: the administrator `admin`.

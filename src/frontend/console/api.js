@@ -1,8 +1,9 @@
-// Calls the HTTP API of the node that has served this page. It only sends GET, so the console changes nothing.
+// Calls the HTTP API of the node that has served this page. It changes nothing, except to revoke its own token.
 
 // Relative, so that the console also works behind a proxy with a prefix.
 const BASE = new URL("../v1/", import.meta.url);
 const TOKEN_ITEM = "ratoon.token";
+const DISPOSABLE_ITEM = "ratoon.disposable";
 const TIMEOUT_MS = 60_000;
 // The status waits a few seconds for nodes that are down. A longer wait means that the called node is in trouble.
 const STATUS_TIMEOUT_MS = 10_000;
@@ -22,9 +23,18 @@ export class Failure extends Error {
 /** Unlike a cookie, the session storage belongs to one tab, and no other site can make the browser send it. */
 export const token = {
     get: () => sessionStorage.getItem(TOKEN_ITEM),
-    set: (text) => sessionStorage.setItem(TOKEN_ITEM, text.trim()),
-    forget: () => sessionStorage.removeItem(TOKEN_ITEM),
+    /** Only a token that was made for the console is disposable. An application may depend on any other. */
+    set(text, isDisposable = false) {
+        sessionStorage.setItem(TOKEN_ITEM, text.trim());
+        sessionStorage.setItem(DISPOSABLE_ITEM, isDisposable);
+    },
+    isDisposable: () => sessionStorage.getItem(DISPOSABLE_ITEM) === "true",
+    forget: () => [TOKEN_ITEM, DISPOSABLE_ITEM].forEach((item) => sessionStorage.removeItem(item)),
 };
+
+export function revokeToken() {
+    return request("token", { method: "DELETE", timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json());
+}
 
 /** From the last status. It saves `evenIfStale` the wait for a read that would fail. */
 let isLeaderMissing = false;
@@ -88,13 +98,14 @@ export function queryString(parameters = {}) {
     return present.length > 0 ? `?${new URLSearchParams(present)}` : "";
 }
 
-async function request(path, { query, headers, timeoutMs = TIMEOUT_MS }, read) {
+async function request(path, { method, query, headers, timeoutMs = TIMEOUT_MS }, read) {
     // `fetch` would throw for other characters in a header, which would look like a fault of the network.
     if (!/^[!-~]+$/.test(token.get() ?? "")) {
         throw new Failure({ code: "unauthenticated", detail: "the access token is malformed" });
     }
     try {
         const answer = await fetch(new URL(path + queryString(query), BASE), {
+            method,
             headers: { ...headers, Authorization: `Bearer ${token.get()}` },
             // Keeps records out of the browser's cache on disk.
             cache: "no-store",

@@ -1,6 +1,6 @@
 // Signs in, polls the status, and shows the page that the address names, like `#/collection?name=prod/users`.
 
-import { Failure, getStatus, token } from "./api.js";
+import { Failure, getStatus, revokeToken, token } from "./api.js";
 import { address, badge, empty, failureNote, h, heading, patch } from "./dom.js";
 import * as format from "./format.js";
 import { collectionsPage } from "./pages/collections.js";
@@ -40,11 +40,12 @@ let session = null;
 let view = null;
 
 function handleAddress() {
-    const linkToken = new URLSearchParams(location.hash.slice(1)).get("token");
+    const link = new URLSearchParams(location.hash.slice(1));
+    const linkToken = link.get("token");
     if (linkToken !== null) {
         // The token must not stay in the address bar, where it would be copied or bookmarked.
         history.replaceState(null, "", address("health"));
-        token.set(linkToken);
+        token.set(linkToken, link.has("revoke"));
     }
     if (!token.get()) return signOut();
     if (linkToken !== null || !session) return signIn();
@@ -73,6 +74,25 @@ function signOut(failure) {
     document.title = "Sign in · ratoon";
     setSignedIn(false);
     byId("token").focus();
+}
+
+/** The tab forgets the token at once, so that nobody can use it while the node does not answer. */
+async function handleSignOut() {
+    const revocation = token.isDisposable() ? revokeToken() : null;
+    signOut();
+    const note = byId("refusal");
+    const advice = "`ratoon client token revoke` ends it.";
+    if (!revocation) {
+        note.textContent = `The token is still valid, because others may use it. ${advice}`;
+        return;
+    }
+    note.textContent = "Revoking the token…";
+    try {
+        await revocation;
+        note.textContent = "The token was revoked.";
+    } catch (failure) {
+        note.textContent = `The token may still be valid: ${failure.message}. ${advice}`;
+    }
 }
 
 function setSignedIn(isSignedIn) {
@@ -170,6 +190,6 @@ byId("sign-in").addEventListener("submit", (event) => {
     event.target.reset();
     signIn();
 });
-byId("sign-out").addEventListener("click", () => signOut());
+byId("sign-out").addEventListener("click", handleSignOut);
 addEventListener("hashchange", handleAddress);
 handleAddress();

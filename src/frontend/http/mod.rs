@@ -29,6 +29,7 @@ mod problem;
 mod records;
 mod route;
 mod routes;
+mod token;
 
 use std::net::IpAddr;
 use std::sync::Arc;

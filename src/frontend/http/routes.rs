@@ -4,14 +4,14 @@ use super::call::Header::{
     self, IdempotencyKey, IfMatch, IfNoneMatch, IfRange, LastEventId, Range,
 };
 use super::route::Route;
-use super::{changes, collections, content, diff, events, locks, monitoring, records};
+use super::{changes, collections, content, diff, events, locks, monitoring, records, token};
 
 const READ: &[Header] = &[IfMatch, IfNoneMatch, Range, IfRange];
 const WRITE: &[Header] = &[IfMatch, IfNoneMatch, IdempotencyKey];
 const ONCE: &[Header] = &[IdempotencyKey];
 
 pub(super) fn all() -> Vec<Route> {
-    [records(), collections(), changes(), monitoring()].into_iter().flatten().collect()
+    [records(), collections(), changes(), monitoring(), token()].into_iter().flatten().collect()
 }
 
 #[rustfmt::skip]
@@ -137,6 +137,14 @@ fn monitoring() -> Vec<Route> {
             .named("listMirrors", "The document of `ratoon mirror list --json`."),
         Route::new("GET /v1/usage", "Collections/MeasureUsage", monitoring::usage)
             .named("usage", "What uses the disk of this node: the document of `ratoon du --json`."),
+    ]
+}
+
+#[rustfmt::skip]
+fn token() -> Vec<Route> {
+    vec![
+        Route::new("DELETE /v1/token", "Clients/RevokeAccessToken", token::revoke)
+            .named("revokeToken", "Revoke the access token of this request."),
     ]
 }
 

@@ -13,7 +13,7 @@ use crate::pipeline::Caller;
 use ratoon_net::PublicKey;
 use ratoon_node::{Handle, StateView};
 
-pub(super) struct ClientsService {
+pub(crate) struct ClientsService {
     pub(super) handle: Handle,
     pub(super) reads: Reads,
 }

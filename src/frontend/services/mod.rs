@@ -49,6 +49,7 @@ use ratoon_node::{Handle, MemoryPlan};
 /// The services that the HTTP API also calls.
 pub(super) struct Services {
     pub changes: Arc<ChangesService>,
+    pub clients: Arc<ClientsService>,
     pub cluster: Arc<ClusterService>,
     pub collections: Arc<CollectionsService>,
     pub files: FilesService,
@@ -79,6 +80,7 @@ pub(super) fn all(
     let enrollment = EnrollmentService { handle: handle.clone() };
     let services = Services {
         changes: Arc::new(changes),
+        clients: Arc::new(clients),
         cluster: Arc::new(cluster),
         collections: Arc::new(collections),
         files: files.clone(),
@@ -90,7 +92,7 @@ pub(super) fn all(
     let routes: Vec<Box<dyn Service>> = vec![
         Box::new(grpc::BackupsServer(files.clone())),
         Box::new(grpc::ChangesServer(services.changes.clone())),
-        Box::new(grpc::ClientsServer(Arc::new(clients))),
+        Box::new(grpc::ClientsServer(services.clients.clone())),
         Box::new(grpc::ClusterServer(services.cluster.clone())),
         Box::new(grpc::CollectionsServer(services.collections.clone())),
         Box::new(grpc::EnrollmentServer(Arc::new(enrollment))),

@@ -8,7 +8,7 @@ use crate::state::audit::Audit;
 use crate::state::error::RequestError;
 use crate::types::{
     Action, Code, Failure, FeatureLevel, MembershipChange, Name, RegisteredClient, Reply, Right,
-    WriteBatch,
+    TokenId, WriteBatch,
 };
 
 pub struct Plan {
@@ -46,6 +46,8 @@ enum Need {
     Admin,
     /// This client itself, or an administrator.
     SelfOrAdmin(Name),
+    /// Like `SelfOrAdmin`, or this token of that client, even if it is restricted.
+    TokenOrOwner(Name, TokenId),
     Operate,
     Right(Name, Right),
     /// An invalid name is refused only after the client was authenticated.
@@ -99,6 +101,11 @@ impl Plan {
             match need {
                 Need::Admin => client.require_admin()?,
                 Need::SelfOrAdmin(name) => client.require_self_or_admin(name)?,
+                Need::TokenOrOwner(name, id) => {
+                    if client.name != *name || client.token_id() != Some(*id) {
+                        client.require_self_or_admin(name)?;
+                    }
+                }
                 Need::Operate => client.require_operate()?,
                 Need::Right(namespace, right) => client.require(namespace, *right)?,
                 Need::RightInUnparsed(namespace, right) => {
@@ -144,6 +151,10 @@ impl Rules {
 
     pub fn self_or_admin(client: &Name) -> Rules {
         Rules { needs: vec![Need::SelfOrAdmin(client.clone())], ..Rules::any_client() }
+    }
+
+    pub fn token_or_owner(client: &Name, id: TokenId) -> Rules {
+        Rules { needs: vec![Need::TokenOrOwner(client.clone(), id)], ..Rules::any_client() }
     }
 
     pub fn operator() -> Rules {

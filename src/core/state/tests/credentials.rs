@@ -259,3 +259,17 @@ fn an_s3_request_reads_no_invitations_from_the_disk() {
     let (request, _) = found.unwrap().unwrap();
     assert!(request.has(&name("pr"), Right::Read));
 }
+
+#[test]
+fn a_restricted_token_revokes_itself_but_no_other_token() {
+    let mut replica = with_app(STRICT_IDENTITY);
+    replica.run(Command::create_access_token(&token(1), TTL_MS, vec!["*=read".into()])).unwrap();
+    let bearer = replica.state.register().bearer(&token(1), replica.state.time()).unwrap();
+    let revoke = |number| v1::RevokeAccessTokenRequest {
+        client: "app".into(),
+        id: token(number).id().to_string(),
+    };
+    assert_refused(replica.run_as(&bearer, revoke(0)), Code::PermissionDenied);
+    replica.run_as(&bearer, revoke(1)).unwrap();
+    assert_eq!(confirm(&replica, &bearer), Err(Code::Unauthenticated));
+}
