@@ -1,5 +1,6 @@
 //! The clients of the cluster and their rights.
 
+use ratoon_core::admin;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{client_from, consistency_from};
 use ratoon_core::state::{admit, read, require_restrictable};
@@ -60,6 +61,10 @@ impl Clients for ClientsService {
                 (Some(self.handle.issue_client(&name, &key)?), Some(key.hash()))
             }
         };
+        // A new key revokes them.
+        if disabled == Some(false) && key.is_none() {
+            admin::require_no_suspended_secrets(&self.handle.host(), &name).await?;
+        }
         let command = Command::update_client(name, key, grants, disabled);
         let index = self.change(&caller, command).await?;
         Ok(UpdateClientResponse { certificates, index })
