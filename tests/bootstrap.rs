@@ -48,6 +48,24 @@ fn the_founder_without_its_data_waits_for_silent_peers_and_then_joins_as_a_new_n
 }
 
 #[test]
+fn a_profile_refuses_the_cluster_that_its_machines_found_after_losing_all_data() {
+    let mut cluster = machines();
+    [3, 2, 1].into_iter().for_each(|number| cluster.launch(number));
+    wait_for_three_voters(&mut cluster);
+    cluster.ok(&["client", "create", "app", "--grant", "default=read"]);
+    for number in [1, 2, 3] {
+        cluster.stop(number);
+        std::fs::remove_dir_all(&cluster.node(number).data).unwrap();
+    }
+    std::fs::remove_file(cluster.directory().join("profiles/profiles/test.toml")).unwrap();
+
+    [3, 2, 1].into_iter().for_each(|number| cluster.launch(number));
+    wait_for_three_voters(&mut cluster);
+    let printed = cluster.script("ratoon --profile app collection list --json").stdout;
+    assert!(printed.contains("wrong_cluster"), "{printed}");
+}
+
+#[test]
 fn a_profile_can_be_printed_and_then_leaves_no_copy() {
     let cluster = Cluster::of_one(&[]);
     let outcome = cluster.script(
