@@ -121,8 +121,11 @@ impl Logged {
             decision.conflict = Some("was dropped later; restore it first".to_owned());
         }
         let has_written = entry.changed > 0 && !entry.added && !entry.dropped;
-        let contents =
-            if has_written && self.dropped_index.is_none() { Some(self.contents(view)?) } else { None };
+        let contents = if has_written && self.dropped_index.is_none() {
+            Some(self.contents(view)?)
+        } else {
+            None
+        };
         Ok(Reversal { decision, contents })
     }
 

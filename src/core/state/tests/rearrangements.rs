@@ -233,10 +233,14 @@ fn a_branch_from_a_tag_has_not_received_the_writes_after_that_tag() {
     let mut replica = branched(Replica::new());
     replica.run(Command::purge_namespace(name("pr"))).unwrap();
     let namespace = "shop".into();
-    replica.run(v1::CreateTagRequest { namespace, tag: "v1".into(), ..Default::default() }).unwrap();
+    replica
+        .run(v1::CreateTagRequest { namespace, tag: "v1".into(), ..Default::default() })
+        .unwrap();
     change(&mut replica, "shop", "put a k=2");
     replica.run_steps_after(DAY_MS);
-    replica.run(Command::clone_namespace(name("shop"), name("pr"), Moment::Tag(name("v1")))).unwrap();
+    replica
+        .run(Command::clone_namespace(name("shop"), name("pr"), Moment::Tag(name("v1"))))
+        .unwrap();
     replica.run(Command::drop_tag(collection("shop/a"), name("v1"))).unwrap();
     change(&mut replica, "pr", "drop a");
     let refusal = replica.run(merge(OnConflict::Refuse, 0)).unwrap_err();
