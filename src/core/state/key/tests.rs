@@ -5,6 +5,7 @@ use data_encoding::HEXLOWER;
 use proptest::prelude::*;
 
 use super::*;
+use crate::state::expiries::ExpiryTable;
 
 /// Bytes from a small set, so that prefixes, zeros and terminators collide.
 fn tricky_bytes() -> impl Strategy<Value = Bytes> {

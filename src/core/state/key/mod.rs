@@ -7,30 +7,27 @@
 //! | ranges | layer u64 BE, escaped start of the range, not index u64 BE |
 //! | changes | layer u64 BE, index u64 BE, user key |
 //! | times | monotonic commit time u64 BE |
-//!
-//! A user key is escaped (00 becomes 00 FF) and terminated by 00 01, so that rows sort by (layer,
-//! user key) whatever bytes a key contains. Without a terminator, the row of `a` would sort after
-//! that of `ab`, because inverted indexes begin with FF. The index is inverted so that the newest
-//! version of a key comes first and one seek finds it. Decoding never panics, and accepts exactly
-//! what encoding produces.
+
+mod decode;
+mod records;
+#[cfg(test)]
+pub mod tests;
 
 use bytes::Bytes;
 
-use crate::kv::{Family, VERSION_BYTES};
+use crate::kv::Family;
 use crate::pack::PackId;
 use crate::types::{
     CollectionId, CollectionName, Index, LayerId, LockName, Name, NamespacePattern, NodeId, Scope,
     TokenId,
 };
 
-use super::error::StateError;
-use super::expiries::{ExpiryKey, ExpiryTable};
+use super::expiries::ExpiryKey;
 use super::links::PushTarget;
 
-/// Ends an escaped user key.
-const TERMINATOR: [u8; 2] = [0x00, 0x01];
-/// Encodes a 00 of a user key.
-const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
+pub use records::{
+    keys_with_prefix, record_key, record_row, split_change, split_version, version_row, versions_of,
+};
 
 pub const APPLIED: u8 = 0x01;
 pub const CONF_STATE: u8 = 0x02;
@@ -315,19 +312,6 @@ impl Expiring {
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
-
-    fn decode(bytes: &[u8]) -> Option<Expiring> {
-        let (tag, rest) = bytes.split_first()?;
-        match *tag {
-            COLLECTION => number(rest).map(Expiring::Collection),
-            NAMESPACE => name("namespace", rest).map(Expiring::Namespace),
-            MERGE_OUTCOME => number(rest).map(Expiring::MergeOutcome),
-            MERGE => number(rest).map(Expiring::Load),
-            LOCK => lock_name(rest).map(Expiring::Lock),
-            LOG => two_numbers(rest).map(|(id, index)| Expiring::Undo(id, index)),
-            _ => None,
-        }
-    }
 }
 
 /// The owner of a retention reference.
@@ -371,22 +355,6 @@ impl RetainedBy {
             RetainedBy::MergeBase(clone) => tagged(RETAINED_BY_MERGE_BASE, &[&clone.to_be_bytes()]),
             RetainedBy::Log(index) => tagged(RETAINED_BY_LOG, &[&index.to_be_bytes()]),
             RetainedBy::Lease(lease) => tagged(RETAINED_BY_LEASE, &[&lease.to_be_bytes()]),
-        }
-    }
-
-    fn decode(bytes: &[u8]) -> Option<RetainedBy> {
-        let (tag, rest) = bytes.split_first()?;
-        match *tag {
-            RETAINED_BY_LAYER => number(rest).map(RetainedBy::Layer),
-            RETAINED_BY_TAG => {
-                let (collection_id, name) = tag_fields(rest)?;
-                Some(RetainedBy::Tag { collection_id, name })
-            }
-            RETAINED_BY_MERGE => number(rest).map(RetainedBy::Merge),
-            RETAINED_BY_LOG => number(rest).map(RetainedBy::Log),
-            RETAINED_BY_MERGE_BASE => number(rest).map(RetainedBy::MergeBase),
-            RETAINED_BY_LEASE => number(rest).map(RetainedBy::Lease),
-            _ => None,
         }
     }
 }
@@ -499,31 +467,6 @@ impl Key {
             Key::Time(monotonic_ms) => monotonic_ms.to_be_bytes().to_vec(),
         }
     }
-
-    pub fn decode(family: Family, bytes: &[u8]) -> Result<Key, StateError> {
-        let key = match family {
-            Family::Meta => decode_meta(bytes),
-            Family::Records => {
-                decode_versioned(bytes).map(|(layer, key, index)| Key::Record { layer, key, index })
-            }
-            Family::Ranges => decode_versioned(bytes).map(|(layer, start, index)| Key::Range {
-                layer,
-                start,
-                index,
-            }),
-            Family::Changes => decode_change(bytes),
-            Family::Times => fixed(bytes).map(|time| Key::Time(u64::from_be_bytes(time))),
-        };
-        key.ok_or_else(|| unknown(family, bytes))
-    }
-}
-
-fn unknown(family: Family, key: &[u8]) -> StateError {
-    let shown = &key[..key.len().min(24)];
-    StateError::corrupt(format!(
-        "family {} has a row with the invalid key {shown:02x?}",
-        family.name()
-    ))
 }
 
 /// The first key after all that begin with `prefix`, which is not all FF.
@@ -534,52 +477,6 @@ pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let last = end.last_mut().expect("a prefix begins with a tag or a layer, which are not all FF");
     *last += 1;
     end
-}
-
-/// The prefix of the rows of all user keys that begin with `prefix`.
-pub fn keys_with_prefix(layer: LayerId, prefix: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(prefix.len() + 24);
-    bytes.extend_from_slice(&layer.to_be_bytes());
-    let mut copied = 0;
-    for zero in memchr::memchr_iter(0, prefix) {
-        bytes.extend_from_slice(&prefix[copied..zero]);
-        bytes.extend_from_slice(&ESCAPED_ZERO);
-        copied = zero + 1;
-    }
-    bytes.extend_from_slice(&prefix[copied..]);
-    bytes
-}
-
-/// The prefix of the rows of all versions of one record.
-pub fn versions_of(layer: LayerId, key: &[u8]) -> Vec<u8> {
-    let mut bytes = keys_with_prefix(layer, key);
-    bytes.extend_from_slice(&TERMINATOR);
-    bytes
-}
-
-/// The row of one version.
-pub fn record_row(layer: LayerId, key: &[u8], index: Index) -> Vec<u8> {
-    let mut bytes = versions_of(layer, key);
-    bytes.extend_from_slice(&(!index).to_be_bytes());
-    bytes
-}
-
-/// The same; `versions` is the result of `versions_of`.
-pub fn version_row(versions: &[u8], index: Index) -> Vec<u8> {
-    [versions, &(!index).to_be_bytes()].concat()
-}
-
-/// Splits a row of the records family into the prefix of its record and its version.
-pub fn split_version(row: &[u8]) -> Result<(&[u8], Index), StateError> {
-    row.split_last_chunk()
-        .map(|(versions, index)| (versions, !u64::from_be_bytes(*index)))
-        .ok_or_else(|| StateError::corrupt("family records has a row with too short a key"))
-}
-
-/// The user key and the version of a row of the records family.
-pub fn record_key(row: &[u8]) -> Result<(Bytes, Index), StateError> {
-    let (_, key, index) = decode_versioned(row).ok_or_else(|| unknown(Family::Records, row))?;
-    Ok((key, index))
 }
 
 pub fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -598,236 +495,11 @@ pub fn of_client(tag: u8, client: &Name, rest: &[u8]) -> Vec<u8> {
     tagged(tag, &[client.as_str().as_bytes(), &[0], rest])
 }
 
-/// The fields of a key that `of_client` has built from a number.
-fn client_and_number(bytes: &[u8]) -> Option<(Name, u64)> {
-    let (client, number) = bytes.split_last_chunk::<8>()?;
-    Some((name("client", client.strip_suffix(&[0])?)?, u64::from_be_bytes(*number)))
-}
-
-fn fixed<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
-    bytes.try_into().ok()
-}
-
-fn number(bytes: &[u8]) -> Option<u64> {
-    fixed(bytes).map(u64::from_be_bytes)
-}
-
-fn two_numbers(bytes: &[u8]) -> Option<(u64, u64)> {
-    let (first, second) = bytes.split_at_checked(8)?;
-    Some((number(first)?, number(second)?))
-}
-
-/// The fields of `Key::Tag` and `RetainedBy::Tag`.
-fn tag_fields(bytes: &[u8]) -> Option<(CollectionId, Name)> {
-    let (collection_id, text) = bytes.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*collection_id), name("tag", text)?))
-}
-
-fn name(what: &str, bytes: &[u8]) -> Option<Name> {
-    Name::parse(what, std::str::from_utf8(bytes).ok()?).ok()
-}
-
-/// Digest, namespace.
-fn upload(bytes: &[u8]) -> Option<(Name, Bytes)> {
-    let (digest, namespace) = bytes.split_first_chunk::<32>()?;
-    Some((name("namespace", namespace)?, Bytes::copy_from_slice(digest)))
-}
-
 /// Namespace, 00, name.
 pub fn full_name(name: &CollectionName) -> Vec<u8> {
     [name.namespace.as_str().as_bytes(), &[0], name.name.as_str().as_bytes()].concat()
 }
 
-fn collection_name(bytes: &[u8]) -> Option<CollectionName> {
-    let middle = bytes.iter().position(|byte| *byte == 0)?;
-    Some(CollectionName {
-        namespace: name("namespace", &bytes[..middle])?,
-        name: name("collection", &bytes[middle + 1..])?,
-    })
-}
-
-fn decode_meta(bytes: &[u8]) -> Option<Key> {
-    let (tag, rest) = bytes.split_first()?;
-    match *tag {
-        APPLIED => rest.is_empty().then_some(Key::Applied),
-        CONF_STATE => rest.is_empty().then_some(Key::ConfState),
-        CLUSTER => rest.is_empty().then_some(Key::Cluster),
-        COUNTERS => rest.is_empty().then_some(Key::Counters),
-        SCRUB => rest.is_empty().then_some(Key::Scrub),
-        NAMESPACE => name("namespace", rest).map(Key::Namespace),
-        COLLECTION => collection_name(rest).map(Key::Collection),
-        DESCRIPTOR => two_numbers(rest)
-            .map(|(collection_id, index)| Key::Descriptor { collection_id, index: !index }),
-        LAYER => number(rest).map(Key::Layer),
-        STORED_EXPIRY => ExpiryKey::decode(ExpiryTable::Stored, rest).map(Key::Expiry),
-        COLLECTED_EXPIRY => ExpiryKey::decode(ExpiryTable::Collected, rest).map(Key::Expiry),
-        UNINDEXED_EXPIRIES => number(rest).map(Key::UnindexedExpiries),
-        TRIMMED_EXPIRIES => number(rest).map(Key::TrimmedExpiries),
-        EXPIRY_CURSOR => number(rest).map(Key::ExpiryCursor),
-        DROPPED => {
-            let (rest, collection_id) = rest.split_last_chunk::<8>()?;
-            let name = collection_name(rest.strip_suffix(&[0])?)?;
-            Some(Key::Dropped { name, collection_id: u64::from_be_bytes(*collection_id) })
-        }
-        RETENTION => {
-            let (position, owner) = rest.split_at_checked(16)?;
-            let (layer, index) = two_numbers(position)?;
-            Some(Key::Retention { layer, index, owner: RetainedBy::decode(owner)? })
-        }
-        TAG => tag_fields(rest).map(|(collection_id, name)| Key::Tag { collection_id, name }),
-        LEASE => number(rest).map(Key::Lease),
-        CUT => two_numbers(rest).map(|(layer, index)| Key::Cut { layer, index }),
-        EVENT => {
-            two_numbers(rest).map(|(index, collection_id)| Key::Event { index, collection_id })
-        }
-        WINDOW => two_numbers(rest).map(|(layer, end)| Key::Window { layer, end }),
-        PUBLICATION => two_numbers(rest).map(|(layer, id)| Key::Publication { layer, id }),
-        ARRIVAL => number(rest).map(Key::Arrival),
-        SLOT => collection_name(rest).map(Key::Slot),
-        MERGE => number(rest).map(Key::Merge),
-        MERGE_OUTCOME => number(rest).map(Key::MergeOutcome),
-        KEPT_KEYS => {
-            let (load, last) = rest.split_first_chunk::<8>()?;
-            Some(Key::KeptKeys(u64::from_be_bytes(*load), Bytes::copy_from_slice(last)))
-        }
-        MERGE_BASE => number(rest).map(Key::MergeBase),
-        BRANCH_BASE => name("namespace", rest).map(Key::BranchBase),
-        LOG => two_numbers(rest)
-            .map(|(collection_id, index)| Key::Log { collection_id, index: !index }),
-        DEADLINE => Expiring::decode(rest).map(Key::Deadline),
-        DUE => {
-            let (ms, owner) = rest.split_first_chunk::<8>()?;
-            Some(Key::Due(u64::from_be_bytes(*ms), Expiring::decode(owner)?))
-        }
-        QUOTA => name("namespace", rest).map(Key::Quota),
-        ACCOUNT => std::str::from_utf8(rest).ok()?.parse().ok().map(Key::Account),
-        PREFIX_LENGTHS => rest.is_empty().then_some(Key::PrefixLengths),
-        INCOMING => number(rest).map(Key::Incoming),
-        UPLOAD => upload(rest).map(|(name, digest)| Key::Upload(name, digest)),
-        UPLOAD_ORDER => {
-            let (ms, rest) = rest.split_first_chunk::<8>()?;
-            let (name, digest) = upload(rest)?;
-            Some(Key::UploadOrder(u64::from_be_bytes(*ms), name, digest))
-        }
-        REMOTE => name("remote", rest).map(Key::Remote),
-        LINK => Some(Key::Link(match rest.strip_suffix(&[0]) {
-            Some(namespace) => (&name("namespace", namespace)?).into(),
-            None => (&collection_name(rest)?).into(),
-        })),
-        PUSH => push_target(rest).map(Key::Push),
-        _ => decode_meta_of_cluster(*tag, rest),
-    }
-}
-
-/// The rows of nodes, clients and files.
-fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
-    match tag {
-        NODE => number(rest).map(NodeId).map(Key::Node),
-        REMOVED_NODE => number(rest).map(NodeId).map(Key::RemovedNode),
-        PIN => number(rest).map(NodeId).map(Key::Pin),
-        TOKEN => fixed(rest).map(Key::Token),
-        CLIENT => name("client", rest).map(Key::Client),
-        ACCESS_TOKEN => client_and_number(rest)
-            .map(|(client, id)| Key::AccessToken(client, TokenId(id.to_be_bytes()))),
-        AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Data, index)),
-        ACCESS_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Access, index)),
-        CLONE_AUDIT => number(rest).map(|index| Key::Audit(AuditPart::Clones, index)),
-        AUDIT_SHARE => {
-            let (tag, client) = rest.split_first()?;
-            let part = AuditPart::ALL.into_iter().find(|part| part.tag() == *tag)?;
-            Some(Key::AuditShare(part, String::from_utf8(client.to_vec()).ok()?))
-        }
-        TOKEN_RESTRICTION => client_and_number(rest)
-            .map(|(client, id)| Key::TokenRestriction(client, TokenId(id.to_be_bytes()))),
-        INVITATION => collection_name(rest)
-            .map(|names| Key::Invitation { guest: names.namespace, namespace: names.name }),
-        STRICT_SINCE => rest.is_empty().then_some(Key::StrictSince),
-        LOCK => lock_name(rest).map(Key::Lock),
-        SESSION => number(rest).map(Key::Session),
-        KEYED_ANSWER => client_and_number(rest).map(|(client, key)| Key::KeyedAnswer(client, key)),
-        KEY_ORDER => {
-            client_and_number(rest).map(|(client, number)| Key::AnswerOrder(client, number))
-        }
-        BACKUP => String::from_utf8(rest.to_vec()).ok().map(Key::Backup),
-        S3_KEY => name("client", rest).map(Key::S3Secret),
-        FILE_STORAGE => rest.is_empty().then_some(Key::FileStorage),
-        FILE_STORES => rest.is_empty().then_some(Key::FileStores),
-        PREFIX_LIST => name("namespace", rest).map(Key::PrefixList),
-        PACK => PackId::from_bytes(rest).map(Key::Pack),
-        PACK_CHANGE => number(rest).map(Key::PackChange),
-        CHUNK => Some(Key::Chunk(rest.to_vec().into())),
-        CHUNK_LIST => Some(Key::ChunkList(rest.to_vec().into())),
-        CHUNK_USE => {
-            let (digest, id) = rest.split_first_chunk::<32>()?;
-            Some(Key::ChunkUse(digest.to_vec().into(), number(id)?))
-        }
-        UNREFERENCED => {
-            let ([queue @ 0..=1, since @ ..], digest) = rest.split_first_chunk::<9>()? else {
-                return None;
-            };
-            Some(Key::Unreferenced {
-                is_uploaded: *queue == 1,
-                since_ms: u64::from_be_bytes(*since),
-                digest: digest.to_vec().into(),
-            })
-        }
-        _ => None,
-    }
-}
-
 fn lock_key(name: &LockName) -> Vec<u8> {
     tagged(LOCK, &[&full_name(&name.collection), &[0], &name.key])
 }
-
-fn lock_name(bytes: &[u8]) -> Option<LockName> {
-    let mut parts = bytes.splitn(3, |byte| *byte == 0);
-    let namespace = name("namespace", parts.next()?)?;
-    let name = name("collection", parts.next()?)?;
-    let key = Bytes::copy_from_slice(parts.next()?);
-    Some(LockName { collection: CollectionName { namespace, name }, key })
-}
-
-fn push_target(bytes: &[u8]) -> Option<PushTarget> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    let (remote, scope) = text.split_once(':')?;
-    PushTarget::parse(remote, scope).ok().filter(|target| target.to_string() == text)
-}
-
-fn decode_versioned(bytes: &[u8]) -> Option<(u64, Bytes, Index)> {
-    let (layer, rest) = bytes.split_first_chunk::<8>()?;
-    let (escaped, index) = rest.split_last_chunk::<VERSION_BYTES>()?;
-    let escaped = escaped.strip_suffix(&TERMINATOR)?;
-    Some((u64::from_be_bytes(*layer), unescape(escaped)?, !u64::from_be_bytes(*index)))
-}
-
-/// None unless every 00 is an escaped one.
-fn unescape(escaped: &[u8]) -> Option<Bytes> {
-    if !escaped.contains(&0) {
-        return Some(Bytes::copy_from_slice(escaped));
-    }
-    let mut key = Vec::with_capacity(escaped.len());
-    let mut bytes = escaped.iter();
-    while let Some(byte) = bytes.next() {
-        key.push(*byte);
-        if *byte == 0 && bytes.next() != Some(&ESCAPED_ZERO[1]) {
-            return None;
-        }
-    }
-    Some(key.into())
-}
-
-/// The layer, the version and the user key of a row of the change log.
-pub fn split_change(row: &[u8]) -> Option<(LayerId, Index, &[u8])> {
-    let (layer, rest) = row.split_first_chunk::<8>()?;
-    let (index, key) = rest.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*layer), u64::from_be_bytes(*index), key))
-}
-
-fn decode_change(bytes: &[u8]) -> Option<Key> {
-    let (layer, index, key) = split_change(bytes)?;
-    Some(Key::Change { layer, index, key: Bytes::copy_from_slice(key) })
-}
-
-#[cfg(test)]
-#[path = "key_tests.rs"]
-pub mod tests;
