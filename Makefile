@@ -186,6 +186,11 @@ bench-branches: wheel ## Merge 500,000 records beside writers; clone, write and 
 bench-minio: wheel ## Compare the S3 endpoint with MinIO. Arguments: ARGS=PATH/TO/minio.
 	$(WITH_WHEEL) benches/python/requirements.txt python benches/python/s3.py $(or $(ARGS),minio)
 
+.PHONY: bench-peers
+bench-peers: prepare ## Compare joins over bad links with etcd, NATS and Vault. Needs root or user namespaces. Arguments: ARGS='--etcd PATH --links cuts-reset'.
+	$(BUILD) --bin ratoon
+	python3 -B benches/python/peers --ratoon "$(BIN)/ratoon" $(ARGS)
+
 .PHONY: bad-links
 bad-links: prepare ## Measure transfers over all emulated links, in 25 minutes. Needs root or user namespaces.
 	$(CARGO) bench --locked --package ratoon --bench bad_links -- --links all --runs 1 $(ARGS)
