@@ -95,7 +95,7 @@ class Cell:
         changes = max(1, round(len(self.records) * CHANGED_SHARE))
         self.write(random.sample(list(self.records), changes))
         self.system.compact_log()
-        return self.network.receiver.restart
+        return self.system.restart_receiver
 
     def fill(self) -> None:
         records = max(1, round(self.settings.megabytes * 1e6 / VALUE_BYTES))
@@ -162,7 +162,7 @@ class Cell:
         def tend() -> None:
             while not done.wait(POLL_SECONDS):
                 if self.network.receiver.has_exited() and not done.wait(RESTART_SECONDS):
-                    self.network.receiver.restart()
+                    self.system.restart_receiver()
                     self.restarts += 1
                 with suppress(Failure):
                     self.system.tend_receiver()

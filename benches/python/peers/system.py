@@ -51,6 +51,10 @@ class System(ABC):
     def start_receiver(self) -> None:
         """Starts the server for the first time, and does not wait for it."""
 
+    def restart_receiver(self) -> None:
+        """Starts the server again, after it was stopped or killed."""
+        self.receiver.restart()
+
     def tend_receiver(self) -> None:
         """Does what an operator must do after a start. Is called until the data has arrived."""
 

@@ -30,7 +30,7 @@ class Vault(System):
         super().__init__(program, network)
         self.http = Http(8200)
         self.unseal_key = ""
-        self.refusals = 0
+        self.receiver_has_joined = False
         self.first = self.members[0]
         """The active node at the start. If that changes, it forwards requests."""
         self.last_index: int | None = None
@@ -72,22 +72,23 @@ class Vault(System):
     def start_receiver(self) -> None:
         self._start(self.receiver)
 
-    def tend_receiver(self) -> None:
-        """A node that was killed during its first snapshot can only join again without its data."""
-        refusals = self.receiver.log.read_text().count("cluster already has state")
-        if refusals > self.refusals:
-            self.refusals = refusals
-            self.receiver.kill()
+    def restart_receiver(self) -> None:
+        """After a kill during its join, a node fails for good with "cluster already has state"."""
+        if not self.receiver_has_joined:
             shutil.rmtree(self.receiver.data)
             self.receiver.data.mkdir()
-        else:
-            self._unseal(self.receiver)
+        super().restart_receiver()
+
+    def tend_receiver(self) -> None:
+        self._unseal(self.receiver)
 
     def receiver_has(self, key: str, value: bytes) -> bool:
         """Asks for the applied index, because a standby forwards all reads."""
         if self.last_index is None:
             self.last_index = max(self._applied_index(member) for member in self.members)
-        return self._applied_index(self.receiver) >= self.last_index
+        has_write = self._applied_index(self.receiver) >= self.last_index
+        self.receiver_has_joined |= has_write
+        return has_write
 
     def prepare_reads(self) -> None:
         """Makes the receiver a cluster of its own, by the documented recovery from quorum loss."""
