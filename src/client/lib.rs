@@ -178,8 +178,8 @@
 //!
 //! Every future may be dropped at any await. A write of records, collections, clients or settings that is
 //! dropped or times out is executed before the next write of this client or its clones, or never.
-//! Concurrent writes to
-//! one key take effect in the order of their first polls; only unconditional increments may overtake each other.
+//! Concurrent writes to one key take effect in the order of their first polls; only unconditional
+//! increments may overtake each other.
 //!
 //! A cancelled `next` skips nothing. A [`FileWriter`] or an [`Upload`] refuses to continue after a cancelled call.
 //!
