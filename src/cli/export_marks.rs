@@ -59,9 +59,15 @@ impl Marker {
 
 impl Marks {
     pub fn count(&mut self, line: &[u8]) {
-        let rest = line.strip_prefix(MARK);
-        self.begun += u64::from(rest.is_some());
-        self.ended += u64::from(rest.unwrap_or(line).ends_with(MARK));
+        // A single tab is only a beginning.
+        let mut rest = line;
+        if let Some(after_mark) = line.strip_prefix(MARK) {
+            self.begun += 1;
+            rest = after_mark;
+        }
+        if rest.ends_with(MARK) {
+            self.ended += 1;
+        }
     }
 
     pub fn are_present(&self) -> bool {

@@ -6,6 +6,7 @@ use ratoon_api::types::{COMPLETE_MERGES, Code, Failure, FeatureLevel, OPTIONAL_F
 use ratoon_api::v1;
 use ratoon_api::v1::rehearse_request::Command;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use super::rpc::Sending;
 use super::status::{HIGHEST_LEVEL_HEADER, failure_in_status, failure_to_status};
@@ -21,27 +22,29 @@ pub struct NewerField {
 
 /// A test of the frontend compares this with the records of the releases.
 pub static NEWER_FIELDS: [NewerField; 3] = [
-    NewerField {
-        name: "DiffRequest.revert_index",
-        level: COMPLETE_MERGES,
-        is_set: |any| any.downcast_ref::<v1::DiffRequest>().is_some_and(|it| it.revert_index > 0),
-    },
+    NewerField { name: "DiffRequest.revert_index", level: COMPLETE_MERGES, is_set: diffs_revert },
     NewerField {
         name: "PullCollectionRequest.without_files",
         level: OPTIONAL_FILES,
-        is_set: |any| {
-            any.downcast_ref::<v1::PullCollectionRequest>().is_some_and(|it| it.without_files)
-        },
+        is_set: pulls_without_files,
     },
-    NewerField {
-        name: "RehearseRequest.revert",
-        level: COMPLETE_MERGES,
-        is_set: |any| {
-            let request = any.downcast_ref::<v1::RehearseRequest>();
-            request.is_some_and(|it| matches!(it.command, Some(Command::Revert(_))))
-        },
-    },
+    NewerField { name: "RehearseRequest.revert", level: COMPLETE_MERGES, is_set: rehearses_revert },
 ];
+
+fn diffs_revert(request: &dyn Any) -> bool {
+    let Some(diff) = request.downcast_ref::<v1::DiffRequest>() else { return false };
+    diff.revert_index > 0
+}
+
+fn pulls_without_files(request: &dyn Any) -> bool {
+    let Some(pull) = request.downcast_ref::<v1::PullCollectionRequest>() else { return false };
+    pull.without_files
+}
+
+fn rehearses_revert(request: &dyn Any) -> bool {
+    let Some(rehearsal) = request.downcast_ref::<v1::RehearseRequest>() else { return false };
+    matches!(rehearsal.command, Some(Command::Revert(_)))
+}
 
 /// The newest field that a request uses.
 pub(super) fn newest_in(request: &dyn Any) -> Option<&'static NewerField> {
@@ -61,14 +64,19 @@ pub(super) fn require_known<Answer: 'static>(
             Err(status) if is_about_request(status) => status.metadata(),
             Err(_) => return answer,
         };
-        let level = headers.get(HIGHEST_LEVEL_HEADER).and_then(|it| it.to_str().ok()?.parse().ok());
-        if level >= Some(field.level) {
+        if highest_level(headers).is_some_and(|level| level >= field.level) {
             return answer;
         }
         let message = format!("the node is too old to know {}", field.name);
         let hint = "upgrade the cluster, or do not use this feature of the client";
         Err(failure_to_status(&Failure::new(Code::Incompatible, message).hint(hint)))
     })
+}
+
+/// None: the node is older than 0.4.0.
+fn highest_level(headers: &MetadataMap) -> Option<FeatureLevel> {
+    let text = headers.get(HIGHEST_LEVEL_HEADER)?.to_str().ok()?;
+    text.parse().ok()
 }
 
 /// A refusal may be the answer to another question, too.

@@ -8,8 +8,8 @@
 //! | the contents of a point | they are stored again if this session has read them, and are gone otherwise |
 //! | a manifest | the one before it counts. After each inspection, the last two are equal |
 //!
-//! The progress names the newest restore point that has suffered, until that would have expired. So long, the
-//! condition `restore_points_lost` lasts.
+//! The progress names the newest restore point that is gone or lacks a pack. That raises the condition
+//! `restore_points_lost` until the point would have expired.
 
 use std::collections::BTreeSet;
 

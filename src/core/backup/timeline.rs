@@ -226,7 +226,8 @@ impl Timeline {
         let mut positions = BTreeSet::new();
         let mut present = None;
         for (position, Point { contents, .. }) in self.points.iter().enumerate() {
-            let added = contents.added_packs.iter().find(|it| it.object.as_ref() == Some(object));
+            let added =
+                contents.added_packs.iter().find(|pack| pack.object.as_ref() == Some(object));
             let kept = present.filter(|id| !contents.removed_packs.contains(id));
             present = added.map(|pack| pack.id.clone()).or(kept);
             if present.is_some() {

@@ -348,13 +348,14 @@ impl Writer {
         let newest = restore_points(&points).pop().map(|(_, point)| point.clone());
         writer.timeline = writer.load(points).await?;
         // A point without its contents also takes its packs from all later points.
-        let has_emptied = writer.timeline.points.iter().any(|it| it.summary.contents.is_none());
+        let has_lost_contents =
+            writer.timeline.points.iter().any(|point| point.summary.contents.is_none());
         match newest {
             // Only a lost manifest had the last point that was reported.
             Some(newest) if newest.index < progress.index => {
                 writer.lost_point = Some((progress.current_ms, progress.unix_ms));
             }
-            Some(newest) if has_emptied => writer.note_lost_point(&newest),
+            Some(newest) if has_lost_contents => writer.note_lost_point(&newest),
             _ => {}
         }
         if witness.is_some() && writer.manifest.epoch() < keyring.epoch() {
