@@ -218,6 +218,7 @@ impl Execution<'_> {
         origin: Option<Origin>,
     ) -> Result<CollectionId, RequestError> {
         let Source { read_view, .. } = source;
+        self.require_no_revival(&source.name, read_view)?;
         let since = self.time().since(read_view.time);
         let mut below = Vec::with_capacity(read_view.layers.len());
         let mut counts = source.counts.unwrap_or(Counts { inexact: true, ..Counts::default() });

@@ -3,7 +3,8 @@
 //! A mirror expires records by the time of its cut, which is that of its source. A writable layer uses
 //! the time of this cluster, which may be earlier. So the layer stays frozen until the records with a
 //! deadline between the two have tombstones. Moving this cluster's clock instead would expire the
-//! records and locks of other collections early.
+//! records and locks of other collections early. A clone of the mirror also uses the time of this
+//! cluster, and is refused until that has reached those deadlines.
 
 use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX, decode_key};
 use crate::codec::stored::{Encoded, Layer};
@@ -16,12 +17,31 @@ use crate::state::read::lookup::Lookup;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows::KeyRange;
 use crate::state::write::Values;
-use crate::types::{EXPIRY_EVENTS, LayerId};
+use crate::types::{Code, CollectionName, EXPIRY_EVENTS, Failure, LayerId};
 
 impl Execution<'_> {
     /// Whether a frozen layer needs `delete_expired_ahead` before it thaws.
     pub fn has_expired_ahead(&self, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
-        Ok(!self.expired_ahead(id, layer, &[], 1)?.is_empty())
+        let cut = ReadView::published(id, layer, self.index(), self.time());
+        Ok(layer.closed_at.is_none() && !self.expired_ahead(&cut, &[], 1)?.is_empty())
+    }
+
+    /// Fails if a clone of this view would show records that have expired in it.
+    pub fn require_no_revival(
+        &self,
+        name: &CollectionName,
+        source: &ReadView,
+    ) -> Result<(), RequestError> {
+        if self.expired_ahead(source, &[], 1)?.is_empty() {
+            return Ok(());
+        }
+        let ahead_ms = source.time.since(self.time()).ms;
+        let message = format!(
+            "records of the mirror {name} have expired by the clock of its source, which is {ahead_ms} ms \
+             ahead; a clone would show them again"
+        );
+        let hint = "try again, or clone a moment that is older than that; check the clocks of both clusters";
+        Err(Failure::new(Code::CollectionBusy, message).hint(hint).into())
     }
 
     /// Stages the next tombstones in a layer without other staged rows. Returns whether they are the last.
@@ -38,8 +58,9 @@ impl Execution<'_> {
         let mut lookup = Lookup::new(&self.transaction);
         let mut tombstones = Values::new();
         let mut next = None;
-        // One more row than the budget shows where the next step begins.
-        for row in self.expired_ahead(id, layer, from, budget.rows + 1)? {
+        // One more row than the budget shows where the next step begins. Nobody reads a closed layer.
+        let count_max = if layer.closed_at.is_none() { budget.rows + 1 } else { 0 };
+        for row in self.expired_ahead(&cut, from, count_max)? {
             if budget.is_spent() {
                 next = Some(row.encode());
                 break;
@@ -68,22 +89,21 @@ impl Execution<'_> {
     /// The rows of the expiry index that have passed at the cut, but not now, from an encoded key on.
     fn expired_ahead(
         &self,
-        id: LayerId,
-        layer: &Layer,
+        cut: &ReadView,
         from: &[u8],
         count_max: usize,
     ) -> Result<Vec<ExpiryKey>, StateError> {
         let now = self.time();
-        let mut cut = ReadView::published(id, layer, self.index(), now);
         let is_ahead = now.not_before(cut.time) != now;
         let mut rows = Vec::new();
-        if !is_ahead || layer.closed_at.is_some() || self.state.feature_level() < EXPIRY_EVENTS {
+        if !is_ahead || self.state.feature_level() < EXPIRY_EVENTS {
             return Ok(rows);
         }
         // In this order, the encoded keys ascend.
-        cut.layers.sort_by_key(|part| part.layer);
+        let mut parts = Vec::from_iter(&cut.layers);
+        parts.sort_by_key(|part| part.layer);
         let view = &self.transaction;
-        for part in &cut.layers {
+        for part in parts {
             for series in ExpiryTable::Stored.series(view, part.layer, PLANNED_SERIES_MAX)? {
                 let start = series.bound_at(now, part.shift).encode().max(from.to_vec());
                 let end = series.bound_at(cut.time, part.shift).encode();

@@ -42,6 +42,12 @@ enum Change {
     RangeDeleted,
 }
 
+impl Change {
+    fn has_expired_by(&self, unix_ms: u64) -> bool {
+        matches!(self, Change::Put(Record { expires_unix_ms: Some(end), .. }) if *end <= unix_ms)
+    }
+}
+
 /// The layers of a collection between two truncations.
 pub(super) struct LayerSpan {
     pub layers: Vec<LayerRef>,
@@ -312,7 +318,11 @@ impl HistoryReader<'_> {
                     let (record, stamp) = rows::decode_stamped(value)?;
                     let published = publications.of_row([], layer.layer, version, stamp)?;
                     let index = adoption.unwrap_or(published).index;
-                    let change = self.change(layer, index, record);
+                    let mut change = self.change(layer, index, record);
+                    if adoption.is_some_and(|it| change.has_expired_by(it.unix_ms)) {
+                        // It was never visible in this collection.
+                        change = Change::Deleted;
+                    }
                     cursor.next();
                     if index >= reached {
                         continue;

@@ -165,6 +165,15 @@ fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
 }
 
 #[test]
+fn a_mirror_is_not_cloned_while_that_would_revive_its_expired_records() {
+    let (mut replica, _) = with_source_ahead(Replica::new());
+    assert_refused(replica.run(clone_now("m", "clone")), Code::CollectionBusy);
+    replica.clock_ms += 11_000;
+    replica.run(clone_now("m", "clone")).unwrap();
+    replica.assert_shows("clone", "later={\"v\":1}");
+}
+
+#[test]
 fn below_level_3_a_promotion_deletes_no_expired_record() {
     let (mut replica, _) = with_source_ahead(Replica::at_level(2));
     replica.run(change("m", LinkAction::ForcePromote)).unwrap();

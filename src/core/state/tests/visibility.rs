@@ -198,6 +198,20 @@ fn every_version_shown_works_in_reads_conditions_and_resets() {
 }
 
 #[test]
+fn the_history_of_an_added_collection_shows_no_value_that_had_expired_before_the_merge() {
+    let mut replica = Replica::with_collection();
+    let (source, target) = ("default".into(), "branch".into());
+    replica.run(v1::CloneNamespaceRequest { source, target, ..Default::default() }).unwrap();
+    replica.run(Command::create_collection(collection("branch/added"))).unwrap();
+    replica.run(expiring("branch/added", "early", 500)).unwrap();
+    replica.run(expiring("branch/added", "late", HOUR_MS)).unwrap();
+    let merge = Command::merge_with(&"branch".parse().unwrap(), &MergeOptions::default(), 0);
+    run_slowly(&mut replica, merge);
+    let has_value = |key| history_of(&replica, "added", key).iter().any(|it| it.record.is_some());
+    assert_eq!([has_value("early"), has_value("late")], [false, true]);
+}
+
+#[test]
 fn a_key_is_as_new_as_the_entry_that_made_its_record_visible() {
     for (way, bring) in WAYS {
         let mut replica = prepared();
