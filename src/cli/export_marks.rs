@@ -1,11 +1,11 @@
 //! Marks both ends of `export --format jsonl`.
 //!
 //! A stream of lines that breaks off looks like a shorter one. So the first line of an export begins with a
-//! tab, its last line ends with one, and an import refuses a beginning without an end:
+//! mark, its last line ends with one, and an import refuses a beginning without an end:
 //!
 //! ```text
-//! \t{"key":"a",...}
-//! {"key":"b",...}\t
+//! \t \t{"key":"a",...}
+//! {"key":"b",...}\t \t
 //! ```
 //!
 //! JSON ignores white space, so earlier releases and other programs read a marked export as before. They
@@ -13,7 +13,8 @@
 
 use crate::format::Format;
 
-const MARK: &[u8] = b"\t";
+/// White space that nobody uses to indent or pad a line.
+const MARK: &[u8] = b"\t \t";
 
 /// Adds the marks to the lines of one export. It holds back each newline until it knows what follows.
 pub enum Marker {
@@ -28,6 +29,7 @@ pub enum Marker {
 pub struct Marks {
     begun: u64,
     ended: u64,
+    lines: u64,
 }
 
 impl Marker {
@@ -48,24 +50,25 @@ impl Marker {
     }
 
     /// What to write after all lines.
-    pub fn end(self) -> &'static [u8] {
+    pub fn end(self) -> Vec<u8> {
         match self {
-            Marker::Off => b"",
-            Marker::BeforeFirstLine => b"\t\t\n",
-            Marker::AfterLine => b"\t\n",
+            Marker::Off => Vec::new(),
+            Marker::BeforeFirstLine => [MARK, MARK, b"\n"].concat(),
+            Marker::AfterLine => [MARK, b"\n"].concat(),
         }
     }
 }
 
 impl Marks {
     pub fn count(&mut self, line: &[u8]) {
-        // A single tab is only a beginning.
-        let mut rest = line;
-        if let Some(after_mark) = line.strip_prefix(MARK) {
+        self.lines += 1;
+        let is_cut_mark = self.lines == 1 && !line.is_empty() && MARK.starts_with(line);
+        let after_mark = line.strip_prefix(MARK);
+        if is_cut_mark || after_mark.is_some() {
             self.begun += 1;
-            rest = after_mark;
         }
-        if rest.ends_with(MARK) {
+        // A single mark is only a beginning.
+        if after_mark.unwrap_or(line).ends_with(MARK) {
             self.ended += 1;
         }
     }

@@ -232,7 +232,7 @@ async fn write_lines(
         counts.index = page.index;
         progress.set(counts.bytes);
     }
-    writer.write(marker.end()).await?;
+    writer.write(&marker.end()).await?;
     pages.close().await;
     Ok(counts)
 }

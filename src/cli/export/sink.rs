@@ -160,7 +160,7 @@ impl Sink {
         match self {
             Sink::Tree(tree, _) => tree.finish(),
             Sink::Lines(mut output, _, marker) => {
-                output.write(marker.end())?;
+                output.write(&marker.end())?;
                 output.finish()
             }
         }

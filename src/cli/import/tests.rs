@@ -195,6 +195,15 @@ fn an_input_that_marks_its_end_is_refused_wherever_it_is_cut() {
 }
 
 #[test]
+fn indented_or_padded_lines_are_not_taken_for_a_truncated_export() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let lines = "\t{\"key\":\"a\",\"value\":\"1\"}\n\t\n\t\t{\"key\":\"b\",\"value\":\"2\"}\t\n";
+    fs::write(file.path(), lines).unwrap();
+    let input = choose(&[file.path()], Some(Format::Jsonl), None, "").unwrap();
+    assert_eq!(plan(&input, false).unwrap().records, 2);
+}
+
+#[test]
 fn a_foreign_format_is_named_once() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("in");
