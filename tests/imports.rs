@@ -31,6 +31,29 @@ fn a_pipe_that_breaks_off_removes_nothing() {
 }
 
 #[test]
+fn a_replacement_refuses_csv_that_ends_within_a_row() {
+    let steps = "
+        printf 'id,price\\na,15099\\n' >whole; head -c -3 whole >cut; head -c -1 whole >bare
+        ratoon import whole c --key id --create
+        ratoon import cut c --key id --replace 2>&1 | grep 'may be cut short'
+        ratoon get c a | grep 15099
+        ratoon import bare c --key id --replace --digest sha256:$(sha256sum <bare | cut -c -64)
+        ratoon import bare c --key id 2>&1 | grep 'may be cut short'";
+    run(&Cluster::of_one(&[]), steps);
+}
+
+#[test]
+fn a_revert_says_what_the_chosen_side_has_left_out() {
+    let steps = "
+        for p in 1 0; do printf 'id,p\\na,%s\\nb,%s\\n' $p $p | ratoon import - c --key id --create; done
+        index=$(ratoon log c --json | grep -o '\"index\":[0-9]*' | head -1 | cut -d : -f 2)
+        ratoon put c a edited
+        ratoon revert default/c@$index --ours --theirs-key typo >out 2>errors
+        grep 'left out: 1 conflict' out; grep 'typo has no conflict' errors";
+    run(&Cluster::of_one(&[]), steps);
+}
+
+#[test]
 fn a_directory_that_is_emptied_while_its_import_waits_removes_nothing() {
     let cluster = Cluster::of_one(&[]);
     run(&cluster, "mkdir tree; touch tree/{a,b,c}; ratoon import tree c --create");

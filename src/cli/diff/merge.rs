@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use serde_json::json;
 
+use super::choices::count_left_out;
 use super::print::{Form, Printer};
 use crate::address::{self, Address, Location};
 use crate::context::Context;
@@ -186,7 +187,18 @@ impl Merge {
         let conflicts = text::counted(count, "conflict");
         let message = format!("{clone} has {conflicts} with its source; nothing was merged");
         let hint = "choose a side with --ours, --theirs, --ours-key or --theirs-key; --by-field merges JSON";
-        Failure::new(Code::MergeConflict, message).hint(hint)
+        Failure::new(Code::MergeConflict, message).hint(conflict_hint(&self.options.rules, hint))
+    }
+}
+
+/// Advice to choose a side does not help a user who has chosen one.
+pub(super) fn conflict_hint(rules: &MergeRules, to_choose: &'static str) -> &'static str {
+    match rules.on_conflict() {
+        OnConflict::Ours | OnConflict::Theirs => {
+            "the chosen side cannot be taken for the listed reasons; a protected namespace keeps its \
+             collections with tags until `ratoon namespace unprotect`"
+        }
+        _ => to_choose,
     }
 }
 
@@ -216,6 +228,10 @@ impl ResetArguments {
 pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     let Merge { profile, clone, options } = &merge;
     let client = context.patient(&context.client_of(profile.as_deref())?);
+    let left_out = count_left_out(context, &options.rules, |rules| {
+        client.diff_of_merge(clone.clone(), &MergeOptions { rules, ..options.clone() }, true)
+    });
+    let left_out = left_out.await?;
     let merged = match client.merge(clone.clone(), options.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
             let diff = client.diff_of_merge(clone.clone(), options, true);
@@ -232,7 +248,7 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
         true => format!("updated {target} from its source"),
         false => format!("merged {clone}@{} into {target}", merged.from_index),
     };
-    report(context, &client, &what, &merged).await
+    report(context, &client, &what, &merged, left_out).await
 }
 
 /// Returns their number. It is 0 if they were resolved after the refusal.
@@ -253,14 +269,16 @@ pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), C
     let Address { collection, moment, .. } = target;
     let client = context.patient(&context.client(target)?);
     let reset = client.reset(collection, moment, &bounds, arguments.note.note()?).await?;
-    report(context, &client, &format!("reset {collection}"), &reset).await
+    report(context, &client, &format!("reset {collection}"), &reset, 0).await
 }
 
+/// `left_out`: the conflicts that were decided for the target.
 pub(super) async fn report(
     context: &Context,
     client: &Client,
     what: &str,
     done: &v1::MergeResponse,
+    left_out: u64,
 ) -> Result<(), CliError> {
     let v1::MergeResponse { target, changed, index, from_index, .. } = done;
     // The merge is done, so the command must not fail now.
@@ -273,12 +291,17 @@ pub(super) async fn report(
     let document = json!({
         "target": target,
         "changed_records": changed,
+        "kept_conflicts": left_out,
         "collections": collections,
         "index": index,
         "from_index": from_index,
     });
     let mut lines = vec![format!("{what}: {} changed", text::counted(*changed, "record"))];
     lines.extend(collections.iter().map(log::summary));
+    if left_out > 0 {
+        lines
+            .push(format!("  left out: {}, decided for ours", text::counted(left_out, "conflict")));
+    }
     context.output.result(document, &lines.join("\n"))
 }
 

@@ -1,5 +1,6 @@
 //! `diff`. The commands that write a diff are in `merge.rs` and `revert.rs`.
 
+mod choices;
 pub(crate) mod merge;
 mod print;
 pub(crate) mod revert;

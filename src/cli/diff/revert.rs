@@ -2,7 +2,8 @@
 
 use clap::Args;
 
-use super::merge::{RuleFlags, print_conflicts, report};
+use super::choices::count_left_out;
+use super::merge::{RuleFlags, conflict_hint, print_conflicts, report};
 use crate::address::{self, Location};
 use crate::context::Context;
 use crate::failure::CliError;
@@ -60,8 +61,9 @@ impl Revert {
         let conflicts = text::counted(count, "conflict");
         let message =
             format!("{} has {conflicts} with later changes; nothing was reverted", self.shown());
-        let hint = "--ours keeps the later changes, and --theirs undoes them, too";
-        Failure::new(Code::MergeConflict, message).hint(hint)
+        let hint = "--by-field reverts the other fields of JSON; --ours leaves conflicts as they are, and \
+                    --theirs undoes the later changes, too";
+        Failure::new(Code::MergeConflict, message).hint(conflict_hint(&self.rules, hint))
     }
 
     fn shown(&self) -> String {
@@ -73,6 +75,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let revert = arguments.into_revert()?;
     let Revert { profile, scope, index, rules, note } = &revert;
     let client = context.patient(&context.client_of(profile.as_deref())?);
+    let diff = |rules| client.diff_of_revert(scope, *index, &rules, true);
+    let left_out = count_left_out(context, rules, diff).await?;
     match client.revert(scope, *index, rules, note.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
             let diff = client.diff_of_revert(scope, *index, rules, true);
@@ -81,6 +85,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 count => revert.conflicts(count).into(),
             })
         }
-        done => report(context, &client, &format!("reverted {}", revert.shown()), &done?).await,
+        done => {
+            report(context, &client, &format!("reverted {}", revert.shown()), &done?, left_out)
+                .await
+        }
     }
 }

@@ -136,8 +136,7 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<Preview, CliError>
     let mut preview =
         Preview::of(&client, Rehearsed::Merge(command), replacement.into_losses()).await?;
     if conflicts > 0 {
-        // The rehearsal of a large merge sees only the conflicts of its first step.
-        preview.refusal.get_or_insert(merge.conflicts(conflicts).into());
+        preview.refuse_conflicts(merge.conflicts(conflicts));
     }
     Ok(preview)
 }
@@ -157,9 +156,17 @@ pub async fn revert(context: &Context, revert: Revert) -> Result<Preview, CliErr
     let mut preview =
         Preview::of(&client, Rehearsed::Revert(request), replacement.into_losses()).await?;
     if conflicts > 0 {
-        preview.refusal.get_or_insert(revert.conflicts(conflicts).into());
+        preview.refuse_conflicts(revert.conflicts(conflicts));
     }
     Ok(preview)
+}
+
+impl Preview {
+    /// A rehearsal names only one conflict, and that of a large merge sees only its first step.
+    fn refuse_conflicts(&mut self, all: Failure) {
+        self.refusal.take_if(|refusal| refusal.code == all.code.as_str());
+        self.refusal.get_or_insert(all.into());
+    }
 }
 
 impl Replacement {

@@ -126,6 +126,11 @@ impl<'a> Documents<'a> {
         self.is_array || self.marks.are_present()
     }
 
+    /// Whether the last value may lack its end. Ask after the last document.
+    pub fn ends_within_field(&self) -> bool {
+        matches!(&self.reader, Reader::Rows(rows) if rows.ends_within_field())
+    }
+
     /// Where the last document begins, if this is the file number `file`.
     pub fn position(&self, file: u32) -> LineNumber {
         let line = match &self.reader {

@@ -73,6 +73,8 @@ pub struct Plan {
     pub special: Listing,
     /// A pipe has delivered a format that does not mark its end.
     pub may_be_truncated: bool,
+    /// CSV files whose last value may lack its end.
+    pub unterminated: Listing,
     /// Those of the bad lines that have the key of an earlier line.
     duplicates: BTreeSet<LineNumber>,
     /// The files of documents, before they were read.
@@ -345,6 +347,9 @@ fn plan_documents(
             }
         }
         plan.may_be_truncated |= source.is_pipe() && !documents.marks_its_end();
+        if documents.ends_within_field() {
+            plan.unterminated.push(|| source.to_string());
+        }
     }
     let Plan { records, bad_lines, duplicates, .. } = &mut plan;
     finder

@@ -106,7 +106,7 @@ pub struct Arguments {
     #[arg(long)]
     replace: bool,
     /// Fail if --replace would remove more records: a number, or for example 5% of those
-    /// that the collection has.
+    /// that the collection has within --prefix.
     #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::removed_max)]
     max_removed: Option<RemovedMax>,
     /// Write in plain batches. Readers then see a part of the changes, and concurrent writes are overwritten,
@@ -195,6 +195,9 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
         value_bytes_max: settings.value_bytes_max,
     };
     let checked = Arc::new(check(context, input, skip, !context.global.dry_run).await?);
+    if arguments.digest.is_none() {
+        doubt_unterminated(context, &checked.plan.unterminated, arguments.replace)?;
+    }
     if arguments.replace {
         let default_max = checked.plan.may_be_truncated.then_some(RemovedMax::Records(0));
         let removed_max = arguments.max_removed.or(default_max);
@@ -203,6 +206,22 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
         options.replace = Some(replacement);
     }
     Ok(Prepared { client, checked, options, exists, _downloads })
+}
+
+/// CSV need not end with a newline, but nearly every truncated file lacks it. A replacement often runs
+/// unattended, and so is refused.
+fn doubt_unterminated(context: &Context, files: &Listing, replaces: bool) -> Result<(), CliError> {
+    if files.count == 0 {
+        return Ok(());
+    }
+    let message =
+        format!("the last row has no newline, and may be cut short, in\n{}", files.text());
+    if replaces {
+        let hint = "if the file is whole, end it with a newline, or pass its --digest";
+        return Err(CliError::refused("truncated_input", message, hint));
+    }
+    context.output.note(&message);
+    Ok(())
 }
 
 impl Prepared {

@@ -40,6 +40,7 @@ impl RowReader {
             quotes: Quotes::new(delimiter),
             has_crlf: false,
             has_ended: false,
+            is_within_line: false,
         };
         let mut rows =
             ReaderBuilder::new().delimiter(delimiter).trim(Trim::Headers).from_reader(input);
@@ -55,6 +56,12 @@ impl RowReader {
     /// First line of the last row, starting at 1.
     pub fn number(&self) -> u64 {
         self.number
+    }
+
+    /// Whether neither a newline nor a quote ends the last field. Ask after the last row.
+    pub fn ends_within_field(&self) -> bool {
+        let Bounded { is_within_line, quotes, .. } = self.rows.get_ref();
+        *is_within_line && quotes.place != Place::AfterQuote
     }
 
     pub fn next_row(&mut self) -> io::Result<Option<Line<'_>>> {
@@ -171,6 +178,7 @@ struct Bounded {
     /// Lines end with CRLF.
     has_crlf: bool,
     has_ended: bool,
+    is_within_line: bool,
 }
 
 impl Read for Bounded {
@@ -184,6 +192,9 @@ impl Read for Bounded {
         self.quotes.follow(&buffer[..read]);
         self.has_crlf |= buffer[..read].windows(2).any(|pair| pair == b"\r\n");
         self.has_ended = read == 0;
+        if let Some(last) = buffer[..read].last() {
+            self.is_within_line = !matches!(last, b'\n' | b'\r');
+        }
         Ok(read)
     }
 }
@@ -219,6 +230,20 @@ mod tests {
         let expected =
             [(2, r#"{"id":"007","name":"a \"b\",\nc"}"#), (4, r#"{"id":"8","name":""}"#)];
         assert_eq!(read(text, b','), expected.map(|(line, text)| (line, text.to_owned())));
+    }
+
+    #[test]
+    fn a_last_field_without_a_newline_or_a_quote_may_be_cut() {
+        let may_be_cut = |text| {
+            let mut reader = reader(text, b',').unwrap();
+            while reader.next_row().unwrap().is_some() {}
+            reader.ends_within_field()
+        };
+        assert_eq!(["id,n\n1,15", "id,n\n1,"].map(may_be_cut), [true; 2]);
+        assert_eq!(
+            ["id,n\n1,15\n", "id,n\r\n1,\r\n", "id,n\n1,\"15\""].map(may_be_cut),
+            [false; 3]
+        );
     }
 
     #[test]

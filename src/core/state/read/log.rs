@@ -123,7 +123,14 @@ fn add_entries(
         let (index, row) = row?;
         let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
         let undo_unix_ms = expires_unix_ms(view, Expiring::Undo(collection_id, index))?;
-        page.add(LogEntry { collection: Some(name.into()), undo_unix_ms, ..entry });
+        // A rename shows the name that it has given, even if the collection has another one now.
+        let renamed = match entry.renamed_from {
+            Some(_) => catalog::descriptor_at(view, collection_id, index)?,
+            None => None,
+        };
+        let given_name = renamed.as_ref().map(catalog::name_in).transpose()?;
+        let collection = Some(given_name.as_ref().unwrap_or(name).into());
+        page.add(LogEntry { collection, undo_unix_ms, ..entry });
     }
     Ok(())
 }

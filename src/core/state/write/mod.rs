@@ -587,6 +587,14 @@ fn check_condition(write: &Write, version: Option<Index>) -> Result<(), Failure>
         (Condition::Version(wanted), Some(version)) => {
             format!("has version {version}, not {wanted}")
         }
+        (Condition::Version(fence), None) if write.action == Action::Check => {
+            let message = format!(
+                "{} is neither at version {fence} nor locked with that fence",
+                shown(write)
+            );
+            let hint = "if this guards a lock, that is lost: stop the work that needs it";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint));
+        }
         (Condition::Version(wanted), None) => format!("is absent, not at version {wanted}"),
     };
     Err(Failure::new(Code::ConditionFailed, format!("{} {problem}", shown(write))))

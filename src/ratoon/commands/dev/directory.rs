@@ -166,7 +166,7 @@ impl Directory {
     }
 }
 
-/// The profile `dev` in the user's configuration: a link to the profile of the newest development cluster.
+/// The profile `dev` in the user's configuration: a link to the profile of a development cluster.
 /// Dropping it removes what it has created.
 pub struct ProfileLink {
     path: PathBuf,
@@ -188,7 +188,11 @@ impl ProfileLink {
             target,
         };
         fs::create_dir_all(link.path.parent()?).ok()?;
-        if link.path.is_symlink() {
+        if let Ok(profile) = fs::read_link(&link.path) {
+            // Commands would silently go to another cluster than before.
+            if profile != link.target && is_of_running_cluster(&profile) {
+                return None;
+            }
             fs::remove_file(&link.path).ok()?;
         }
         std::os::unix::fs::symlink(&link.target, &link.path).ok()?;
@@ -198,6 +202,11 @@ impl ProfileLink {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+fn is_of_running_cluster(profile: &Path) -> bool {
+    let lock = profile.ancestors().find_map(|root| File::open(root.join(LOCK)).ok());
+    lock.is_some_and(|lock| lock.try_lock_shared().is_err())
 }
 
 impl Drop for ProfileLink {
@@ -240,6 +249,18 @@ mod tests {
         assert!(ProfileLink::create(&own, &cluster).is_none());
         assert_eq!(Profile::load_from(&own, "dev").unwrap().server_name, "of the team");
         assert_eq!(default(), None);
+    }
+
+    #[test]
+    fn a_second_cluster_takes_the_link_only_once_the_first_has_ended() {
+        let own = tempfile::tempdir().unwrap();
+        let [first, second] = [(); 2].map(|()| Directory::open(None).unwrap());
+        let link =
+            |cluster: &Directory| ProfileLink::create(own.path(), &cluster.config_directory());
+        let _left_by_a_kill = link(&first).unwrap();
+        assert!(link(&second).is_none());
+        drop(first);
+        assert!(link(&second).is_some());
     }
 
     #[test]
