@@ -5,3 +5,5 @@ s/\bawait //g
 s/\bAsync([A-Z])/\1/g
 s/__a(enter|exit|iter|next)__/__\1__/g
 s/\b_io_async\b/_io_blocking/
+s/\bStopAsyncIteration\b/StopIteration/g
+s/\baclose\b/close/g

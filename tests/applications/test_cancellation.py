@@ -2,11 +2,13 @@
 
 import asyncio
 import itertools
+import os
 import re
 import subprocess
 import sys
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from support import DEADLINE_SECONDS, command, new_client, wait_for
@@ -147,6 +149,41 @@ def test_a_task_that_is_cancelled_at_any_step_holds_nothing(ratoon_cluster, item
                 return tasks[-1].result()
 
     run(main())
+
+
+@pytest.mark.parametrize("name", ["scan", "keys", "items", "values", "history", "diff", "log"])
+def test_every_iterator_continues_after_a_cancelled_step(items, async_items, name):
+    empty = async_items.at(items.tag("empty").index)
+    for key in "abcaa":
+        items[key] = "x" * 2_000_000
+    arguments = {"history": ["a"], "diff": [empty]}.get(name, [])
+
+    async def main():
+        expected = [row async for row in getattr(async_items, name)(*arguments)]
+        rows, found = getattr(async_items, name)(*arguments), []
+        with suppress(StopAsyncIteration):
+            while True:
+                with suppress(asyncio.CancelledError):
+                    found.append(await asyncio.ensure_future(CancelledAt(anext(rows), 0, is_late=False)))
+                found.append(await anext(rows))
+        assert expected and len(found) == len(expected)
+
+    run(main())
+
+
+def test_a_blocking_file_skips_nothing_after_a_cancelled_read(items, monkeypatch):
+    content = os.urandom(6 << 20)
+    with items.open("file", "wb") as file:
+        file.write(content)
+    with items.open("file", "rb") as file:
+        head = file.read(10)
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+            patch.setattr("ratoon._io_blocking.run", Mock(side_effect=KeyboardInterrupt))
+            file.read()
+        with pytest.raises(OSError, match="seek"):
+            file.read()
+        file.seek(len(head))
+        assert head + file.read() == content
 
 
 @pytest.mark.parametrize("step", ["write", "close"])

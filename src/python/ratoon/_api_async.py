@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
@@ -84,15 +85,35 @@ def _unique(name: str) -> str:
     return f"{name[:40]}-{secrets.token_hex(6)}"
 
 
-async def _each(opening: _native.Call[_native.Items]) -> AsyncIterator[tuple[Any, ...]]:
-    items = await run(opening)
-    try:
-        while await run(items.fetch(None)):
-            for fields in items.take():
-                yield fields
-    finally:
-        # A traceback would keep the read alive, and its lease would be renewed.
-        del items
+class AsyncRows(Generic[D]):
+    """The results of a read. A generator would end when one step is cancelled, and so would skip the rest."""
+
+    def __init__(self, begin: Callable[[], _native.Call[_native.Items]] | None, convert: Callable[[Any], D]) -> None:
+        self._begin, self._convert = begin, convert
+        self._items: _native.Items | None = None
+        self._page: deque[tuple[Any, ...]] = deque()
+
+    def __aiter__(self) -> AsyncRows[D]:
+        return self
+
+    async def __anext__(self) -> D:
+        try:
+            if self._begin:
+                self._items, self._begin = await run(self._begin()), None
+            while not self._page:
+                if self._items is None or not await run(self._items.fetch(None)):
+                    self._items = None
+                    raise StopAsyncIteration
+                self._page.extend(self._items.take())
+            return self._convert(self._page.popleft())
+        finally:
+            # A traceback would keep the read alive, and its lease would be renewed.
+            del self
+
+    async def aclose(self) -> None:
+        """Ends the read at once, instead of when it is no longer referenced."""
+        self._begin = self._items = None
+        self._page.clear()
 
 
 class AsyncScope(Generic[V]):
@@ -106,7 +127,7 @@ class AsyncScope(Generic[V]):
     def _scope(self) -> str:
         raise NotImplementedError
 
-    async def diff(
+    def diff(
         self,
         base: AsyncScope[Any] | None = None,
         *,
@@ -126,9 +147,10 @@ class AsyncScope(Generic[V]):
             raise invalid("the diff of a revert has no other side", "omit `base` and `update`")
         other = None if base is None else (base._scope, base._moment)
         options = self._merge(update, None, None, by_field)
-        opening = self._connection.native.diff(self._scope, other, options, encode_key(prefix), revert)
-        async for fields in _each(opening):
-            yield _types.difference_of(fields, self._codec)
+        return AsyncRows(
+            lambda: self._connection.native.diff(self._scope, other, options, encode_key(prefix), revert),
+            lambda fields: _types.difference_of(fields, self._codec),
+        )
 
     async def merge(
         self,
@@ -197,10 +219,9 @@ class AsyncScope(Generic[V]):
             resolutions.append((collection, encode_key(key), take))
         return Merge(self._moment, update, side, resolutions, by_field)
 
-    async def log(self) -> AsyncIterator[LogEntry]:
+    def log(self) -> AsyncIterator[LogEntry]:
         """The tags, merges, resets and imports, the newest first."""
-        async for fields in _each(self._connection.native.log(self._scope)):
-            yield _types.log_entry_of(fields)
+        return AsyncRows(lambda: self._connection.native.log(self._scope), _types.log_entry_of)
 
     async def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
         """Names this moment. ``at(name)`` can read it until the tag is dropped."""
@@ -466,40 +487,41 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         """Cancels the merge, reset or load that is writing to this collection. Returns False if there is none."""
         return await run(self._native.cancel_merge(self._changeable_name()))
 
-    async def scan(
+    def scan(
         self, prefix: Key = "", *, start: Key = "", end: Key = "", limit: int | None = None, reverse: bool = False
     ) -> AsyncIterator[Record[V]]:
         """The records with a prefix, from `start` up to but without `end`. All show the same moment."""
-        if limit == 0:
-            return
-        bounds = (encode_key(prefix), encode_key(start), encode_key(end))
-        async for fields in _each(self._native.scan(self.name, self._moment, bounds, limit or 0, reverse, False)):
-            yield _types.record_of(fields, self._codec)
+        return self._scan((prefix, start, end), lambda record: record, limit, reverse)
 
-    async def keys(self, prefix: Key = "") -> AsyncIterator[str]:
+    def _scan(
+        self, keys: tuple[Key, Key, Key], take: Callable[[Record[V]], D], limit: int | None = None, reverse: bool = False
+    ) -> AsyncIterator[D]:
+        prefix, start, end = map(encode_key, keys)
+        begin = partial(self._native.scan, self.name, self._moment, (prefix, start, end), limit or 0, reverse, False)
+        return AsyncRows(None if limit == 0 else begin, lambda fields: take(_types.record_of(fields, self._codec)))
+
+    def keys(self, prefix: Key = "") -> AsyncIterator[str]:
         """Like `scan`, without transferring the values."""
         bounds = (encode_key(prefix), b"", b"")
-        async for key, *_ in _each(self._native.scan(self.name, self._moment, bounds, 0, False, True)):
-            yield _types.decode_key(key)
+        begin = partial(self._native.scan, self.name, self._moment, bounds, 0, False, True)
+        return AsyncRows(begin, lambda fields: _types.decode_key(fields[0]))
 
-    async def items(self, prefix: Key = "") -> AsyncIterator[tuple[str, V]]:
+    def items(self, prefix: Key = "") -> AsyncIterator[tuple[str, V]]:
         """Like `scan`, as pairs of key and value."""
-        async for record in self.scan(prefix):
-            yield record.key, record.value
+        return self._scan((prefix, "", ""), lambda record: (record.key, record.value))
 
-    async def values(self, prefix: Key = "") -> AsyncIterator[V]:
+    def values(self, prefix: Key = "") -> AsyncIterator[V]:
         """Like `scan`, only the values."""
-        async for record in self.scan(prefix):
-            yield record.value
+        return self._scan((prefix, "", ""), lambda record: record.value)
 
     async def count(self, prefix: Key = "") -> int:
         """The number of records with a prefix. A node reads all of them."""
         return await run(self._native.count(self.name, self._moment, (encode_key(prefix), b"", b"")))
 
-    async def history(self, key: Key) -> AsyncIterator[Version[V]]:
+    def history(self, key: Key) -> AsyncIterator[Version[V]]:
         """The versions of a key that the collection still keeps, the newest first."""
-        async for fields in _each(self._native.history(self.name, encode_key(key), self._moment)):
-            yield _types.version_of(fields, self._codec)
+        begin = partial(self._native.history, self.name, encode_key(key), self._moment)
+        return AsyncRows(begin, lambda fields: _types.version_of(fields, self._codec))
 
     async def watch(
         self,

@@ -39,6 +39,7 @@ class _RawReader(io.RawIOBase):
         self._offset = 0
         # The bytes from the offset on that have already arrived.
         self._rest = memoryview(b"")
+        self._is_interrupted = False
 
     def readable(self) -> bool:
         return True
@@ -52,11 +53,17 @@ class _RawReader(io.RawIOBase):
             raise ValueError("the position is before the beginning of the file")
         self._rest = self._rest[offset - self._offset :] if offset >= self._offset else memoryview(b"")
         self._offset = offset
+        self._is_interrupted &= whence == os.SEEK_CUR
         return offset
 
     def readinto(self, buffer: Any) -> int:
+        if self._is_interrupted:
+            raise OSError("an earlier read has failed, so the position is unknown; call `seek` first")
         if not self._rest and self._offset < self._size:
+            # After an exception, the buffer above drops what its call has already collected.
+            self._is_interrupted = True
             self._rest = memoryview(run(self._reader.read_at(self._offset)))
+            self._is_interrupted = False
         count = min(len(buffer), len(self._rest))
         buffer[:count] = self._rest[:count]
         self.seek(count, os.SEEK_CUR)
