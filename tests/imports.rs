@@ -1,5 +1,6 @@
 //! Imports and cancellations on a real node.
 
+use std::io::{Read, Write};
 use std::time::Duration;
 
 use ratoon_client::import::{Feed, Options, RecordRef};
@@ -28,6 +29,28 @@ fn a_pipe_that_breaks_off_removes_nothing() {
         ratoon put c other 1; cat whole | ratoon import - c --format jsonl --replace; expect old
         head -5 old | tee new | write c - --replace --max-removed 4; expect new";
     run(&Cluster::of_one(&[]), steps);
+}
+
+#[test]
+fn no_other_kind_of_partial_input_removes_records() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/", server.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let (mut stream, _) = server.accept().unwrap();
+        let _request = stream.read(&mut [0; 4_096]).unwrap();
+        stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"id\":1}\n").unwrap();
+    });
+    let steps = format!(
+        "lines old 1 1 9 >old; write c old
+        head -5 old | gzip >1.gz; touch 2.gz
+        ratoon import 1.gz 2.gz c --key id --replace 2>&1 | grep 'not a whole export or archive'
+        ratoon export c whole --format jsonl; head -5 whole >cut
+        ratoon import cut c --key key --replace 2>&1 | grep 'not a whole export'
+        head -2 old | sed 's/.*/[&]/' | write c - --replace 2>&1 | grep 'a pipe does not show'
+        NO_PROXY=127.0.0.1 write c {url} --replace 2>&1 | grep 'announces no length'
+        expect old"
+    );
+    run(&Cluster::of_one(&[]), &steps);
 }
 
 #[test]

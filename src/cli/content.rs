@@ -56,7 +56,7 @@ pub fn open(
     expected: Option<ExpectedDigest>,
 ) -> Result<Content, CliError> {
     let content = match source {
-        Location::Url(url) => download(context, url.clone()),
+        Location::Url(url) => download(context, url.clone(), expected.is_some()),
         Location::Local(path) if path == Path::new("-") => read(
             "stdin".to_owned(),
             std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(Into::into),
@@ -144,7 +144,8 @@ fn checked(content: Content, expected: ExpectedDigest) -> Content {
     ))
 }
 
-async fn request(url: &str, offset: u64) -> Result<Answer, Failure> {
+/// `is_checked`: a digest will show whether the content is whole.
+async fn request(url: &str, offset: u64, is_checked: bool) -> Result<Answer, Failure> {
     if !url.starts_with("http") {
         return Store::open(url)?.download(offset).await;
     }
@@ -180,12 +181,21 @@ async fn request(url: &str, offset: u64) -> Result<Answer, Failure> {
         }
         status => return Err(failure(Code::InvalidArgument, status.to_string())),
     }
+    let marks_its_end = response.version() >= reqwest::Version::HTTP_2
+        || text(header::CONTENT_LENGTH).or(text(header::TRANSFER_ENCODING)).is_some();
+    if !marks_its_end && !is_checked {
+        let problem = "the server announces no length, so a part would look whole".to_owned();
+        return Err(
+            failure(Code::InvalidArgument, problem).hint("pass its --digest, or download it first")
+        );
+    }
     Ok((version, response.bytes_stream().map_err(failed).boxed()))
 }
 
 /// Continues after a broken connection, if the server still has the same version.
 struct Download {
     url: String,
+    is_checked: bool,
     offset: u64,
     version: Option<String>,
     body: Option<BoxStream<'static, Result<Bytes, Failure>>>,
@@ -197,7 +207,7 @@ impl Download {
         let mut body = match self.body.take() {
             Some(body) => body,
             None => {
-                let answer = request(&self.url, self.offset);
+                let answer = request(&self.url, self.offset, self.is_checked);
                 let (version, body) = self.waiting.for_answer(SERVER, answer).await?;
                 if self.offset > 0 && (version.is_none() || version != self.version) {
                     let failure = Failure::new(
@@ -230,10 +240,16 @@ impl Download {
     }
 }
 
-fn download(context: &Context, url: String) -> Content {
+fn download(context: &Context, url: String, is_checked: bool) -> Content {
     let timeout = context.patience();
-    let download =
-        Download { url, offset: 0, version: None, body: None, waiting: context.waiting() };
+    let download = Download {
+        url,
+        is_checked,
+        offset: 0,
+        version: None,
+        body: None,
+        waiting: context.waiting(),
+    };
     let next = move |download: Download| async move {
         tokio::time::timeout(timeout, download.next()).await.map_err(|_elapsed| silence(timeout))?
     };

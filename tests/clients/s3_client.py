@@ -77,6 +77,11 @@ class Endpoint(unittest.TestCase):
         self.assertEqual(self.listing(Delimiter="/"), ["P Q/", "p", "p-q/", "p/"])
         self.assertEqual(self.listing(Prefix="p-", Delimiter="/data/"), ["p-q/data/"])
 
+    def test_the_first_version_of_listings_takes_a_prefix_with_control_characters(self):
+        self.call("put_object", "c/\x01key", Body=b"")
+        found = self.s3.list_objects(Bucket=self.bucket, Prefix="c/\x01")["Contents"]
+        self.assertEqual([item["Key"] for item in found], ["c/\x01key"])
+
     def test_completion_can_be_repeated_and_a_late_part_changes_nothing(self):
         upload = {"UploadId": self.call("create_multipart_upload", "c/k", ChecksumAlgorithm="CRC64NVME")["UploadId"]}
         tag = self.call("upload_part", "c/k", PartNumber=1, Body=b"first", **upload)["ETag"]

@@ -36,7 +36,6 @@ pub struct Documents<'a> {
     /// Documents read so far.
     count: u64,
     marks: Marks,
-    is_array: bool,
 }
 
 enum Reader {
@@ -60,8 +59,8 @@ impl<'a> Documents<'a> {
         if let Some((what, hint)) = foreign_format(&head) {
             return Err(unknown_format(format!("{source} is {what}"), hint));
         }
-        if head.is_empty() && mapping.key.is_none() {
-            // Even the export of an empty collection has its marks.
+        // Even the export of an empty collection has its marks, and a compressed file its header.
+        if (head.is_empty() && mapping.key.is_none()) || source.is_empty_archive() {
             return Err(truncated(source));
         }
         let limit = match mapping.key {
@@ -74,10 +73,7 @@ impl<'a> Documents<'a> {
         // Only a document of several lines has a line with nothing but its opening bracket.
         if is_array || first_line.trim_ascii_end() == b"{" {
             let elements = ElementReader::new(input, is_array, limit).map_err(failed())?;
-            return Ok(Documents {
-                is_array,
-                ..Documents::new(source, mapping, Reader::Elements(elements))
-            });
+            return Ok(Documents::new(source, mapping, Reader::Elements(elements)));
         }
         let column = mapping.key.map(KeyPath::to_string);
         let is_object = start.is_empty() || start.starts_with(b"{");
@@ -110,20 +106,13 @@ impl<'a> Documents<'a> {
     }
 
     fn new(source: &'a Source, mapping: Mapping<'a>, reader: Reader) -> Self {
-        Documents {
-            source,
-            mapping,
-            column: None,
-            reader,
-            count: 0,
-            marks: Marks::default(),
-            is_array: false,
-        }
+        Documents { source, mapping, column: None, reader, count: 0, marks: Marks::default() }
     }
 
     /// Whether a truncation would have been noticed. Ask after the last document.
     pub fn marks_its_end(&self) -> bool {
-        self.is_array || self.marks.are_present()
+        matches!(&self.reader, Reader::Elements(elements) if elements.is_one_array())
+            || self.marks.are_present()
     }
 
     /// Whether the last value may lack its end. Ask after the last document.
@@ -163,7 +152,7 @@ impl<'a> Documents<'a> {
             line => line,
         };
         let key = self.column.as_ref().or(self.mapping.key);
-        if let (Some(Line::Whole(text)), None) = (&line, key) {
+        if let Some(Line::Whole(text)) = &line {
             self.marks.count(text);
         }
         Ok(line.map(|line| match line {
@@ -183,7 +172,7 @@ impl<'a> Documents<'a> {
 fn truncated(source: &Source) -> CliError {
     CliError::refused(
         "truncated_input",
-        format!("{source} is not a whole export; nothing was written"),
+        format!("{source} is not a whole export or archive; nothing was written"),
         "export again; if you have edited it, remove the tabs before its first and after its last line",
     )
 }

@@ -12,6 +12,7 @@ pub struct ElementReader<R> {
     input: R,
     /// Whether the documents are the elements of arrays.
     is_array: bool,
+    has_further_array: bool,
     document: Document,
     /// The current line, starting at 1.
     line: u64,
@@ -135,7 +136,15 @@ impl<R: BufRead> ElementReader<R> {
             gap: false,
         };
         let position = Position::Before;
-        let mut reader = ElementReader { input, is_array, document, line: 1, number: 1, position };
+        let mut reader = ElementReader {
+            input,
+            is_array,
+            has_further_array: false,
+            document,
+            line: 1,
+            number: 1,
+            position,
+        };
         if is_array {
             let opening = reader.next_token()?;
             assert_eq!(opening, Some(b'['));
@@ -148,6 +157,11 @@ impl<R: BufRead> ElementReader<R> {
         self.number
     }
 
+    /// Only then does the last bracket show that nothing is missing. Ask after the last document.
+    pub fn is_one_array(&self) -> bool {
+        self.is_array && !self.has_further_array
+    }
+
     pub fn next_element(&mut self) -> io::Result<Option<Line<'_>>> {
         // An empty array has no element, and any number of them may follow each other.
         loop {
@@ -158,7 +172,10 @@ impl<R: BufRead> ElementReader<R> {
                     self.number = self.line;
                     match after {
                         // Several answers of a server, one after the other.
-                        Some(b'[') => self.position = Position::Before,
+                        Some(b'[') => {
+                            self.has_further_array = true;
+                            self.position = Position::Before;
+                        }
                         Some(_) => {
                             let problem = "follows the end of an array, and is no other array";
                             return Ok(Some(self.give_up(problem.into())));

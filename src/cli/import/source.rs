@@ -67,6 +67,12 @@ impl Source {
         Ok(source)
     }
 
+    /// It has the name of a compressed file, and no byte.
+    pub fn is_empty_archive(&self) -> bool {
+        let is_archive = self.path.extension().is_some_and(|it| it == "gz" || it == "zst");
+        is_archive && !self.is_pipe && self.path.metadata().is_ok_and(|file| file.len() == 0)
+    }
+
     /// None: the source is a file, which can be read twice.
     fn stream(&self) -> io::Result<Option<Box<dyn Read>>> {
         Ok(match is_stdin(&self.path) {

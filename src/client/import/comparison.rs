@@ -51,6 +51,10 @@ impl Target {
             };
             if expires_by(action, horizon_unix_ms) {
                 counts.expired_records += 1;
+                if old.is_some_and(|old| self.is_equal(old, value, content_type, expiry)) {
+                    // A replacement must not remove it early.
+                    differences.keep(key);
+                }
                 continue;
             }
             let bytes =
@@ -113,6 +117,18 @@ pub fn is_missing(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_that_expires_soon_is_kept_if_the_collection_has_it() {
+        let target = Target::new(v1::DescribeCollectionResponse::default());
+        let mut input = Run::default();
+        input.put(b"soon", b"v", "", Expiry::AtUnixMs(5_000));
+        let value = blake3::hash(b"v").as_bytes().to_vec().into();
+        let old =
+            Record { key: "soon".into(), value, expires_unix_ms: Some(5_000), ..Record::default() };
+        assert_eq!(target.compare(&input, &[old]).0.kept_keys().count(), 1);
+        assert_eq!(target.compare(&input, &[]).0.kept_keys().count(), 0);
+    }
 
     #[test]
     fn a_run_is_compared_again_only_if_records_have_expired_on_its_way() {

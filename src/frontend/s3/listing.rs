@@ -284,8 +284,11 @@ impl Bucket {
         let page = self.page(&query)?;
         Ok(ListObjectsOutput {
             name: Some(input.bucket),
-            // In this version of the listing, boto3 does not decode the prefix.
-            prefix: Some(query.prefix.to_owned()),
+            // In this version of the listing, boto3 does not decode the prefix. But XML cannot carry every one.
+            prefix: Some(match query.prefix.contains(char::is_control) {
+                true => encoding.encode(query.prefix),
+                false => query.prefix.to_owned(),
+            }),
             marker: Some(encoding.encode(query.after.unwrap_or_default())),
             delimiter: query.delimiter.map(|delimiter| encoding.encode(delimiter)),
             max_keys: Some(query.count as i32),

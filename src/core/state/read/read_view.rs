@@ -13,7 +13,8 @@ use crate::codec::stored::{
 use crate::kv::View;
 use crate::proto::internal::v1::LayerAt;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name, Scope, ShownTime,
+    COMPLETE_MERGES, Code, CollectionId, CollectionName, Failure, Index, LayerId, Moment, Name,
+    Scope, ShownTime,
 };
 
 use super::sources;
@@ -139,9 +140,42 @@ pub fn resolve(
                 .into());
             }
         },
-        Moment::Tag(tag) => tag_row(view, name, collection_id, tag)?.at.index,
+        Moment::Tag(tag) => {
+            let row = tag_row(view, name, collection_id, tag)?;
+            require_one_meaning(view, (name, collection_id), (tag, &row))?;
+            row.at.index
+        }
     };
     Ok((collection_id, read_view_at(view, name, collection_id, index)?))
+}
+
+/// A tag of a namespace shows it with the names of its moment. So `NAME@TAG` is ambiguous if another collection
+/// had that name then.
+fn require_one_meaning(
+    view: &dyn View,
+    (name, id): (&CollectionName, CollectionId),
+    (tag, row): (&Name, &Tag),
+) -> Result<(), RequestError> {
+    let Some(index) = row.namespace_index else { return Ok(()) };
+    let had_the_name = |id| -> Result<bool, StateError> {
+        let then = catalog::descriptor_at(view, id, index)?;
+        Ok(then.as_ref().map(catalog::name_in).transpose()?.as_ref() == Some(name))
+    };
+    if had_the_name(id)? || super::feature_level(view)? < COMPLETE_MERGES {
+        return Ok(());
+    }
+    for (other, _) in namespace_tags(view, &name.namespace, tag)? {
+        if other != *name && had_the_name(catalog::collection(view, &other)?.collection_id)? {
+            let message =
+                format!("at the tag {tag}, {name} was the collection that is now {other}");
+            let hint = format!(
+                "read {other}@{index} or {name}@{index}, or clone {}/@{tag}, which has the names of that moment",
+                name.namespace
+            );
+            return Err(Failure::new(Code::InvalidArgument, message).hint(hint).into());
+        }
+    }
+    Ok(())
 }
 
 /// The log index that a moment of a collection or a namespace means, whether it is still readable or not.

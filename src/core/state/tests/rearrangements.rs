@@ -204,6 +204,27 @@ fn a_drop_or_a_rename_against_another_change_is_a_conflict() {
 }
 
 #[test]
+fn a_name_that_meant_another_collection_at_a_tag_of_its_namespace_is_refused() {
+    let mut replica = Replica::new();
+    for name in ["blue", "green", "other"] {
+        replica.run(Command::create_collection(collection(name))).unwrap();
+        replica.edit(name, &format!("k={name}"));
+    }
+    let request = v1::CreateTagRequest {
+        namespace: "default".into(),
+        tag: "v1".into(),
+        ..Default::default()
+    };
+    replica.run(request).unwrap();
+    for (from, to) in [("blue", "x"), ("green", "blue"), ("x", "green"), ("other", "renamed")] {
+        replica.run(rename(from, to)).unwrap();
+    }
+    let at_tag = |of| replica.shown_at(of, Moment::Tag(name("v1")));
+    assert_refused(at_tag("blue"), Code::InvalidArgument);
+    assert_eq!(at_tag("renamed").unwrap(), "k=other");
+}
+
+#[test]
 fn a_side_can_be_chosen_for_one_collection() {
     let mut options = MergeOptions::from(OnConflict::Ours);
     let take = OnConflict::Theirs.into();
