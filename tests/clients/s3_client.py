@@ -79,7 +79,7 @@ class Endpoint(unittest.TestCase):
 
     def test_the_first_version_of_listings_takes_a_prefix_with_control_characters(self):
         self.call("put_object", "c/\x01key", Body=b"")
-        found = self.s3.list_objects(Bucket=self.bucket, Prefix="c/\x01")["Contents"]
+        found = s3.list_objects(Bucket=self.bucket, Prefix="c/\x01")["Contents"]
         self.assertEqual([item["Key"] for item in found], ["c/\x01key"])
 
     def test_completion_can_be_repeated_and_a_late_part_changes_nothing(self):
