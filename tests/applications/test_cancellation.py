@@ -152,21 +152,18 @@ def test_a_task_that_is_cancelled_at_any_step_holds_nothing(ratoon_cluster, item
 
 
 @pytest.mark.parametrize("name", ["scan", "keys", "items", "values", "history", "diff", "log"])
-def test_every_iterator_continues_after_a_cancelled_step(items, async_items, name):
+def test_no_iterator_looks_complete_after_a_cancelled_step(items, async_items, name):
     empty = async_items.at(items.tag("empty").index)
-    for key in "abcaa":
-        items[key] = "x" * 2_000_000
+    items["a"] = 1
     arguments = {"history": ["a"], "diff": [empty]}.get(name, [])
 
     async def main():
-        expected = [row async for row in getattr(async_items, name)(*arguments)]
-        rows, found = getattr(async_items, name)(*arguments), []
-        with suppress(StopAsyncIteration):
-            while True:
-                with suppress(asyncio.CancelledError):
-                    found.append(await asyncio.ensure_future(CancelledAt(anext(rows), 0, is_late=False)))
-                found.append(await anext(rows))
-        assert expected and len(found) == len(expected)
+        rows = getattr(async_items, name)(*arguments)
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.ensure_future(CancelledAt(anext(rows), 0, is_late=False))
+        with pytest.raises(ratoon.InvalidArgument, match="was cancelled"):
+            await anext(rows)
+        assert [row async for row in getattr(async_items, name)(*arguments)]
 
     run(main())
 

@@ -86,29 +86,33 @@ def _unique(name: str) -> str:
 
 
 class Rows(Generic[D]):
-    """The results of a read. A generator would end when one step is cancelled, and so would skip the rest."""
+    """The results of a read. It ends when a step raises. Unlike a generator, it then does not look complete."""
 
     def __init__(self, begin: Callable[[], _native.Call[_native.Items]] | None, convert: Callable[[Any], D]) -> None:
         self._begin, self._convert = begin, convert
         self._items: _native.Items | None = None
         self._page: deque[tuple[Any, ...]] = deque()
+        self._is_interrupted = False
 
     def __iter__(self) -> Rows[D]:
         return self
 
     def __next__(self) -> D:
+        if self._is_interrupted:
+            raise invalid("an earlier step of this read was cancelled or has failed", "begin the read again")
         try:
             if self._begin:
                 self._items, self._begin = run(self._begin()), None
-            while not self._page:
-                if self._items is None or not run(self._items.fetch(None)):
-                    self._items = None
-                    raise StopIteration
+            while not self._page and self._items is not None and run(self._items.fetch(None)):
                 self._page.extend(self._items.take())
-            return self._convert(self._page.popleft())
-        finally:
+            if self._page:
+                return self._convert(self._page.popleft())
+        except BaseException:
             # A traceback would keep the read alive, and its lease would be renewed.
-            del self
+            self._items, self._is_interrupted = None, True
+            raise
+        self._items = None
+        raise StopIteration
 
     def close(self) -> None:
         """Ends the read at once, instead of when it is no longer referenced."""
