@@ -56,7 +56,9 @@ impl Tally<'_> {
         });
         self.used.extend(position);
         let side = position.map_or(self.rules.on_conflict(), |at| resolutions[at].take());
-        self.left_out += u64::from(side == OnConflict::Ours);
+        if side == OnConflict::Ours {
+            self.left_out += 1;
+        }
     }
 
     fn unused(&self) -> impl Iterator<Item = &Resolution> {
