@@ -185,6 +185,7 @@ fn envelopes() {
             spare_disk_bytes,
             mark: None,
             sync_ms: None,
+            needed_after: None,
         })
         .to_vec()
     };

@@ -3,6 +3,7 @@
 //! The log is the write-ahead log of the state, so compaction deletes only entries whose effects
 //! are flushed. It also keeps pinned entries. As long as the log is smaller than its hard budget,
 //! compaction keeps the entries that a live follower lacks: they are cheaper than a snapshot.
+//! `catch_up.rs` extends that to absent members and to larger states.
 
 use std::collections::VecDeque;
 
@@ -35,6 +36,7 @@ pub(super) struct Compaction {
 pub(super) struct Needed {
     pub by_snapshots: Index,
     pub by_followers: Index,
+    pub for_catch_up: Index,
 }
 
 impl Compaction {
@@ -161,6 +163,7 @@ impl Compaction {
             // Keep about half of the soft budget, so that a restarted follower needs no snapshot.
             let share = (config.log_bytes_soft / 2) as f64 / self.log_bytes as f64;
             limit = limit.min(applied - ((applied - start) as f64 * share) as u64);
+            limit = limit.min(needed.for_catch_up);
         }
         if self.log_bytes < config.log_bytes_hard {
             limit = limit.min(needed.by_followers).min(self.backed_up);

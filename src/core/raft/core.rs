@@ -12,6 +12,7 @@ use raft::{RawNode, StateRole};
 use slog::Logger;
 
 use super::applying::Applying;
+use super::catch_up::CatchUp;
 use super::clock::StateClock;
 use super::commit_notice::CommitNotice;
 use super::compaction::{Compaction, Needed};
@@ -51,6 +52,7 @@ pub struct Core {
     pub(super) reads: Reads,
     pub(super) membership: Membership,
     pub(super) compaction: Compaction,
+    pub(super) catch_up: CatchUp,
     pub(super) progress: SnapshotProgress,
     pub(super) build: SnapshotBuild,
     pub(super) refill: Refill,
@@ -93,6 +95,7 @@ impl Core {
             condition,
             pacing: Pacing::default(),
         };
+        let catch_up = CatchUp::new(cx.log_start());
         let mut core = Core {
             cx,
             writes: LogWrites::new(hard_state, boot.hard_state.commit),
@@ -107,6 +110,7 @@ impl Core {
             build: SnapshotBuild::default(),
             refill: if boot.has_lost_log { Refill::Silent } else { Refill::Done },
             install: Install::default(),
+            catch_up,
             notice: CommitNotice::default(),
             status: RaftStatus {
                 role: Role::Enrolled,
@@ -319,6 +323,7 @@ impl Core {
             let needed = Needed {
                 by_snapshots: self.progress.pinned_index(cx).min(built),
                 by_followers: self.membership.confirmed_by_followers(cx),
+                for_catch_up: self.catch_up.kept_index(cx, &self.compaction, self.disk.spare_bytes),
             };
             self.compaction.run(cx, &mut self.writes, &needed)?;
         }
@@ -362,6 +367,7 @@ impl Core {
         self.membership.tick(cx);
         if cx.leads() {
             self.progress.tick(cx, &self.membership, &self.compaction);
+            self.catch_up.tick(cx);
         }
         self.compaction.tick(cx);
     }
@@ -497,6 +503,9 @@ impl Core {
                 self.progress.note_log_position(&mut self.cx, from);
             }
             _ => self.cx.step(message),
+        }
+        if kind == MessageType::MsgHeartbeat && self.cx.leader() == Some(from) {
+            self.catch_up.note_leader_message(report.needed_after);
         }
         Ok(())
     }

@@ -205,6 +205,8 @@ pub struct PeerReport {
     pub spare_disk_bytes: u64,
     /// How long writes to its log have recently taken; None: unknown.
     pub sync_ms: Option<u64>,
+    /// From a leader: some member lacks the entries after this index. See `catch_up.rs`.
+    pub needed_after: Option<Index>,
     /// It has a state, and knows of no damage.
     pub is_intact: bool,
 }
@@ -279,6 +281,7 @@ pub enum Output {
         /// See `PeerReport`.
         spare_disk_bytes: u64,
         sync_ms: Option<u64>,
+        needed_after: Option<Index>,
     },
     /// Send the leader `Input::PullProgress`. May be lost.
     SendProgress { to: NodeId, id: SnapshotId, index: Index, source: NodeId, wants_new_offer: bool },

@@ -106,6 +106,7 @@ impl Core {
         });
         self.progress.begin_to_lead(&mut self.cx);
         self.membership.begin_to_lead();
+        self.catch_up.begin_to_lead();
     }
 
     fn cease_to_lead(&mut self) {

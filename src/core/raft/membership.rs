@@ -101,7 +101,7 @@ impl Membership {
         if !self.conf_state.contains(from) {
             return;
         }
-        let PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, is_intact } = report;
+        let PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, is_intact, .. } = report;
         let clock_offset_ms = sent_unix_ms.wrapping_sub(cx.now.monotonic_ms).cast_signed();
         let tick = self.ticks;
         let measured = Contact {

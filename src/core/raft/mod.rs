@@ -8,6 +8,7 @@
 #![allow(clippy::field_reassign_with_default)]
 
 mod applying;
+mod catch_up;
 mod clock;
 mod commit_notice;
 mod compaction;

@@ -77,7 +77,9 @@ impl Core {
             let bytes = encode_message(&message);
             let spare_disk_bytes = self.disk.spare_bytes;
             let sync_ms = self.sync_ms();
-            let output = Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms };
+            let needed_after = self.catch_up.announcement(&self.cx);
+            let output =
+                Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms, needed_after };
             self.cx.outputs.push_back(output);
         }
     }

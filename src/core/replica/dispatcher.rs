@@ -75,13 +75,15 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             spare_disk_bytes: 0,
             mark: None,
             sync_ms: None,
+            needed_after: None,
         };
         match output {
-            Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms } => {
+            Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms, needed_after } => {
                 let mark = self.snapshots.live.health.mark();
                 let frame = Envelope {
                     spare_disk_bytes,
                     sync_ms,
+                    needed_after,
                     mark,
                     ..frame(envelope::Body::Raft(bytes))
                 };

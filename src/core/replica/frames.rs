@@ -28,11 +28,11 @@ pub(super) fn progress(
 
 /// Compares the chains, and converts a frame for the raft core. None: this release does not know it.
 pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<Input>, DecodeError> {
-    let Envelope { sent_unix_ms, spare_disk_bytes, sync_ms, mark, .. } = frame;
+    let Envelope { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, mark, .. } = frame;
     let is_intact = mark.inspect(|mark| health.note_peer(from, *mark)).is_some();
     Ok(match frame.body {
         Some(envelope::Body::Raft(bytes)) => {
-            let report = PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, is_intact };
+            let report = PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, is_intact };
             let embedded = frame.embedded;
             Some(Input::Message { from, bytes, report, embedded })
         }

@@ -174,6 +174,7 @@ fn conversations_with_a_node() {
                 sent_unix_ms: from,
                 spare_disk_bytes: from,
                 sync_ms: Some(from),
+                needed_after: Some(from),
                 is_intact: true,
             };
             let input = Input::Message { from: NodeId(from), bytes, report, embedded: None };

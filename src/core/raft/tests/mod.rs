@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod catch_up;
 mod clock;
 mod disk_space;
 mod flow_control;
@@ -67,6 +68,9 @@ struct Tester {
     ahead_ms: i64,
     /// Spare disk space of the peers.
     peer_disk_bytes: u64,
+    /// What the peers announce in `PeerReport`.
+    needed_after: Option<Index>,
+    state_bytes: u64,
     last_request: RequestId,
 }
 
@@ -148,6 +152,8 @@ impl Tester {
             empty_peer: 0,
             ahead_ms: 0,
             peer_disk_bytes: u64::MAX,
+            needed_after: None,
+            state_bytes: 0,
             last_request: 0,
         }
     }
@@ -235,7 +241,8 @@ impl Tester {
                 })
             }
             Output::FlushState { .. } => {
-                Some(Input::Flushed { index: self.core.applied_index(), state_bytes: 0 })
+                let index = self.core.applied_index();
+                Some(Input::Flushed { index, state_bytes: self.state_bytes })
             }
             Output::CompactLog { start } => {
                 self.log.compact_to(start.index).unwrap();
@@ -317,6 +324,7 @@ impl Tester {
             sent_unix_ms,
             spare_disk_bytes: self.peer_disk_bytes,
             sync_ms: None,
+            needed_after: self.needed_after,
             is_intact: true,
         };
         Input::Message { from, bytes, report, embedded: None }
