@@ -112,11 +112,17 @@ impl Snapshots {
             streams: chosen.streams,
             ..ReceiverOptions::new(identity.node(), identity.cluster(), rand::random())
         };
+        let live_directory = {
+            let live = live.clone();
+            let data = storage.data.clone();
+            Arc::new(move || live.current().map(|(generation, _)| data.generation(generation)))
+        };
         let (receiver, events) = BulkReceiver::start(
             receiver_options,
             transport.clone(),
             staging.clone(),
             store.clone(),
+            live_directory,
             logger.clone(),
         )
         .map_err(|error| NodeError::Thread("bulk disk", error.to_string()))?;

@@ -313,6 +313,12 @@ impl StagedPull {
         (part.digest, part.bytes)
     }
 
+    /// The name of a part, unless a live state changes the file with that name. A link to it would change, too.
+    pub fn immutable_name(&self, part: u32) -> Option<&str> {
+        let name = &self.manifest.parts[part as usize].name;
+        name.ends_with(".sst").then_some(name)
+    }
+
     fn reserve_space(&self, bytes: u64) -> Result<(), StoreError> {
         let left = self.allowance.load(Ordering::Relaxed);
         if left >= bytes {

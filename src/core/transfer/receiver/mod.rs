@@ -233,8 +233,8 @@ pub enum DiskOperation {
         encoded: Bytes,
         manifest: Arc<Manifest>,
     },
-    /// Find existing data of a part: staged, in the snapshot store, or staged for another snapshot.
-    /// Answered by `Inspected`.
+    /// Find existing data of a part: staged, in the snapshot store or the live state, or staged for
+    /// another snapshot. Answered by `Inspected`.
     Inspect {
         snapshot: SnapshotId,
         part: u32,
@@ -325,6 +325,8 @@ pub enum Origin {
     Here,
     /// In a snapshot of this node's store.
     Store,
+    /// In this node's state. A node that began with a snapshot shares table files with its source.
+    Live,
     /// In the staging directory of another snapshot.
     OtherPartial,
 }

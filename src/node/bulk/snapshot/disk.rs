@@ -20,6 +20,9 @@ use ratoon_storage::snapshot_store::{StagedPull, Staging};
 /// More than the receiver ever has in flight.
 const RESULTS_MAX: usize = 4_096;
 
+/// The directory of the live state, if there is one.
+pub type LiveDirectory = Arc<dyn Fn() -> Option<PathBuf> + Send + Sync>;
+
 /// Dropping this ends the threads once their queued work is done.
 pub(super) struct BulkDisk {
     workers: BTreeMap<DiskQueue, Worker>,
@@ -46,6 +49,7 @@ struct Decision {
 struct Shared {
     staging: Staging,
     store: Arc<dyn SnapshotStore>,
+    live_directory: LiveDirectory,
     open: Arc<Mutex<BTreeMap<SnapshotId, Arc<OpenPull>>>>,
     results: mpsc::Sender<(u64, DiskResult)>,
     logger: Logger,
@@ -62,10 +66,11 @@ impl BulkDisk {
     pub fn start(
         staging: Staging,
         store: Arc<dyn SnapshotStore>,
+        live_directory: LiveDirectory,
         logger: Logger,
     ) -> io::Result<(Self, mpsc::Receiver<(u64, DiskResult)>)> {
         let (results, receiver) = mpsc::channel(RESULTS_MAX);
-        let shared = Shared { staging, store, open: Arc::default(), results, logger };
+        let shared = Shared { staging, store, live_directory, open: Arc::default(), results, logger };
         let start = |queue| Ok((queue, Worker::start(queue, shared.clone())?));
         let workers: io::Result<_> = DiskQueue::ALL.into_iter().map(start).collect();
         Ok((BulkDisk { workers: workers? }, receiver))
@@ -182,7 +187,10 @@ impl Shared {
         let staged = open.others.get(&(digest, bytes)).cloned().map(PartSource::File);
         let staged = staged.map(|source| (Origin::OtherPartial, source));
         let stored = self.store.find_part(digest, bytes).map(|source| (Origin::Store, source));
-        let elsewhere: Vec<(Origin, PartSource)> = staged.into_iter().chain(stored).collect();
+        let live = open.staged.immutable_name(part).zip((self.live_directory)());
+        let live =
+            live.map(|(name, directory)| (Origin::Live, PartSource::File(directory.join(name))));
+        let elsewhere: Vec<_> = [staged, stored, live].into_iter().flatten().collect();
         Ok(DiskResult::Inspected(open.staged.inspect(part, recorded, &elsewhere)?))
     }
 

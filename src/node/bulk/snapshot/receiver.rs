@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep_until;
 use tokio_util::task::TaskTracker;
 
-use super::disk::BulkDisk;
+use super::disk::{BulkDisk, LiveDirectory};
 use crate::bulk::Transport;
 use crate::bulk::clock::BulkClock;
 use crate::bulk::pool::Patience;
@@ -54,10 +54,11 @@ impl BulkReceiver {
         transport: Arc<Transport>,
         staging: Staging,
         store: Arc<dyn SnapshotStore>,
+        live_directory: LiveDirectory,
         logger: Logger,
     ) -> io::Result<(Self, mpsc::Receiver<Event>)> {
         let last = staging.last_status();
-        let (disk, disk_results) = BulkDisk::start(staging.clone(), store, logger.clone())?;
+        let (disk, disk_results) = BulkDisk::start(staging.clone(), store, live_directory, logger.clone())?;
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (events, event_queue) = mpsc::channel(EVENTS_MAX);
         let (data, data_queue) = mpsc::channel(BULK_QUEUE_MAX);

@@ -105,8 +105,10 @@ fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     options.disk_retry_ms = 50;
     let transport = node.transport.clone();
     let store = node.store.clone();
+    let live = root.join("live");
+    let live_directory = Arc::new(move || Some(live.clone()));
     let (receiver, events) =
-        BulkReceiver::start(options, transport, staging, store, logger()).unwrap();
+        BulkReceiver::start(options, transport, staging, store, live_directory, logger()).unwrap();
     Sink { receiver, events, incoming, node }
 }
 
@@ -168,6 +170,29 @@ async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
         }
     };
     timeout(PATIENCE, gone).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_file_of_the_live_state_is_reused_only_if_its_content_is_equal() {
+    let founder = founder(5);
+    for is_equal in [true, false] {
+        let source = Source::start(&founder, 1, 2 * MIB);
+        let root = TempDir::new().unwrap();
+        let live = root.path().join("live");
+        let mut own = source.content.clone();
+        own[MIB] ^= u8::from(!is_equal);
+        fs::create_dir(&live).unwrap();
+        fs::write(live.join("000012.sst"), &own).unwrap();
+        fs::write(live.join("CURRENT"), b"MANIFEST-000005\n").unwrap();
+        let mut sink = start_sink(&founder, root.path(), &plenty());
+        assert!(sink.offer(source.reference(&[(1, &source)])));
+        let parts = sink.durable().await;
+        assert!(fs::read(parts.join("000012.sst")).unwrap() == source.content);
+        assert!(fs::read(live.join("000012.sst")).unwrap() == own);
+        sink.until(|status| status.state == TransferState::Durable).await;
+        let expected = if is_equal { own.len() as u64 } else { 0 };
+        assert_eq!(sink.receiver.status().unwrap().reused_bytes, expected);
+    }
 }
 
 /// When a receiver sends a request on a second connection, the source closes the one that it has used.
