@@ -514,7 +514,7 @@ impl Cluster {
             }
             Piece::Data(bytes) => {
                 self.count_arrival(receiver, stream, bytes.len() as u32)?;
-                self.handle_receiver(receiver, Input::Data { request, bytes })
+                self.handle_receiver(receiver, Input::uncompressed(request, bytes))
             }
             Piece::End => self.end_request(name, stream, None),
             Piece::Reset => self.end_request(name, stream, Some("reset".to_owned())),

@@ -27,6 +27,8 @@ pub const CHUNK_HEADER_VERSION: u8 = 1;
 pub const CHUNK_HEADER_BYTES: usize = 28;
 /// The data is sent as it is stored in the part.
 const ENCODING_RAW: u8 = 0;
+/// Only for a receiver that has set `accepts_zstd`.
+const ENCODING_ZSTD_BLOCKS: u8 = 1;
 /// Longer refusal messages are cut.
 const REFUSAL_MESSAGE_BYTES_MAX: usize = 512;
 
@@ -48,7 +50,10 @@ pub enum BulkError {
 #[derive(Clone, PartialEq, Debug)]
 pub enum BulkRequest {
     /// Answered by `PullResponse`; all others by `ContentResponse`.
-    Pull(PullRequest),
+    Pull {
+        request: PullRequest,
+        accepts_zstd: bool,
+    },
     Read(ReadRequest),
     Write(WriteRequest),
     Rows(wire::RowsRequest),
@@ -100,7 +105,7 @@ pub enum ContentResponse {
 pub fn encode_bulk_request(request: &BulkRequest) -> Vec<u8> {
     use wire::bulk_request::Body;
     let body = match request {
-        BulkRequest::Pull(pull) => pull_to_wire(pull),
+        BulkRequest::Pull { request, .. } => pull_to_wire(request),
         BulkRequest::Read(read) => Body::Read(read_to_wire(read)),
         BulkRequest::Write(write) => Body::Write(wire::WriteRequest {
             pack_id: write.pack.to_bytes(),
@@ -110,11 +115,12 @@ pub fn encode_bulk_request(request: &BulkRequest) -> Vec<u8> {
         }),
         BulkRequest::Rows(rows) => Body::Rows(rows.clone()),
     };
-    wire::BulkRequest { body: Some(body) }.encode_to_vec()
+    let accepts_zstd = matches!(request, BulkRequest::Pull { accepts_zstd: true, .. });
+    wire::BulkRequest { body: Some(body), accepts_zstd }.encode_to_vec()
 }
 
 pub fn encode_pull_request(request: &PullRequest) -> Vec<u8> {
-    wire::BulkRequest { body: Some(pull_to_wire(request)) }.encode_to_vec()
+    wire::BulkRequest { body: Some(pull_to_wire(request)), accepts_zstd: true }.encode_to_vec()
 }
 
 fn pull_to_wire(request: &PullRequest) -> wire::bulk_request::Body {
@@ -163,12 +169,13 @@ pub fn decode_bulk_request(bytes: &[u8]) -> Result<BulkRequest, BulkError> {
     check_frame("request", bytes)?;
     let message = wire::BulkRequest::decode(bytes).map_err(|e| bad_request(&e.to_string()))?;
     let body = message.body.ok_or_else(|| bad_request("this version does not know it"))?;
+    let pull = |request| BulkRequest::Pull { request, accepts_zstd: message.accepts_zstd };
     Ok(match body {
-        Body::Manifest(request) => BulkRequest::Pull(PullRequest::Manifest {
+        Body::Manifest(request) => pull(PullRequest::Manifest {
             snapshot: snapshot_id(&request.snapshot_id)?,
         }),
-        Body::Range(request) => BulkRequest::Pull(ranges_from_wire(&request)?),
-        Body::Suspect(request) => BulkRequest::Pull(PullRequest::Suspect {
+        Body::Range(request) => pull(ranges_from_wire(&request)?),
+        Body::Suspect(request) => pull(PullRequest::Suspect {
             snapshot: snapshot_id(&request.snapshot_id)?,
             part: request.part,
             chunk: request.chunk,
@@ -328,7 +335,7 @@ pub fn decode_pull_response(bytes: &[u8]) -> Result<PullResponse, BulkError> {
 pub fn encode_chunk_header(header: &ChunkHeader) -> [u8; CHUNK_HEADER_BYTES] {
     let mut bytes = [0; CHUNK_HEADER_BYTES];
     bytes[0] = CHUNK_HEADER_VERSION;
-    bytes[1] = ENCODING_RAW;
+    bytes[1] = if header.is_compressed { ENCODING_ZSTD_BLOCKS } else { ENCODING_RAW };
     bytes[4..8].copy_from_slice(&header.part.to_be_bytes());
     bytes[8..16].copy_from_slice(&header.offset.to_be_bytes());
     bytes[16..20].copy_from_slice(&header.bytes.to_be_bytes());
@@ -345,7 +352,8 @@ pub fn decode_chunk_header(bytes: &[u8; CHUNK_HEADER_BYTES]) -> Result<ChunkHead
     if four(24) != crc32c::crc32c(&bytes[..24]) {
         return Err(BulkError::HeaderChecksum);
     }
-    if bytes[0] != CHUNK_HEADER_VERSION || bytes[1] != ENCODING_RAW || bytes[2..4] != [0, 0] {
+    let is_known_encoding = matches!(bytes[1], ENCODING_RAW | ENCODING_ZSTD_BLOCKS);
+    if bytes[0] != CHUNK_HEADER_VERSION || !is_known_encoding || bytes[2..4] != [0, 0] {
         return Err(BulkError::Unknown { version: bytes[0], encoding: bytes[1] });
     }
     let header = ChunkHeader {
@@ -353,6 +361,7 @@ pub fn decode_chunk_header(bytes: &[u8; CHUNK_HEADER_BYTES]) -> Result<ChunkHead
         offset: u64::from(four(8)) << 32 | u64::from(four(12)),
         bytes: four(16),
         crc32c: four(20),
+        is_compressed: bytes[1] == ENCODING_ZSTD_BLOCKS,
     };
     if header.bytes == 0 || header.bytes > CHUNK_BYTES_MAX {
         return Err(malformed("chunk header", "its length is out of bounds"));
@@ -424,7 +433,7 @@ mod tests {
         let request = PullRequest::Ranges { snapshot: Digest([255; 32]), ranges };
         assert_eq!(
             decode_bulk_request(&encode_pull_request(&request)),
-            Ok(BulkRequest::Pull(request))
+            Ok(BulkRequest::Pull { request, accepts_zstd: true })
         );
     }
 
@@ -503,7 +512,7 @@ mod tests {
     #[test]
     fn the_chunk_header_layout_is_stable() {
         let header =
-            ChunkHeader { part: 1, offset: 0x0203_0405_0607, bytes: 0x0001_0000, crc32c: 9 };
+            ChunkHeader { part: 1, offset: 0x0203_0405_0607, bytes: 0x0001_0000, crc32c: 9, is_compressed: false };
         let bytes = encode_chunk_header(&header);
         assert_eq!(
             bytes[..24],
@@ -514,7 +523,7 @@ mod tests {
 
     #[test]
     fn a_chunk_header_with_any_damaged_byte_is_refused() {
-        let good = encode_chunk_header(&ChunkHeader { part: 7, offset: 9, bytes: 11, crc32c: 13 });
+        let good = encode_chunk_header(&ChunkHeader { part: 7, offset: 9, bytes: 11, crc32c: 13, is_compressed: false });
         for at in 0..CHUNK_HEADER_BYTES {
             let mut bytes = good;
             bytes[at] ^= 0x10;
@@ -525,7 +534,7 @@ mod tests {
     #[test]
     fn a_chunk_longer_than_the_limit_is_refused() {
         for bytes in [0, CHUNK_BYTES_MAX + 1] {
-            let header = ChunkHeader { part: 0, offset: 0, bytes, crc32c: 0 };
+            let header = ChunkHeader { part: 0, offset: 0, bytes, crc32c: 0, is_compressed: false };
             let error = decode_chunk_header(&encode_chunk_header(&header)).unwrap_err();
             assert!(matches!(error, BulkError::Malformed { .. }));
         }
@@ -534,7 +543,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_request_round_trips(request in any_request()) {
-            prop_assert_eq!(decode_bulk_request(&encode_pull_request(&request)), Ok(BulkRequest::Pull(request)));
+            prop_assert_eq!(decode_bulk_request(&encode_pull_request(&request)), Ok(BulkRequest::Pull { request, accepts_zstd: true }));
         }
     }
 }

@@ -132,7 +132,7 @@ fn requests_to_a_source() {
         let mut verdict = Verdict::Refused;
         for (stream, frame) in (1..).zip(parse_frames(input).into_iter().take(32)) {
             let request = match decode_bulk_request(frame) {
-                Ok(BulkRequest::Pull(request)) => Ok(request),
+                Ok(BulkRequest::Pull { request, .. }) => Ok(request),
                 Ok(_) => continue,
                 Err(error) => Err(error.to_string()),
             };
@@ -248,7 +248,7 @@ impl Puller<'_> {
                     let (bytes, after) = data.split_at(data.len().min(header.bytes as usize));
                     if !bytes.is_empty() {
                         let bytes = Bytes::copy_from_slice(bytes);
-                        self.send(Input::Data { request, bytes });
+                        self.send(Input::uncompressed(request, bytes));
                     }
                     rest = after;
                 }
@@ -279,7 +279,7 @@ fn records_and_answers_at_a_receiver() {
     let manifest = say(&PullResponse::ManifestFollows { bytes: content.encoded.len() as u64 });
     let chunk = |part: u32, offset: u64, bytes: u32| {
         let data = &content.parts[part as usize][offset as usize..][..bytes as usize];
-        let header = ChunkHeader { part, offset, bytes, crc32c: crc32c::crc32c(data) };
+        let header = ChunkHeader { part, offset, bytes, crc32c: crc32c::crc32c(data), is_compressed: false };
         [&encode_chunk_header(&header)[..], data].concat()
     };
     let ranges = say(&PullResponse::RangesFollow { frames: 1 });

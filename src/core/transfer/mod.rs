@@ -5,6 +5,7 @@
 //! give up. The source decides which receivers to serve first. Both do no I/O, read no clock, and
 //! do not depend on the content of a snapshot.
 
+pub mod compression;
 mod rate_limit;
 pub mod receiver;
 pub mod sender;

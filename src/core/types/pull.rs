@@ -76,9 +76,11 @@ pub struct ChunkHeader {
     pub part: u32,
     /// First byte within the part.
     pub offset: u64,
-    /// Bytes of data that follow; 1 to `CHUNK_BYTES_MAX`.
+    /// Bytes of data that follow, before any compression; 1 to `CHUNK_BYTES_MAX`.
     pub bytes: u32,
     pub crc32c: u32,
+    /// The data is in the blocks of `transfer::compression`.
+    pub is_compressed: bool,
 }
 
 /// A set of chunk (or part) positions in `0..len`.

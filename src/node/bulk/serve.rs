@@ -77,12 +77,12 @@ impl Server {
     ) -> Result<(), NetError> {
         let Some(frame) = stream.read_frame(BULK_FRAME_BYTES_MAX).await? else { return Ok(()) };
         let (response, content) = match decode_bulk_request(&frame) {
-            Ok(BulkRequest::Pull(request)) => {
-                self.snapshots.serve(connection, send, Ok(request)).await;
+            Ok(BulkRequest::Pull { request, accepts_zstd }) => {
+                self.snapshots.serve(connection, send, Ok(request), accepts_zstd).await;
                 return Ok(());
             }
             Err(error) => {
-                self.snapshots.serve(connection, send, Err(error.to_string())).await;
+                self.snapshots.serve(connection, send, Err(error.to_string()), false).await;
                 return Ok(());
             }
             Ok(BulkRequest::Read(request)) => unless_disk_hangs(self.read(request)).await,

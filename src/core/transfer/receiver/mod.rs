@@ -103,7 +103,7 @@ pub enum Input {
         attempt: u64,
         reason: String,
     },
-    /// Part of the manifest has arrived.
+    /// Part of the manifest, or of a compressed block, has arrived.
     Receiving {
         request: u64,
     },
@@ -131,6 +131,8 @@ pub enum Input {
     Data {
         request: u64,
         bytes: Bytes,
+        /// Their size on the connection, which counts for the rate limit.
+        wire_bytes: u64,
     },
     /// The source has checked its own copy of a part.
     Verdict {
@@ -167,6 +169,11 @@ pub enum Input {
 }
 
 impl Input {
+    /// Data that has crossed as it is.
+    pub fn uncompressed(request: u64, bytes: Bytes) -> Input {
+        Input::Data { request, wire_bytes: bytes.len() as u64, bytes }
+    }
+
     /// The input for a response without data; None: data follows.
     pub fn from_response(request: u64, response: PullResponse) -> Option<Input> {
         match response {

@@ -120,7 +120,9 @@ impl Pull {
                 self.handle_manifest(context, now, bytes)
             }
             Input::Frame { request, header } => self.handle_frame(context, now, request, header),
-            Input::Data { request, bytes } => self.handle_data(context, now, request, bytes),
+            Input::Data { request, bytes, wire_bytes } => {
+                self.handle_data(context, now, request, bytes, wire_bytes)
+            }
             Input::Verdict { request, part_is_good } => {
                 self.handle_verdict(context, now, request, part_is_good)
             }
@@ -292,6 +294,7 @@ impl Pull {
         now: Now,
         request: u64,
         bytes: Bytes,
+        wire_bytes: u64,
     ) -> Result<(), Stop> {
         let requests = &mut self.requests.ranges;
         let Some(position) = requests.iter().position(|known| known.request == request) else {
@@ -304,7 +307,7 @@ impl Pull {
         self.source.note_progress(now);
         self.source.queued_ahead = None;
         self.source.complaints.broken_requests = 0;
-        context.throttle.take(now.monotonic_ms, piece.bytes);
+        context.throttle.take(now.monotonic_ms, wire_bytes);
         self.progress.rate.add(now.monotonic_ms, piece.bytes);
         self.progress.counters.received += piece.bytes;
 

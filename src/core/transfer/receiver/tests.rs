@@ -274,13 +274,13 @@ impl Script {
         if is_bad {
             data[0] ^= 1;
         }
-        let header = ChunkHeader { part, offset, bytes: data.len() as u32, crc32c };
+        let header = ChunkHeader { part, offset, bytes: data.len() as u32, crc32c, is_compressed: false };
         data.truncate(bytes.unwrap_or(data.len()));
         if is_done && bytes.is_none() {
             self.requested.pop_front();
         }
         let mut text = self.send(Input::Frame { request, header });
-        text += &self.send(Input::Data { request, bytes: Bytes::from(data) });
+        text += &self.send(Input::uncompressed(request, Bytes::from(data)));
         Ok(text)
     }
 
@@ -543,7 +543,7 @@ fn late_answers_of_an_ended_pull_are_ignored() {
         Input::Connected { attempt },
         Input::Disconnected { attempt, reason: String::new() },
         Input::Manifest { request: 1, bytes: Bytes::from_static(b"x") },
-        Input::Data { request: 1, bytes: Bytes::from_static(b"x") },
+        Input::uncompressed(1, Bytes::from_static(b"x")),
         Input::Verdict { request: 1, part_is_good: true },
         Input::Disk { ticket: 1, result: DiskResult::Done },
         Input::Installed(content.id),

@@ -26,5 +26,5 @@ pub fn cut_frame(
     if content.len() < length as usize {
         crc32c = crc32c::crc32c(&content);
     }
-    Ok((ChunkHeader { part, offset, bytes: bytes as u32, crc32c }, content))
+    Ok((ChunkHeader { part, offset, bytes: bytes as u32, crc32c, is_compressed: false }, content))
 }

@@ -15,6 +15,9 @@ use ratoon_core::codec::bulk::{
     BulkError, CHUNK_HEADER_BYTES, decode_chunk_header, decode_pull_response, encode_pull_request,
 };
 use ratoon_core::limits::BULK_FRAME_BYTES_MAX;
+use ratoon_core::transfer::compression::{
+    BLOCK_BYTES, BLOCK_LENGTH_BYTES, block_length, decode_block,
+};
 use ratoon_core::transfer::receiver::Input;
 use ratoon_core::types::{PullRequest, PullResponse};
 use ratoon_net::{Connection, NetError, RecvStream};
@@ -91,20 +94,62 @@ impl Response<'_> {
         while stream.read_exact_or_end(&mut encoded).await? {
             let header = decode_chunk_header(&encoded)?;
             self.report(Input::Frame { request, header }).await?;
-            let mut left = header.bytes as usize;
-            while left > 0 {
-                // The users of the rate limit take turns by the piece, so all need the same size.
-                let wanted = left.min(self.transport.receiving.piece_bytes());
-                let mut piece = BytesMut::with_capacity(wanted);
-                let result = fill_piece(stream, &mut piece, wanted).await;
-                left -= piece.len();
-                if !piece.is_empty() {
-                    // Reads of whole packs wait behind a snapshot, and must not time out there.
-                    self.peer.note_progress();
-                    self.report(Input::Data { request, bytes: piece.freeze() }).await?;
-                }
-                result?;
+            if header.is_compressed {
+                self.receive_blocks(stream, header.bytes as usize).await?;
+            } else {
+                self.receive_pieces(stream, header.bytes as usize).await?;
             }
+        }
+        Ok(())
+    }
+
+    async fn receive_pieces(
+        &self,
+        stream: &mut RecvStream,
+        mut left: usize,
+    ) -> Result<(), RequestError> {
+        while left > 0 {
+            // The users of the rate limit take turns by the piece, so all need the same size.
+            let wanted = left.min(self.transport.receiving.piece_bytes());
+            let mut piece = BytesMut::with_capacity(wanted);
+            let result = fill_piece(stream, &mut piece, wanted).await;
+            left -= piece.len();
+            if !piece.is_empty() {
+                // Reads of whole packs wait behind a snapshot, and must not time out there.
+                self.peer.note_progress();
+                self.report(Input::uncompressed(self.request, piece.freeze())).await?;
+            }
+            result?;
+        }
+        Ok(())
+    }
+
+    async fn receive_blocks(
+        &self,
+        stream: &mut RecvStream,
+        mut left: usize,
+    ) -> Result<(), RequestError> {
+        let request = self.request;
+        while left > 0 {
+            let content_bytes = left.min(BLOCK_BYTES);
+            let mut length = [0; BLOCK_LENGTH_BYTES];
+            if !stream.read_exact_or_end(&mut length).await? {
+                return Err(NetError::Truncated { missing: left }.into());
+            }
+            let length = block_length(length, content_bytes)?;
+            let mut block = BytesMut::with_capacity(length);
+            loop {
+                fill_piece(stream, &mut block, length).await?;
+                self.peer.note_progress();
+                if block.len() == length {
+                    break;
+                }
+                self.report(Input::Receiving { request }).await?;
+            }
+            let bytes = decode_block(block.freeze(), content_bytes)?;
+            let wire_bytes = (BLOCK_LENGTH_BYTES + length) as u64;
+            self.report(Input::Data { request, bytes, wire_bytes }).await?;
+            left -= content_bytes;
         }
         Ok(())
     }

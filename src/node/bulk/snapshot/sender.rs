@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,6 +20,7 @@ use ratoon_core::limits::{BULK_QUEUE_MAX, STAGED_FILES_OPEN_MAX};
 use ratoon_core::manifest::Manifest;
 use ratoon_core::snapshots::{PartReader, SnapshotStore, StoreError, StoredManifest};
 use ratoon_core::transfer::Sender;
+use ratoon_core::transfer::compression::{CompressionBudget, encode_blocks};
 use ratoon_core::transfer::sender::{
     Input, OpenFailure, OpenSnapshot, Output, SenderOptions, cut_frame,
 };
@@ -51,9 +53,12 @@ impl BulkSender {
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (messages, message_queue) = mpsc::channel(BULK_QUEUE_MAX);
         let (report_quarantined, quarantined) = watch::channel(BTreeSet::new());
+        let clock = transport.clock;
+        let budget = Mutex::new(CompressionBudget::new(clock.now().monotonic_ms));
         let driver = Driver {
             sender: Sender::new(options),
-            clock: transport.clock,
+            clock,
+            compressor: Arc::new(Compressor { clock, budget }),
             parts: Arc::new(StoredParts { store, readers: Mutex::default() }),
             snapshots: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -73,9 +78,11 @@ impl BulkSender {
         connection: Connection,
         stream: SendStream,
         request: Result<PullRequest, String>,
+        accepts_zstd: bool,
     ) {
+        let message = Message::Request { connection, stream, request, accepts_zstd };
         // This fails only if the driver has stopped, because the node is shutting down.
-        let _ = self.messages.send(Message::Request { connection, stream, request }).await;
+        let _ = self.messages.send(message).await;
     }
 
     /// Damaged snapshots, which must no longer be offered.
@@ -91,7 +98,7 @@ impl BulkSender {
 
 /// Messages from connection and stream tasks to the driver.
 enum Message {
-    Request { connection: Connection, stream: SendStream, request: Result<PullRequest, String> },
+    Request { connection: Connection, stream: SendStream, request: Result<PullRequest, String>, accepts_zstd: bool },
     Input(Input),
 }
 
@@ -113,12 +120,14 @@ struct Writer {
     /// Bytes of the current frame that may be sent.
     pieces: mpsc::UnboundedSender<u64>,
     task: AbortHandle,
+    accepts_zstd: bool,
 }
 
 struct Driver {
     sender: Sender,
     clock: BulkClock,
     parts: Arc<StoredParts>,
+    compressor: Arc<Compressor>,
     snapshots: BTreeMap<SnapshotId, Arc<OpenSnapshot>>,
     /// Those with a request for a snapshot. The state machine knows no others.
     connections: BTreeMap<u64, Connection>,
@@ -147,8 +156,8 @@ impl Driver {
                     None => return self.handle(Input::Shutdown),
                 },
                 Some(message) = messages.recv() => match message {
-                    Message::Request { connection, stream, request } => {
-                        self.handle_request(connection, stream, request);
+                    Message::Request { connection, stream, request, accepts_zstd } => {
+                        self.handle_request(connection, stream, request, accepts_zstd);
                     }
                     Message::Input(input) => self.handle(input),
                 },
@@ -204,6 +213,7 @@ impl Driver {
         connection: Connection,
         send: SendStream,
         request: Result<PullRequest, String>,
+        accepts_zstd: bool,
     ) {
         // A late request must not bring back a connection that a newer one has replaced.
         if connection.is_closed() {
@@ -225,7 +235,7 @@ impl Driver {
         let messages = self.messages.clone();
         let writer = StreamWriter { send, stream, pieces: piece_queue, messages };
         let task = tokio::spawn(writer.run(queue)).abort_handle();
-        self.writers.insert(stream, Writer { commands, pieces, task });
+        self.writers.insert(stream, Writer { commands, pieces, task, accepts_zstd });
         self.handle(Input::Request { connection: id, stream, request });
     }
 
@@ -246,10 +256,7 @@ impl Driver {
                     }
                 }
                 Output::ReadFrame { stream, snapshot, range } => {
-                    let Some(open) = self.snapshots.get(&snapshot).cloned() else { continue };
-                    let parts = Arc::clone(&self.parts);
-                    let read = move || parts.read(snapshot, &open.manifest, range);
-                    self.write(stream, Command::Frame(spawn_blocking(read)));
+                    self.read_frame(stream, snapshot, range);
                 }
                 Output::SendPiece { stream, bytes } => {
                     if let Some(writer) = self.writers.get(&stream) {
@@ -273,6 +280,21 @@ impl Driver {
                 Output::Quarantined { snapshot, reason } => self.quarantine(snapshot, reason),
             }
         }
+    }
+
+    fn read_frame(&self, stream: u64, snapshot: SnapshotId, range: ByteRange) {
+        let Some(open) = self.snapshots.get(&snapshot).cloned() else { return };
+        let parts = Arc::clone(&self.parts);
+        let compressor = Arc::clone(&self.compressor);
+        let accepts_zstd = self.writers.get(&stream).is_some_and(|writer| writer.accepts_zstd);
+        let read = move || {
+            let (header, content) = parts.read(snapshot, &open.manifest, range)?;
+            if accepts_zstd && let Some(blocks) = compressor.compress(&content) {
+                return Ok((ChunkHeader { is_compressed: true, ..header }, blocks));
+            }
+            Ok((header, content))
+        };
+        self.write(stream, Command::Frame(spawn_blocking(read)));
     }
 
     fn write(&self, stream: u64, command: Command) {
@@ -395,6 +417,24 @@ impl StreamWriter {
 
     async fn report(&self, input: Input) -> Result<(), NetError> {
         self.messages.send(Message::Input(input)).await.map_err(|_| NetError::Closed)
+    }
+}
+
+struct Compressor {
+    clock: BulkClock,
+    budget: Mutex<CompressionBudget>,
+}
+
+impl Compressor {
+    /// None: it does not pay, or the budget is spent. It blocks.
+    fn compress(&self, content: &[u8]) -> Option<Bytes> {
+        if !self.budget.lock().has_time(self.clock.now().monotonic_ms) {
+            return None;
+        }
+        let began = Instant::now();
+        let blocks = encode_blocks(content);
+        self.budget.lock().spend(began.elapsed().as_micros() as u64);
+        blocks
     }
 }
 

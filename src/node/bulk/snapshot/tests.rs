@@ -15,12 +15,12 @@ use tokio::time::{sleep, timeout};
 
 use super::BulkReceiver;
 use crate::bulk::testing::{PATIENCE, TestNode, content, pack_id};
-use ratoon_core::codec::bulk::BulkFile;
+use ratoon_core::codec::bulk::{BulkFile, BulkRequest, encode_bulk_request};
 use ratoon_core::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
 use ratoon_core::proto::internal::v1::RowsRequest;
 use ratoon_core::transfer::receiver::{Event, ReceiverOptions};
 use ratoon_core::types::{
-    ClusterId, ConfState, NodeId, SnapshotId, SnapshotOffer, SnapshotReference, SnapshotSource,
+    ByteRange, ClusterId, ConfState, NodeId, PullRequest, SnapshotId, SnapshotOffer, SnapshotReference, SnapshotSource,
     TransferState,
 };
 use ratoon_net::Identity;
@@ -40,12 +40,15 @@ struct Source {
 
 impl Source {
     fn start(founder: &Identity, node: u64, bytes: usize) -> Source {
+        Source::with_content(founder, node, content(bytes))
+    }
+
+    fn with_content(founder: &Identity, node: u64, content: Vec<u8>) -> Source {
         let root = TempDir::new().unwrap();
         let node = TestNode::start(founder, node, &root.path().join("s"));
         let store = &node.store;
         let directory = store.building_directory().unwrap();
         fs::create_dir(&directory).unwrap();
-        let content = content(bytes);
         fs::write(directory.join("000012.sst"), &content).unwrap();
         fs::write(directory.join("CURRENT"), b"MANIFEST-000005\n").unwrap();
         fs::write(directory.join("OPTIONS-000007"), b"").unwrap();
@@ -193,6 +196,52 @@ async fn a_table_file_of_the_live_state_is_reused_only_if_its_content_is_equal()
         let expected = if is_equal { own.len() as u64 } else { 0 };
         assert_eq!(sink.receiver.status().unwrap().reused_bytes, expected);
     }
+}
+
+/// Returns 1 MB of text that zstd shrinks to about a quarter, for each of `megabytes`.
+fn text(megabytes: usize) -> Vec<u8> {
+    let line = |noise: &[u8]| format!("{{\"status\":\"active\",\"noise\":\"{noise:02x?}\"}}\n");
+    content(megabytes * 80_000).chunks(4).flat_map(|noise| line(noise).into_bytes()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chunks_are_compressed_only_for_a_receiver_that_accepts_it() {
+    let founder = founder(5);
+    let source = Source::with_content(&founder, 1, text(1));
+    let root = TempDir::new().unwrap();
+    let sink = start_sink(&founder, root.path(), &plenty());
+    let address = source.node.address().to_string();
+    let connection = sink.node.transport.endpoint.connect(NodeId(1), &address).await.unwrap();
+    for accepts_zstd in [false, true] {
+        let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 500_000 }];
+        let request = PullRequest::Ranges { snapshot: source.id, ranges };
+        let (mut send, mut answer) = connection.open_bi().await.unwrap();
+        send.write_frame(&encode_bulk_request(&BulkRequest::Pull { request, accepts_zstd }))
+            .await
+            .unwrap();
+        let mut wire_bytes = 0;
+        while let Some(bytes) = answer.read_chunk(MIB).await.unwrap() {
+            wire_bytes += bytes.len();
+        }
+        let expected = if accepts_zstd { 1..200_000 } else { 500_000..501_000 };
+        assert!(expected.contains(&wire_bytes), "{wire_bytes}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compressed_snapshot_continues_within_a_chunk_after_a_disconnect() {
+    let founder = founder(5);
+    let source = Source::with_content(&founder, 1, text(6));
+    let root = TempDir::new().unwrap();
+    let mut sink = start_sink(&founder, root.path(), &plenty());
+    assert!(source.node.sender.limit(MIB as u64 / 4));
+    assert!(sink.offer(source.reference(&[(1, &source)])));
+    disconnect(&sink, &source, 1).await;
+    assert!(source.node.sender.limit(0));
+    let parts = sink.durable().await;
+    assert!(fs::read(parts.join("000012.sst")).unwrap() == source.content);
+    sink.until(|status| status.state == TransferState::Durable).await;
+    assert_eq!(sink.receiver.status().unwrap().resent_bytes, 0);
 }
 
 /// When a receiver sends a request on a second connection, the source closes the one that it has used.
