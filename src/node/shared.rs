@@ -18,7 +18,7 @@ use crate::meters::{Requests, Timeline};
 use ratoon_core::admin::CertificateCache;
 use ratoon_core::host::JobState;
 use ratoon_core::raft::{Core, Input, RaftStatus, RequestId};
-use ratoon_core::replica::{AddressBook, CommitClock, Live, Task, shutting_down};
+use ratoon_core::replica::{AddressBook, CommitClock, Live, SeenTransfers, Task, shutting_down};
 use ratoon_core::types::{Failure, Index, Keyring, Node, NodeId, Term};
 use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
 use ratoon_storage::StateDb;
@@ -47,6 +47,7 @@ pub(super) struct Shared {
     pub bulk: Arc<Transport>,
     pub channels: Channels,
     pub snapshots: Snapshots,
+    pub seen_transfers: parking_lot::Mutex<SeenTransfers>,
     pub published: watch::Sender<Published>,
     pub nodes: watch::Sender<Vec<Node>>,
     pub addresses: Arc<AddressBook>,

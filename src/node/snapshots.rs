@@ -67,7 +67,7 @@ pub(super) struct Snapshots {
     logger: Logger,
     pub replica: Arc<replica::Snapshots<NodeStorage, DiskSnapshotStore>>,
     store: Arc<DiskSnapshotStore>,
-    staging: Staging,
+    pub staging: Staging,
     transport: Arc<Transport>,
     receiver: BulkReceiver,
     pub sender: BulkSender,

@@ -31,7 +31,7 @@ use super::runtimes::{ChannelRuntimes, within};
 use super::shared::{Published, Shared};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
-use super::{addresses, administrators, calls, channels, disk, inbound, own_files, upkeep, worker};
+use super::{addresses, administrators, calls, channels, disk, inbound, own_files, status, upkeep, worker};
 use crate::bulk::Transport;
 use crate::meters::{Milestone, Requests, Timeline};
 use ratoon_core::admin::{self, CertificateCache};
@@ -346,9 +346,11 @@ impl Node {
             bulk,
             channels: Default::default(),
             snapshots,
+            seen_transfers: Default::default(),
             failures,
             runtime: tokio::runtime::Handle::current(),
         });
+        shared.jobs.join.lock().restore(shared.snapshots.staging.pack_counters());
         let mut node = Node::without_threads(&shared, failures_receiver);
         node.start_threads(&shared, disk, core, inbox_receiver, runtimes)?;
         node.start_tasks(&shared, inbound_receiver, runtimes);
@@ -518,6 +520,8 @@ impl Node {
         until_stopped(Box::pin(channels::watch(shared.clone())));
         until_stopped(Box::pin(upkeep::flush_deletions(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_seeds(shared.clone())));
+        until_stopped(Box::pin(upkeep::keep_pack_counters(shared.clone())));
+        until_stopped(Box::pin(status::follow_transfers(shared.clone())));
         let host = self.handle().host();
         let jobs = host.spawn(Priority::Normal, jobs::supervise(host.clone()).map(Ok));
         // It ends only together with the node.

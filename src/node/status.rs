@@ -16,6 +16,8 @@ use ratoon_core::state::{files, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role};
 
+/// How often each node asks the receivers of transfers for their progress.
+const TRANSFER_POLL: Duration = Duration::from_secs(2);
 /// Polling interval while the entry that requests a digest is being replicated to this node.
 const DIGEST_POLL: Duration = Duration::from_millis(20);
 /// Number of polls before the digest fails, after 30 s in total.
@@ -173,7 +175,9 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
             .iter()
             .map(|node| async move { (node, calls::status_of(shared, node.id).await) });
         for (node, answer) in join_all(answers).await {
-            statuses.push(answer.unwrap_or_else(|_| unreachable_status(node, &published)));
+            let mut status = answer.unwrap_or_else(|_| unreachable_status(node, &published));
+            shared.seen_transfers.lock().complete(shared.clock.now(), &mut status);
+            statuses.push(status);
         }
         fill_matched(shared, &published, &mut statuses).await;
         fill_awaited_packs(&others, &mut statuses);
@@ -186,6 +190,23 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
         ..Default::default()
     };
     v1::StatusResponse { conditions: ratoon_core::conditions::of_cluster(&status), ..status }
+}
+
+/// Remembers the progress of other nodes, so that `cluster` can show it when they stop answering.
+pub(super) async fn follow_transfers(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(TRANSFER_POLL).await;
+        let Some((_, db)) = shared.live.current() else { continue };
+        // The status shows the damage if the state cannot be read.
+        let pins = read::pins(&*db.view()).unwrap_or_default();
+        drop(db);
+        let mut receivers = shared.seen_transfers.lock().receivers(&shared.nodes.borrow(), &pins);
+        receivers.retain(|node| *node != shared.id());
+        let answers = join_all(receivers.into_iter().map(|node| calls::status_of(&shared, node)));
+        for mut status in answers.await.into_iter().flatten() {
+            shared.seen_transfers.lock().complete(shared.clock.now(), &mut status);
+        }
+    }
 }
 
 /// Sets the matched index of each node. Only the leader knows its followers' progress; any other

@@ -9,6 +9,7 @@ use ratoon_core::replica::{SeedKeeper, Task};
 use super::shared::Shared;
 
 const SEEDS_CHECK_EVERY: Duration = Duration::from_secs(1);
+const PACK_COUNTERS_EVERY: Duration = Duration::from_secs(1);
 
 /// Flushes deletions that stay in memory because too little is written to trigger a flush.
 pub(super) async fn flush_deletions(shared: Arc<Shared>) {
@@ -37,5 +38,24 @@ pub(super) async fn keep_seeds(shared: Arc<Shared>) {
             }
         }
         let _or_due = tokio::time::timeout(SEEDS_CHECK_EVERY, changes.changed()).await;
+    }
+}
+
+/// Saves the counters of a join while it fetches packs.
+pub(super) async fn keep_pack_counters(shared: Arc<Shared>) {
+    let mut saved = None;
+    loop {
+        tokio::time::sleep(PACK_COUNTERS_EVERY).await;
+        let counters = shared.jobs.join.lock().counters();
+        if counters != saved
+            && let Some(counters) = counters
+        {
+            let staging = shared.snapshots.staging.clone();
+            let saving = tokio::task::spawn_blocking(move || staging.save_pack_counters(&counters));
+            // It is repeated after a failure, such as a full disk.
+            if let Ok(Ok(())) = saving.await {
+                saved = Some(counters);
+            }
+        }
     }
 }

@@ -183,6 +183,14 @@ pub fn decode_last_status(bytes: &[u8]) -> Result<TransferStatus, RecordError> {
     })
 }
 
+pub fn encode_counters(counters: &PullCounters) -> Bytes {
+    frame(&counters_to_disk(counters))
+}
+
+pub fn decode_counters(bytes: &[u8]) -> Result<PullCounters, RecordError> {
+    unframe(bytes).map(|disk| counters_from_disk(&disk))
+}
+
 pub(super) fn frame<T: Encode>(value: &T) -> Bytes {
     let payload = bincode::encode_to_vec(value, bincode::config::standard())
         .expect("plain structs always encode");

@@ -1,19 +1,25 @@
 //! The progress of a join. A new node fetches the packs of files after its snapshot, and they may be far
 //! larger. So its transfer counts both, from the start.
+//!
+//! A pack counts as done when it is stored, so the progress does not fall after a kill. What had arrived of the
+//! others counts as re-sent then. The other nodes remember the progress, and show it while the node is away.
+
+use std::collections::BTreeMap;
 
 use crate::kv::View;
-use crate::proto::v1::Transfer;
+use crate::proto::v1::{NodeStatus, Transfer};
 use crate::state::{StateError, files, read};
 use crate::transfer::RateMeter;
-use crate::types::NodeId;
-use crate::types::{Now, TransferState};
+use crate::types::{Node, NodeId, Now, Pin, PullCounters, ShownDuration, TransferState};
 
-/// The packs that this node has fetched to join, since it started.
+/// The packs that this node has fetched to join.
 #[derive(Debug, Default)]
 pub struct PackProgress {
     phase: Phase,
     total_bytes: u64,
     done_bytes: u64,
+    /// Only `received`, `resent`, `resumes` and `resumed_from`; over all starts of the node.
+    counters: PullCounters,
     rate: RateMeter,
     /// Why the last attempt to fetch packs has failed; empty once bytes arrive again.
     stall_reason: String,
@@ -31,6 +37,16 @@ enum Phase {
 }
 
 impl PackProgress {
+    /// Continues with the counters of an earlier start. Call it before `update`.
+    pub fn restore(&mut self, counters: PullCounters) {
+        self.counters = counters;
+    }
+
+    /// What to save for `restore`; None unless packs are being fetched.
+    pub fn counters(&self) -> Option<PullCounters> {
+        (self.phase == Phase::Fetching).then_some(self.counters)
+    }
+
     /// Follows the state of this node.
     pub fn update(&mut self, view: &dyn View, node: NodeId, now: Now) -> Result<(), StateError> {
         let is_joining = read::nodes(view)?.iter().any(|own| own.id == node && own.lacks_packs);
@@ -53,9 +69,15 @@ impl PackProgress {
 
     /// `held_bytes`: what the node has fetched before it started.
     fn begin(&mut self, held_bytes: u64) {
-        if !self.has_begun() {
-            self.phase = Phase::Fetching;
-            self.done_bytes = held_bytes;
+        self.phase = Phase::Fetching;
+        self.done_bytes = held_bytes;
+        let counters = &mut self.counters;
+        // The counters are saved only now and then.
+        counters.received = counters.received.max(held_bytes + counters.resent);
+        if counters.received > 0 {
+            counters.resumes += 1;
+            counters.resumed_from = held_bytes;
+            counters.resent = counters.received - held_bytes;
         }
     }
 
@@ -72,9 +94,15 @@ impl PackProgress {
 
     pub fn handle_received(&mut self, now: Now, bytes: u64) {
         if self.phase == Phase::Fetching {
-            self.done_bytes += bytes;
+            self.counters.received += bytes;
             self.rate.add(now.monotonic_ms, bytes);
             self.stall_reason.clear();
+        }
+    }
+
+    pub fn handle_stored(&mut self, pack_bytes: u64) {
+        if self.phase == Phase::Fetching {
+            self.done_bytes += pack_bytes;
         }
     }
 
@@ -91,7 +119,7 @@ impl PackProgress {
             Phase::Fetching => {
                 "FetchingPacks".clone_into(&mut transfer.state);
                 transfer.finished_unix_ms = 0;
-                // Received bytes include the indexes of the packs.
+                // Packs may have been deleted since they were fetched.
                 transfer.done_bytes += self.done_bytes.min(self.total_bytes);
                 transfer.bytes_per_second = self.rate.bytes_per_second(now.monotonic_ms);
                 transfer.stall_reason.clone_from(&self.stall_reason);
@@ -103,7 +131,13 @@ impl PackProgress {
             // A later snapshot is no part of the join.
             Phase::Finished { .. } | Phase::NotBegun => return,
         }
-        transfer.received_bytes += self.done_bytes;
+        let PullCounters { received, resent, resumes, resumed_from, .. } = self.counters;
+        transfer.received_bytes += received;
+        transfer.resent_bytes += resent;
+        transfer.resumes += resumes;
+        if resumes > 0 {
+            transfer.resumed_from_bytes = transfer.total_bytes + resumed_from;
+        }
         add_awaited_packs(transfer, self.total_bytes);
     }
 }
@@ -114,6 +148,47 @@ pub fn add_awaited_packs(transfer: &mut Transfer, pack_bytes: u64) {
     transfer.total_bytes = transfer.total_bytes.saturating_add(pack_bytes);
     let left = transfer.total_bytes.saturating_sub(transfer.done_bytes);
     transfer.eta_ms = left.saturating_mul(1000).checked_div(transfer.bytes_per_second).unwrap_or(0);
+}
+
+/// The unfinished transfers of other nodes, as they last reported them.
+#[derive(Debug, Default)]
+pub struct SeenTransfers {
+    /// By the id of the receiver; with the time of the report, by the monotonic clock.
+    reports: BTreeMap<u64, (u64, Vec<Transfer>)>,
+}
+
+impl SeenTransfers {
+    /// The nodes whose status is needed now. Forgets nodes that were removed.
+    pub fn receivers(&mut self, nodes: &[Node], pins: &[Pin]) -> Vec<NodeId> {
+        self.reports.retain(|id, _| nodes.iter().any(|node| node.id.0 == *id));
+        let is_receiver = |node: &&Node| {
+            let is_pinned = pins.iter().any(|pin| pin.receiver == node.id);
+            node.lacks_packs || is_pinned || self.reports.contains_key(&node.id.0)
+        };
+        nodes.iter().filter(is_receiver).map(|node| node.id).collect()
+    }
+
+    /// Remembers the transfers of a node that has answered, or fills in those of one that has not.
+    pub fn complete(&mut self, now: Now, status: &mut NodeStatus) {
+        if status.reachable {
+            let mut unfinished = status.transfers.clone();
+            unfinished.retain(|transfer| transfer.finished_unix_ms == 0);
+            if unfinished.is_empty() {
+                self.reports.remove(&status.id);
+            } else {
+                self.reports.insert(status.id, (now.monotonic_ms, unfinished));
+            }
+        } else if let Some((seen_ms, transfers)) = self.reports.get(&status.id) {
+            let age = ShownDuration(now.monotonic_ms.saturating_sub(*seen_ms) / 1_000 * 1_000);
+            status.transfers = transfers.clone();
+            for transfer in &mut status.transfers {
+                transfer.bytes_per_second = 0;
+                transfer.eta_ms = 0;
+                transfer.stall_reason =
+                    format!("node {} does not answer; it reported this {age} ago", status.id);
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -143,6 +218,7 @@ mod tests {
         progress.begin(1_000);
         progress.handle_state(at(1_000), 9_000, true);
         progress.handle_received(at(1_000), 2_000);
+        progress.handle_stored(2_000);
         progress
     }
 
@@ -158,6 +234,56 @@ mod tests {
         assert_eq!((transfer.state.as_str(), transfer.finished_unix_ms), ("Installed", 1_500));
         assert_eq!((transfer.done_bytes, transfer.total_bytes), (9_100, 9_100));
         assert_eq!(shown(&progress, 1_600).total_bytes, 100, "a later snapshot has no packs");
+    }
+
+    #[test]
+    fn a_kill_does_not_lower_the_progress_and_what_it_has_wasted_is_counted() {
+        let mut progress = PackProgress::default();
+        progress.begin(0);
+        let mut held_bytes = 0;
+        for kills in 1..=2 {
+            progress.handle_state(at(1_000), 9_000, true);
+            progress.handle_received(at(1_000), 2_500);
+            progress.handle_stored(2_000);
+            held_bytes += 2_000;
+            let before = shown(&progress, 1);
+            let saved = progress.counters().expect("it is fetching");
+            progress = PackProgress::default();
+            progress.restore(saved);
+            progress.begin(held_bytes);
+            progress.handle_state(at(1_000), 9_000, true);
+            let after = shown(&progress, 1);
+            assert_eq!(after.done_bytes, before.done_bytes);
+            assert_eq!(after.resumed_from_bytes, before.done_bytes);
+            assert_eq!(after.received_bytes, before.received_bytes);
+            assert_eq!((after.resumes, after.resent_bytes), (kills, kills * 500));
+        }
+    }
+
+    #[test]
+    fn the_transfer_of_a_silent_node_is_shown_until_it_has_ended_or_the_node_is_removed() {
+        let transfer = Transfer { done_bytes: 7, bytes_per_second: 9, ..Transfer::default() };
+        let answer = |transfer| NodeStatus {
+            id: 4,
+            reachable: true,
+            transfers: vec![transfer],
+            ..NodeStatus::default()
+        };
+        let during_silence = |seen: &mut SeenTransfers| {
+            let mut status = NodeStatus { id: 4, ..NodeStatus::default() };
+            seen.complete(at(9_400), &mut status);
+            status.transfers
+        };
+        let mut seen = SeenTransfers::default();
+        seen.complete(at(1_000), &mut answer(transfer.clone()));
+        let shown = during_silence(&mut seen).remove(0);
+        assert_eq!((shown.done_bytes, shown.bytes_per_second), (7, 0));
+        assert_eq!(shown.stall_reason, "node 4 does not answer; it reported this 8s ago");
+        seen.complete(at(2_000), &mut answer(Transfer { finished_unix_ms: 1, ..transfer.clone() }));
+        assert_eq!(during_silence(&mut seen), []);
+        seen.complete(at(3_000), &mut answer(transfer));
+        assert_eq!(seen.receivers(&[], &[]), []);
+        assert_eq!(during_silence(&mut seen), []);
     }
 
     #[test]

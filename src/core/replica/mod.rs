@@ -41,7 +41,7 @@ pub use disk_use::{DiskUse, admit_pack, admit_rebuild};
 pub use dispatcher::{Dispatcher, Runtime};
 pub use duplicates::{Claim, ClaimVerdict, ProcessId, duplicate_refused, judge_claims};
 pub use flushes::flush;
-pub use join_progress::{PackProgress, add_awaited_packs};
+pub use join_progress::{PackProgress, SeenTransfers, add_awaited_packs};
 pub use live::{Live, LiveState, Prepared, not_ready, shutting_down};
 pub use load::{Collected, LoadMeter};
 pub use log_writer::{LogJob, LogOutput, LogWriter};

@@ -27,7 +27,7 @@ use super::inspect::remove_if_there;
 use crate::free_bytes;
 use ratoon_core::codec::manifest::decode_manifest;
 use ratoon_core::codec::pull_record::{
-    decode_last_status, decode_pull_record, encode_last_status, encode_pull_record,
+    decode_counters, decode_last_status, decode_pull_record, encode_counters, encode_last_status, encode_pull_record,
 };
 use ratoon_core::fault::{self, Point};
 use ratoon_core::limits::{
@@ -37,11 +37,12 @@ use ratoon_core::limits::{
 use ratoon_core::manifest::Manifest;
 use ratoon_core::snapshots::StoreError;
 use ratoon_core::transfer::receiver::StagedSnapshot;
-use ratoon_core::types::{Digest, PullRecord, SnapshotId, TransferStatus};
+use ratoon_core::types::{Digest, PullCounters, PullRecord, SnapshotId, TransferStatus};
 
 pub(super) const PARTIAL_DIRECTORY: &str = "partial";
 const RECORD_FILE: &str = "record";
 const STATUS_FILE: &str = "last-status";
+const PACK_COUNTERS_FILE: &str = "pack-counters";
 /// Free space is checked again after this many written bytes.
 const SPACE_CHECK_BYTES: u64 = 16 * MIB as u64;
 const CACHED_BYTES_MAX_DEFAULT: u64 = 1024 * MIB as u64;
@@ -141,6 +142,18 @@ impl Staging {
         write_atomically(&self.root.join(STATUS_FILE), &content, Point::StagingStatusStaged)?;
         fault::point(Point::StagingStatusWritten);
         Ok(())
+    }
+
+    /// Those of the packs that a new node fetches after its snapshot. They are only shown, so an unreadable file
+    /// counts as none.
+    pub fn pack_counters(&self) -> PullCounters {
+        let bytes = read_bounded(&self.root.join(PACK_COUNTERS_FILE), PULL_RECORD_BYTES_MAX as u64);
+        bytes.ok().and_then(|bytes| decode_counters(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub fn save_pack_counters(&self, counters: &PullCounters) -> Result<(), StoreError> {
+        let path = self.root.join(PACK_COUNTERS_FILE);
+        write_atomically(&path, &encode_counters(counters), Point::StagingStatusStaged)
     }
 
     /// Fails if writing this many bytes would use the disk reserve.

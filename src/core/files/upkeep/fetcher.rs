@@ -215,10 +215,10 @@ async fn fetch(packs: &Packs, id: PackId, row: PackRow) -> Fetched {
     let stored = async {
         let pack = packs.fetch(id, &row).await?;
         if row.store.is_empty() {
-            packs.put(Place::Node(packs.host.id()), &pack).await
-        } else {
-            Ok(())
+            packs.put(Place::Node(packs.host.id()), &pack).await?;
+            packs.host.jobs().join.lock().handle_stored(row.bytes);
         }
+        Ok(())
     };
     (id, stored.await)
 }
