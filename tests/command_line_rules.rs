@@ -32,7 +32,7 @@ pub const CALLING: &str = "
     backup create /b, backup schedule /b, backup list, backup prune /b, backup forget /b
     backup restore /b a c --key-file key, backup repair /b --key-file key, file damaged
     token create, token list, token revoke 0011223344556677
-    node list, node promote 2, node remove 2, node transfer-leader 2
+    node list, node promote 2, node remove 2, node transfer-leader 2, node priority 2 1
     node replace 2 --data replaced
     client create c --grant a=read, client list, client set c --grant a=read, client disable c
     client enable c, client renew d, client s3-key c, client drop c
@@ -121,7 +121,7 @@ const HARMLESS: &str = "
     upgrade status, upgrade finalize
     file stat, file list, file storage, file store, file damaged, backup repair
     backup key, backup list, backup verify, backup forget, token create, token list, token revoke
-    node list, node promote, node replace, node transfer-leader
+    node list, node promote, node replace, node transfer-leader, node priority
     client create, client list, client set, client disable, client enable, client renew
     client s3-key, client drop, client token create, client token list, client token revoke
     namespace create, namespace list, namespace quota, namespace protect, namespace unprotect

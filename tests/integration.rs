@@ -30,6 +30,7 @@ mod merges;
 mod multiplexing;
 mod names;
 mod proxy;
+mod ranges;
 mod replacement;
 mod replication;
 mod resume;

@@ -3,6 +3,8 @@
 use crate::cluster::{Cluster, tree};
 
 const MIB: u64 = 1 << 20;
+/// On a slow link, a node would change to key ranges; see `ranges.rs`.
+const FILES: &str = "snapshot.method=files";
 
 #[test]
 #[ignore = "slow: make test-all"]
@@ -12,7 +14,7 @@ fn a_node_that_is_killed_during_a_join_resumes_its_transfer() {
     tree::add_real_files(&input);
     cluster.import(&input, "lab/files");
 
-    let fourth = cluster.join(&["bulk.bytes_per_second_max=8388608"]);
+    let fourth = cluster.join(&[FILES, "bulk.bytes_per_second_max=8388608"]);
     cluster.wait_until_pulling(fourth, 12 * MIB);
     cluster.kill(fourth);
     cluster.start(fourth);
@@ -37,7 +39,7 @@ fn a_transfer_continues_when_the_leader_changes() {
     let input = tree::create_random(cluster.directory(), 24 * MIB, "leader");
     cluster.import(&input, "lab/files");
 
-    let fourth = cluster.join(&["bulk.bytes_per_second_max=6291456"]);
+    let fourth = cluster.join(&[FILES, "bulk.bytes_per_second_max=6291456"]);
     let before = cluster.wait_until_pulling(fourth, 4 * MIB);
     let old = cluster.leader();
     let next = old % 3 + 1;
@@ -64,7 +66,7 @@ fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
     let leader = cluster.node(1).id.to_string();
     cluster.ok(&["transfer", "limit", "16MiB", "--node", &leader]);
 
-    let third = cluster.join(&[]);
+    let third = cluster.join(&[FILES]);
     let done = cluster.wait_until_installed(third);
     let log = cluster.node(third).log_since_start();
     let (_, rest) = log.split_once("bytes_from_helpers").expect("the node logs the pull");

@@ -59,6 +59,7 @@ impl Store {
                 addresses: Addresses::default(),
                 learner: false,
                 lacks_packs: false,
+                priority: 0,
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: BEGIN_UNIX_MS,

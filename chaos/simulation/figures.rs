@@ -152,6 +152,15 @@ figures! {
     Rare pulls_overtaken "pulls overtaken by the log",
     /// Snapshots sent with their MsgSnapshot.
     Rare snapshots_embedded "snapshots embedded",
+    /// States that were built from key ranges.
+    Rare range_snapshots "snapshots by key ranges",
+    /// Of those: with rows from more than one member.
+    Rare ranges_from_several "ranges from several members",
+    /// Of those: after a stall or a restart.
+    Rare ranges_resumed "pulls of ranges resumed",
+    /// Of those: instead of a slow pull of files.
+    Rare files_replaced "slow files replaced by ranges",
+    Rare ranges_given_up "ranges given up for files",
     /// Pulls that failed.
     Rare pulls_failed "pulls failed",
     /// Parts copied from elsewhere on the receiver's disk.

@@ -6,6 +6,7 @@
 
 use ratoon_core::host::{FileOptions, LinkOptions, PackSizes};
 use ratoon_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
+use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::snapshots::PinPolicy;
 use ratoon_core::state::StepSizes;
 
@@ -46,6 +47,7 @@ pub struct Settings {
     pub builds_together: bool,
     pub chunk_bytes: u32,
     pub transfer: TransferSettings,
+    pub ranges: RangeOptions,
     pub disk: DiskSettings,
     /// Step sizes of garbage collection.
     pub collect: StepSizes,
@@ -252,6 +254,7 @@ impl Settings {
                 2 << 20,
                 CHUNK_BYTES_MAX,
             ]),
+            ranges: draw_ranges(&mut r.clone().fork()),
             transfer: TransferSettings::draw(r),
             network: NetworkSettings::draw(r),
             disk: DiskSettings::draw(r),
@@ -309,6 +312,21 @@ impl Settings {
         self.election_ticks = self.election_ticks.max(12);
         self.request_timeout_ms = self.request_timeout_ms.max(60 * self.tick_ms);
         self.load.patience_ms = self.load.patience_ms.max(2 * self.request_timeout_ms);
+    }
+}
+
+fn draw_ranges(random: &mut Random) -> RangeOptions {
+    RangeOptions {
+        method: *random.pick(&[
+            Some(Method::Files),
+            Some(Method::Files),
+            None,
+            None,
+            Some(Method::Ranges),
+        ]),
+        snapshot_bytes_min: 0,
+        range_bytes: random.magnitude(500, 50_000),
+        ..RangeOptions::default()
     }
 }
 

@@ -377,6 +377,8 @@ pub const MANIFEST_PARTS_MAX: usize = 200_000;
 pub const MANIFEST_BYTES_MAX: usize = 64 * MIB;
 /// Size of an encoded SnapshotReference, which is the data of a MsgSnapshot.
 pub const SNAPSHOT_REFERENCE_BYTES_MAX: usize = 4 * KIB;
+/// The priority of a node for the leadership is at most this far from 0.
+pub const PRIORITY_MAX: u32 = 100;
 /// Parallel streams of one pull.
 pub const PULL_STREAMS_DEFAULT: usize = 4;
 pub const PULL_STREAMS_MAX: usize = 16;
@@ -458,7 +460,7 @@ pub const COMPACTION_BYTES_MAX: u64 = GIB as u64;
 
 pub const RAFT_FRAME_BYTES_MAX: usize = 16 * MIB;
 pub const CALL_FRAME_BYTES_MAX: usize = ENTRY_BYTES_MAX + MIB;
-pub const BULK_FRAME_BYTES_MAX: usize = 64 * KIB;
+pub const BULK_FRAME_BYTES_MAX: usize = 256 * KIB;
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * MIB;
 /// Fields of an API message. Each list item counts, because even an empty one, which is encoded in
 /// two bytes, takes up to two hundred in memory.

@@ -343,6 +343,7 @@ mod tests {
         "node replace --data d",
         "node replace 4 --data d --advertise-raft h:1",
         "node transfer-leader 2",
+        "node priority 3 -1",
         "client create shop --grant prod=write --grant operate --output f",
         "client list",
         "audit --since 1d --stale",

@@ -1,4 +1,4 @@
-//! `node list|promote|remove|replace|transfer-leader`.
+//! `node list|promote|remove|replace|transfer-leader|priority`.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,24 @@ pub enum Verb {
     Replace(Box<ReplaceArguments>),
     /// Transfer leadership to a voter.
     TransferLeader(Target),
+    /// Prefer a node as the leader, or keep it from leading.
+    #[command(after_help = PRIORITY_EXAMPLES)]
+    Priority {
+        #[command(flatten)]
+        target: Target,
+        /// From -100 to 100. Nodes begin with 0.
+        #[arg(allow_negative_numbers = true)]
+        priority: i32,
+    },
 }
+
+const PRIORITY_EXAMPLES: &str = "\
+A leader hands over to a voter with a higher priority, once that has been fit to lead for ten seconds.
+Any voter still leads while no better one can.
+
+Examples:
+  ratoon node priority 3 -1        node 3 is behind a slow link
+  ratoon node priority 1 10        node 1 is next to the application";
 
 #[derive(Debug, Args)]
 pub struct Target {
@@ -85,6 +102,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             output.result(document, &format!("node {node} has left the cluster"))
         }
         Verb::Replace(arguments) => context.run(NodeCommand::Replace(*arguments)).await,
+        Verb::Priority { target: Target { node }, priority } => {
+            let index = client.set_priority(node, priority).await?;
+            let document = json!({"node": node.0, "priority": priority, "index": index});
+            output.result(document, &format!("node {node} has the priority {priority}"))
+        }
         Verb::TransferLeader(Target { node }) => {
             let leader = client.transfer_leader(node).await?;
             output.result(json!({"leader": leader.0}), &format!("node {leader} leads"))
@@ -115,7 +137,8 @@ fn nodes_text(nodes: &[v1::Node]) -> String {
             addresses.api,
             addresses.raft,
             addresses.bulk,
+            node.priority.to_string(),
         ]
     });
-    text::table(&["NODE", "ROLE", "API", "RAFT", "BULK"], &[0], rows.collect())
+    text::table(&["NODE", "ROLE", "API", "RAFT", "BULK", "PRIORITY"], &[0, 5], rows.collect())
 }

@@ -131,6 +131,14 @@ fn transfer_text(transfer: &v1::Transfer) -> String {
         format!("          {}", moving.join(", ")),
         format!("          {waste}"),
     ];
+    if !transfer.reason.is_empty() {
+        let sources: Vec<_> = transfer.sources.iter().map(u64::to_string).collect();
+        let from = match sources.len() {
+            0 | 1 => String::new(),
+            _ => format!(" from nodes {}", sources.join(", ")),
+        };
+        lines.push(format!("          as {}{from}: {}", transfer.method, transfer.reason));
+    }
     if transfer.pack_bytes > 0 {
         let snapshot = text::size(transfer.total_bytes.saturating_sub(transfer.pack_bytes));
         let packs = text::size(transfer.pack_bytes);

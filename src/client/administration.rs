@@ -214,6 +214,15 @@ impl Client {
         Ok(NodeId(self.call(Kind::Once, request, rpc::cluster::transfer_leader).await?.leader))
     }
 
+    /// Sets the priority of a node for the leadership, from -100 to 100; nodes begin with 0. A leader hands over
+    /// to a voter with a higher one. Returns the log index.
+    ///
+    /// Fails with `node_not_found`, and with `incompatible` below feature level 3.
+    pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<Index, Failure> {
+        let request = v1::SetPriorityRequest { id: node.0, priority };
+        Ok(self.call_in_order(Kind::Session, request, rpc::cluster::set_priority).await?.index)
+    }
+
     /// Confirms that the clock of the cluster is right, after it went ahead by a large step. Until
     /// then, nothing expires because of that step. Without such a step, this changes nothing.
     pub async fn confirm_clock(&self) -> Result<v1::ConfirmClockResponse, Failure> {

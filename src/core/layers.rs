@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "recovery",
     "files",
     "integrity",
+    "ranges",
     "backup",
     "links",
     "jobs",

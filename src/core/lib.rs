@@ -24,6 +24,7 @@ mod messages;
 pub mod pack;
 pub mod proto;
 pub mod raft;
+pub mod ranges;
 pub mod recovery;
 pub mod replica;
 pub mod snapshots;

@@ -141,6 +141,7 @@ const CLUSTER: &[Row] = &[
     ("PromoteNode", Administrator, Administration),
     ("RemoveNode", Administrator, Administration),
     ("TransferLeader", Operator, Administration),
+    ("SetPriority", Administrator, Administration),
     ("Digest", Operator, Nothing),
     ("StartScrub", Operator, Administration),
     ("TrustNode", Administrator, Administration),
@@ -362,7 +363,7 @@ mod tests {
         // `tests/cancellation/order.rs` tries each.
         let by_header = "ConfirmClock CreateAccessToken CreateClient CreateS3Key CreateToken \
             DropClient RevokeAccessToken RevokeToken RotateAuthority SetBackup SetFileStore \
-            SetSlot UpdateClient";
+            SetPriority SetSlot UpdateClient";
         let not_replicated = "AnnounceTakeOver CancelTransfer CompactLog CreateSnapshot \
             LimitTransfers TransferLeader TrustNode";
         let undoes_no_later_write = "FinalizeUpgrade Join OpenSession PromoteNode PutChunks \

@@ -62,7 +62,10 @@ impl Handle {
         if matches!(call.kind, Some(CallKind::Chain(_) | CallKind::Release(_))) {
             return integrity::answer(&host, call).await;
         }
-        self.host().spawn(Priority::Low, async move { integrity::answer(&host, call).await }).await
+        // A joining node waits for it, and it reads only a few rows.
+        let is_opening = call.kind == Some(CallKind::Open(false));
+        let priority = if is_opening { Priority::Normal } else { Priority::Low };
+        self.host().spawn(priority, async move { integrity::answer(&host, call).await }).await
     }
 
     /// See `integrity::end_dispute`.

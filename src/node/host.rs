@@ -5,18 +5,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use prost::Message;
+use ratoon_core::codec::bulk::BulkFile;
 use ratoon_core::host::{
     BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Route,
 };
 use ratoon_core::integrity::{CallKind, ScrubAnswer, ScrubCall};
+use ratoon_core::limits::BULK_CONTENT_BYTES_MAX;
 use ratoon_core::objects::Objects;
-use ratoon_core::proto::internal::v1::RowsRequest;
+use ratoon_core::proto::internal::v1::{RangeAnswer, RangeCall, RowsRequest};
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::LiveState;
 use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
 use ratoon_core::replica::timing::scrub_call_ms_max;
-use ratoon_core::types::{CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role};
+use ratoon_core::transfer::receiver;
+use ratoon_core::types::{
+    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
+};
 use slog::Logger;
 
 use super::packs::NodePacks;
@@ -116,6 +122,10 @@ impl Host for Handle {
         self.shared.inbox.report(input);
     }
 
+    fn tell_receiver(&self, input: receiver::Input) {
+        self.shared.snapshots.tell_receiver(input);
+    }
+
     async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
         calls::ask_core(&self.shared, request, route == Route::OnlyThisNode).await
     }
@@ -146,6 +156,19 @@ impl Host for Handle {
         }
         let limit = Duration::from_millis(scrub_call_ms_max(&call));
         scrub_answer(calls::call(&self.shared, node, encode_scrub(call), limit).await?)
+    }
+
+    async fn read_ranges(
+        &self,
+        node: NodeId,
+        call: &RangeCall,
+        on_arrival: &(dyn Fn(usize) + Sync),
+    ) -> Result<RangeAnswer, Failure> {
+        let file = BulkFile::RangeAnswer(call.encode_to_vec().into());
+        let whole = 0..BULK_CONTENT_BYTES_MAX as u64;
+        let content = self.shared.bulk.read(node, file, whole, on_arrival).await?;
+        let answer = content.and_then(|content| RangeAnswer::decode(content).ok());
+        answer.ok_or_else(|| Failure::new(Code::Unavailable, "its answer has arrived damaged"))
     }
 
     fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {

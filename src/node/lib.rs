@@ -29,6 +29,7 @@ mod peers;
 mod pending;
 mod process;
 mod raft_thread;
+mod range_staging;
 mod remote;
 mod runner;
 mod runtimes;

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::{Handle, spawn};
 use crate::bulk::Holder;
@@ -12,7 +13,8 @@ use ratoon_core::files::{Pack, PackId};
 use ratoon_core::integrity::{CallKind, ScrubCall};
 use ratoon_core::limits::BULK_CONTENT_BYTES_MAX;
 use ratoon_core::objects::{Listing, Objects, PutMode};
-use ratoon_core::proto::internal::v1::{RowsRequest, peer_response};
+use ratoon_core::proto::internal::v1::{RangeCall, RowsRequest, peer_response};
+use ratoon_core::ranges;
 use ratoon_core::replica::admit_pack;
 use ratoon_core::replica::calls::encode_response;
 use ratoon_core::types::{Code, Failure, NodeId};
@@ -114,6 +116,13 @@ impl Holder for Handle {
             (crc32c::crc32c(&bytes) == crc).then(|| bytes.into())
         });
         reading.await.ok()?
+    }
+
+    async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure> {
+        let call = RangeCall::decode(call)
+            .map_err(|error| Failure::new(Code::InvalidArgument, error.to_string()))?;
+        let live = self.shared.live.clone();
+        spawn(async move { Ok(ranges::answer(&*live, &call)?.encode_to_vec().into()) }).await
     }
 
     async fn read_rows(&self, request: RowsRequest) -> Bytes {

@@ -13,7 +13,7 @@ use ratoon_core::raft::LogStore;
 use ratoon_core::replica::admit_rebuild;
 use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
 use ratoon_core::snapshots::SnapshotStore;
-use ratoon_core::storage::{Generations, StateStorage, StorageError};
+use ratoon_core::storage::{Generations, RangeStaging, StateStorage, StorageError};
 use ratoon_core::types::{Failure, Index};
 
 use super::Handle;
@@ -80,6 +80,10 @@ impl Disk for Handle {
 
     fn snapshots(&self) -> &dyn SnapshotStore {
         self.shared.snapshots.store()
+    }
+
+    fn range_staging(&self) -> &dyn RangeStaging {
+        self
     }
 
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {

@@ -28,7 +28,7 @@ use ratoon_core::limits::BULK_RATE_MIN;
 use ratoon_core::manifest::Manifest;
 use ratoon_core::proto::internal::v1::Envelope;
 use ratoon_core::proto::v1;
-use ratoon_core::raft::{Input, Offer};
+use ratoon_core::raft::{self, Input, Offer};
 use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
 use ratoon_core::replica::{self, Live, PrepareError};
 use ratoon_core::state::{State, StateError};
@@ -66,6 +66,7 @@ pub(super) struct Snapshots {
     options: Options,
     logger: Logger,
     pub replica: Arc<replica::Snapshots<NodeStorage, DiskSnapshotStore>>,
+    live: Arc<Live<StateDb>>,
     store: Arc<DiskSnapshotStore>,
     pub staging: Staging,
     transport: Arc<Transport>,
@@ -140,6 +141,7 @@ impl Snapshots {
             verifications: Runner::new(),
             logger: logger.clone(),
             replica,
+            live: live.clone(),
             store,
             staging,
             transport: transport.clone(),
@@ -245,6 +247,10 @@ impl Snapshots {
         self.lock().durable.remove(&id);
     }
 
+    pub fn tell_receiver(&self, input: receiver::Input) {
+        self.log_if_dropped(self.receiver.send(input));
+    }
+
     fn log_if_dropped(&self, sent: bool) {
         if !sent {
             slog::warn!(self.logger, "dropped a message: the receiver's queue is full");
@@ -254,11 +260,13 @@ impl Snapshots {
     /// Whether a pull is in progress.
     pub fn is_pulling(&self) -> bool {
         self.receiver.status().is_some_and(|status| status.finished_unix_ms == 0)
+            || self.live.transfer.is_pulling_ranges()
     }
 
     /// The pull in progress, or the last one.
     pub fn transfers(&self) -> Vec<v1::Transfer> {
-        self.receiver.status().iter().map(transfer_to_proto).collect()
+        let files = self.receiver.status().as_ref().map(transfer_to_proto);
+        self.live.transfer.shown(files).into_iter().collect()
     }
 
     /// All stored snapshots, newest first.
@@ -300,6 +308,9 @@ impl Snapshots {
 
     /// Cancels the pull in progress.
     pub fn cancel(&self) -> Result<(), Failure> {
+        if self.live.transfer.cancel() {
+            return Ok(());
+        }
         let running = self.receiver.status().is_some_and(|status| !status.state.is_final());
         if !running {
             return Err(Failure::new(
@@ -346,6 +357,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             }
         };
         let Some(event) = event else { return };
+        shared.live.transfer.note_files(&event);
         match event {
             Event::Durable { id, manifest } => snapshots.durable(&shared, id, manifest),
             event => {
@@ -421,25 +433,36 @@ fn build_in(
 /// Links a durable snapshot into the next generation, opens and verifies it. Blocks.
 fn prepare(shared: &Shared, id: SnapshotId) -> Result<u64, PrepareError> {
     let snapshots = &shared.snapshots;
+    let local = |error: &dyn std::fmt::Display| PrepareError::Local(error.to_string());
+    if let Some((meta, staged)) = shared.live.transfer.durable(id) {
+        return snapshots.replica.prepare(&meta, |generation| {
+            staged.copy_to_generation(generation).map_err(|e| local(&e))?;
+            open_generation(shared, generation)
+        });
+    }
     let known = snapshots.lock().durable.get(&id).cloned();
     let (manifest, parts) =
         known.ok_or_else(|| PrepareError::Unusable("its parts are not known".to_owned()))?;
-    snapshots.replica.prepare(id, &manifest, |generation| {
-        let local = |error: &dyn std::fmt::Display| PrepareError::Local(error.to_string());
+    snapshots.replica.prepare(&raft::SnapshotMeta::of(id, &manifest), |generation| {
         let directory = shared.storage.data.generation(generation);
         fault::fail(Point::PrepareBegun)
             .and_then(|()| std::fs::create_dir(&directory))
             .map_err(|e| PrepareError::Local(format!("{}: {e}", directory.display())))?;
         fault::point(Point::PrepareDirectoryMade);
         link_parts(&parts, &manifest, &directory).map_err(|e| local(&e))?;
-        let opened = StateDb::open(&directory, &shared.databases, &shared.options.storage);
-        fault::point(Point::PrepareOpened);
-        opened.map_err(|error| match error {
-            StorageError::Corrupt { .. } | StorageError::Missing { .. } => {
-                PrepareError::Unusable(error.to_string())
-            }
-            error => local(&error),
-        })
+        open_generation(shared, generation)
+    })
+}
+
+fn open_generation(shared: &Shared, generation: u64) -> Result<StateDb, PrepareError> {
+    let directory = shared.storage.data.generation(generation);
+    let opened = StateDb::open(&directory, &shared.databases, &shared.options.storage);
+    fault::point(Point::PrepareOpened);
+    opened.map_err(|error| match error {
+        StorageError::Corrupt { .. } | StorageError::Missing { .. } => {
+            PrepareError::Unusable(error.to_string())
+        }
+        error => PrepareError::Local(error.to_string()),
     })
 }
 
@@ -483,6 +506,6 @@ fn transfer_to_proto(status: &TransferStatus) -> v1::Transfer {
         started_unix_ms: status.started_unix_ms,
         finished_unix_ms: status.finished_unix_ms,
         index: status.index,
-        pack_bytes: 0,
+        ..Default::default()
     }
 }

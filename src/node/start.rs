@@ -31,7 +31,9 @@ use super::runtimes::{ChannelRuntimes, within};
 use super::shared::{Published, Shared};
 use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
-use super::{addresses, administrators, calls, channels, disk, inbound, own_files, status, upkeep, worker};
+use super::{
+    addresses, administrators, calls, channels, disk, inbound, own_files, status, upkeep, worker,
+};
 use crate::bulk::Transport;
 use crate::meters::{Milestone, Requests, Timeline};
 use ratoon_core::admin::{self, CertificateCache};
@@ -437,7 +439,11 @@ impl Node {
         let tick = Duration::from_millis(shared.options.raft.tick_ms);
         let raft = RaftThread {
             core,
-            dispatcher: Dispatcher::new(shared.snapshots.replica.clone(), shared.addresses.clone()),
+            dispatcher: Dispatcher::new(
+                shared.snapshots.replica.clone(),
+                shared.addresses.clone(),
+                shared.options.jobs.ranges,
+            ),
             runtime: ServerRuntime::new(shared.clone(), log_jobs, apply_jobs.clone()),
             clock: shared.clock,
             tick,

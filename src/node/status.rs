@@ -258,6 +258,7 @@ pub(super) fn nodes(shared: &Shared) -> Vec<v1::Node> {
             addresses: Some(node.addresses.clone()),
             role: role_to_proto(role_of(node.id, &raft_status.conf_state, raft_status.leader))
                 .into(),
+            priority: node.priority,
         })
         .collect()
 }

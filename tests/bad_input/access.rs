@@ -151,6 +151,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             TransferLeader(Operate): TransferLeaderRequest { to: 99 };
             Digest(Operate): DigestRequest::default();
             StartScrub(Operate): ScrubRequest::default();
+            SetPriority(Admin): SetPriorityRequest { id: 99, priority: 1 };
             TrustNode(Admin): TrustNodeRequest { id: 99 };
             RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
             ConfirmClock(Admin): ConfirmClockRequest::default();

@@ -129,6 +129,7 @@ fn administration() -> Vec<Method> {
         remove_node(NO_NODE);
         remove_node_by_force(NO_NODE);
         transfer_leader(NO_NODE);
+        set_priority(NO_NODE, 1);
         confirm_clock();
         finalize_upgrade();
         digest();

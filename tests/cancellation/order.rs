@@ -52,6 +52,7 @@ async fn stall_every_write(cluster: &Cluster) {
         set_slot(&(&name("default")).into(), &name("slot"), 0, 0);
         set_file_store(&name("default"), "");
         set_backup(backup.clone());
+        set_priority(ratoon_client::NodeId(1), 1);
         confirm_clock();
         rotate_authority(0);
     };

@@ -308,7 +308,7 @@ fn a_pin_that_remains_or_has_no_known_receiver_is_detected() {
     let pin = |receiver| Pin { receiver, index: 7, snapshot: None, renewed_ms: 0 };
     let address = String::new;
     let addresses = Addresses { raft: address(), bulk: address(), api: address(), version: 0 };
-    let nodes = [Node { id: TWO, addresses, learner: false, lacks_packs: false }];
+    let nodes = [Node { id: TWO, addresses, learner: false, lacks_packs: false, priority: 0 }];
     pins::check(ONE, &[pin(TWO)], &nodes).unwrap();
     pins::check(ONE, &[pin(TWO), pin(TWO)], &nodes).unwrap_err();
     pins::check(ONE, &[pin(NodeId(3))], &nodes).unwrap_err();

@@ -51,7 +51,7 @@ impl Cluster {
         let addresses = addresses(FOUNDER, 0);
         Genesis {
             cluster: self.id,
-            node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false },
+            node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false, priority: 0 },
             keyring: keys::first_keyring(),
             created_unix_ms: EPOCH_MS,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),
@@ -247,7 +247,7 @@ impl Cluster {
         let machine = self.machine(node);
         let known = if nodes.is_empty() { machine.disk.seed_nodes() } else { nodes.clone() };
         let book = Arc::new(AddressBook::new(node, addresses(node, machine.moves), &known));
-        let dispatcher = Dispatcher::new(snapshots.clone(), book.clone());
+        let dispatcher = Dispatcher::new(snapshots.clone(), book.clone(), self.settings.ranges);
         let applier = Applier::new(Arc::new(data.clone()), running.clone(), state, options);
         let process = Process {
             core,
@@ -364,8 +364,13 @@ impl Cluster {
 impl Disk {
     /// At their first addresses.
     fn seed_nodes(&self) -> Vec<Node> {
-        let node =
-            |id| Node { id, addresses: addresses(id, 0), learner: false, lacks_packs: false };
+        let node = |id| Node {
+            id,
+            addresses: addresses(id, 0),
+            learner: false,
+            lacks_packs: false,
+            priority: 0,
+        };
         self.seeds.iter().copied().map(node).collect()
     }
 

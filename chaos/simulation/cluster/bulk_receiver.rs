@@ -195,6 +195,7 @@ impl Cluster {
             }
             Event::WantsNewOffer(_) => self.figures.new_offers_wanted += 1,
         }
+        self.machine_mut(node).alive().live.transfer.note_files(&event);
         self.report(node, event.into());
         Ok(())
     }
@@ -205,6 +206,10 @@ impl Cluster {
         let mut running = Vec::new();
         for (node, machine) in &self.machines {
             let Some(process) = &machine.process else { continue };
+            let ranges = process.live.transfer.shown(None).filter(|it| it.finished_unix_ms == 0);
+            let source = ranges.map(|transfer| NodeId(transfer.source));
+            running
+                .extend(source.filter(|it| self.machines.contains_key(it)).map(|it| (*node, it)));
             let Some(status) = process.bulk.receiver.status(machine.now(now_us)) else { continue };
             let ended = status.state.is_final() || status.state == TransferState::Durable;
             if !ended && self.machines.contains_key(&status.source) {

@@ -10,6 +10,7 @@ use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_core::replica::timing::scrub_call_ms_max;
 use ratoon_core::replica::{ApplyOutput, calls};
+use ratoon_core::transfer::receiver;
 use ratoon_core::types::{self, Code, Failure, Index, NodeId, Role};
 
 use super::calls::Origin;
@@ -47,6 +48,7 @@ impl Cluster {
             collect: self.settings.collect,
             files: self.settings.files,
             links: self.settings.links,
+            ranges: self.settings.ranges,
             scrub: self.rot.as_ref().map_or(NO_SCRUBS, |rot| rot.options),
         };
         let site = self.site;
@@ -158,6 +160,11 @@ impl Cluster {
                 let _unheard = reply.send(self.node_status(node));
             }
             Effect::Report(input) => self.pass_on(node, input),
+            Effect::TellReceiver(receiver::Input::Offer(offer)) => {
+                self.figures.ranges_given_up += 1;
+                self.fetch_snapshot(node, offer)?;
+            }
+            Effect::TellReceiver(input) => self.handle_receiver(node, input)?,
             Effect::Respond(attempt, response) => self.respond(Caller::Operator, attempt, response),
             Effect::Replaced => self.end_replaced(node)?,
             Effect::Stop => self.finish_stop(node)?,

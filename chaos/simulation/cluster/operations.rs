@@ -7,9 +7,10 @@ use anyhow::{Result, ensure};
 use futures::FutureExt;
 use ratoon_core::admin::{self, Credentials, Enrollment, Issued, NewToken, Validity};
 use ratoon_core::host::{Host, Priority};
+use ratoon_core::proto::v1::SetPriorityRequest;
 use ratoon_core::types::{
     Addresses, Failure, FeatureLevels, Grants, Keyring, MembershipChange, Name, NodeId,
-    RegisteredClient,
+    RegisteredClient, Request,
 };
 
 use super::boot::FOUNDER;
@@ -48,6 +49,7 @@ pub enum Operation {
     /// The node had authenticated the guest as an administrator before the operator dropped it.
     ChangeByDroppedGuest(MembershipChange),
     Transfer(NodeId),
+    SetPriority(NodeId, i32),
     FinalizeUpgrade,
 }
 
@@ -172,6 +174,11 @@ async fn serve(
         Operation::Transfer(to) => {
             authorize(host, &operator_name()).await?;
             admin::transfer_leader(host, to).await?;
+        }
+        Operation::SetPriority(NodeId(id), priority) => {
+            let client = Some(authorize(host, &operator_name()).await?.principal());
+            let command = SetPriorityRequest { id, priority }.into();
+            host.propose(Request { session: None, client, command }).await?;
         }
         Operation::FinalizeUpgrade => {
             let client = authorize(host, &operator_name()).await?;

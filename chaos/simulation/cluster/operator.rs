@@ -70,6 +70,7 @@ enum Step {
     Remove(NodeId),
     Promote(NodeId),
     Transfer(NodeId),
+    SetPriority(NodeId, i32),
     Guest(GuestStep),
     FinalizeUpgrade,
 }
@@ -179,6 +180,9 @@ impl Cluster {
             let step = match self.random.below(4) {
                 0 if count > 2 && !self.needs_all_nodes() => Step::Remove(node),
                 1 => Step::Promote(node),
+                2 if self.random.chance(300) => {
+                    Step::SetPriority(node, *self.random.pick(&[-1, 0, 1]))
+                }
                 _ => Step::Transfer(node),
             };
             self.operator.next.push_back(step);
@@ -234,6 +238,7 @@ impl Cluster {
                 Operation::Change(operator_name(), MembershipChange::Promote(node))
             }
             Step::Transfer(node) => Operation::Transfer(node),
+            Step::SetPriority(node, priority) => Operation::SetPriority(node, priority),
             Step::FinalizeUpgrade => Operation::FinalizeUpgrade,
         })
     }
@@ -273,6 +278,7 @@ impl Cluster {
             (Step::FinalizeUpgrade, Code::Incompatible | Code::ConditionFailed) => {
                 self.figures.finalizations_refused += 1;
             }
+            (Step::SetPriority(..), Code::Incompatible | Code::NodeNotFound) => {}
             (Step::Remove(node), _) if is_impossible => {
                 // The log of some node may still contain an earlier attempt.
                 self.operator.removal_in_doubt |= !self.machine(*node).is_lost;
@@ -316,6 +322,7 @@ impl Cluster {
                 | Step::CreateToken { .. }
                 | Step::Promote(_)
                 | Step::Transfer(_)
+                | Step::SetPriority(..)
                 | Step::Guest(GuestStep::Promote(_)),
                 Response::Done,
             )
@@ -341,6 +348,7 @@ impl Step {
             // These depend on the current state.
             Step::Promote(_)
             | Step::Transfer(_)
+            | Step::SetPriority(..)
             | Step::Guest(GuestStep::Promote(_))
             | Step::FinalizeUpgrade => None,
             step => Some(step),

@@ -160,7 +160,8 @@ impl Cluster {
             raft_status: raft_status.clone(),
             caught_up_ms: core.caught_up_ms(),
             has_state: process.live.current().is_some(),
-            is_pulling: pull.is_some_and(|pull| !pull.state.is_final()),
+            is_pulling: pull.is_some_and(|pull| !pull.state.is_final())
+                || process.live.transfer.is_pulling_ranges(),
         };
         if let Some(problem) = readiness.problem(now) {
             return Err(format!("node {node} is not ready: {problem}"));
@@ -173,7 +174,8 @@ impl Cluster {
             ));
         }
         let status = process.bulk.receiver.status(self.machine(node).now(self.now_us));
-        let is_staging_empty = self.machine(node).disk.staging.is_empty();
+        let disk = &self.machine(node).disk;
+        let is_staging_empty = disk.staging.is_empty() && disk.data.directory().staged().is_none();
         transfers::check_receiver(node, status.as_ref(), is_staging_empty)
             .and_then(|()| transfers::check_source(node, process.source.sender.slots_taken()))
             .and_then(|()| pins::check_released(node, &process.known_pins))
@@ -197,7 +199,8 @@ impl Cluster {
             let Some(machine) = self.machines.get(&node) else { continue };
             let Some(process) = machine.process.as_ref() else { continue };
             let status = process.bulk.receiver.status(machine.now(self.now_us));
-            let is_pulling = status.is_some_and(|status| !status.state.is_final());
+            let is_pulling = status.is_some_and(|status| !status.state.is_final())
+                || process.live.transfer.is_pulling_ranges();
             peers.push(Peer { node, matched, is_pulling });
         }
         // A damaged leader builds no snapshot.

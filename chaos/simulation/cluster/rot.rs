@@ -5,7 +5,7 @@
 //! voter, only in ways that its checksums reveal. A snapshot would copy the damage, so it is built
 //! as if the bit had flipped just afterwards.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::codec::{decode_entry, decode_request};
 use ratoon_core::host::ScrubOptions;
@@ -86,6 +86,10 @@ fn rows(view: &dyn View, family: Family) -> Result<Rows, KvError> {
         cursor.next();
     }
     cursor.status().map(|()| rows)
+}
+
+fn differing_family(one: &dyn View, other: &dyn View) -> Option<Family> {
+    Family::ALL.into_iter().find(|family| rows(one, *family) != rows(other, *family))
 }
 
 fn cold_key(number: u8) -> Vec<u8> {
@@ -178,13 +182,28 @@ impl Cluster {
             return Ok(());
         };
         let right = self.right_state(read::applied(&*view)?)?.view();
-        for family in Family::ALL {
-            ensure!(
-                rows(&*view, family) == rows(&*right, family),
-                "node {node} stores wrong rows in {family:?}"
-            );
+        match differing_family(&*view, &*right) {
+            Some(family) => bail!("node {node} stores wrong rows in {family:?}"),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Compares every row that a pull of key ranges has staged, if the run has a reference. Only a source with
+    /// silent damage and without a witness can pass on a wrong one. Then it returns the right state instead.
+    pub(super) fn check_staged(
+        &mut self,
+        staged: &dyn View,
+        index: Index,
+    ) -> Result<Option<MemoryCheckpoint>> {
+        if self.reference.is_none() {
+            return Ok(None);
+        }
+        let right = self.right_state(index)?;
+        let Some(family) = differing_family(staged, &*right.view()) else { return Ok(None) };
+        let has_wrong_rows = self.rot.as_ref().is_some_and(|rot| rot.damage == Damage::Any)
+            && self.figures.rows_damaged + self.figures.wrong_entries > 0;
+        ensure!(has_wrong_rows, "it has pulled wrong rows in {family:?} by key ranges");
+        Ok(Some(right))
     }
 
     pub(super) fn tainted(&self) -> Vec<NodeId> {

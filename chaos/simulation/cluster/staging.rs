@@ -200,7 +200,9 @@ impl Cluster {
             _ => {}
         }
         match result {
-            DiskResult::Inspected(Finding::Verified(Origin::Store | Origin::OtherPartial)) => {
+            DiskResult::Inspected(Finding::Verified(
+                Origin::Store | Origin::Live | Origin::OtherPartial,
+            )) => {
                 self.figures.parts_reused += 1;
             }
             DiskResult::Inspected(Finding::Staged { origin: Origin::OtherPartial, .. }) => {

@@ -91,7 +91,13 @@ impl Cluster {
         let lost_packs = files::packs(&*view, |id, row| is_lost(id, &row.store))?;
         let new = NewEpoch {
             epoch,
-            node: Node { id, addresses: addresses(id, 0), learner: false, lacks_packs: false },
+            node: Node {
+                id,
+                addresses: addresses(id, 0),
+                learner: false,
+                lacks_packs: false,
+                priority: 0,
+            },
             keyring: keys::with_new_authority(keyring),
             identity: ClusterIdentity::TakeOver,
             tail: replayed.tail,

@@ -1,6 +1,6 @@
 //! Long-running tasks of a node.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use ratoon_core::kv::Family;
 use ratoon_core::raft::Input;
 use ratoon_core::replica::timing::{FLUSH_DELETIONS_EVERY_MS, PREPARE_PAUSE_MS};
@@ -71,7 +71,9 @@ impl Cluster {
             self.push_machine(node, PREPARE_PAUSE_US, MachineEvent::PrepareSnapshot(id));
             return Ok(());
         }
-        let stored = self.contents.get(&id).context("the snapshot was never built")?.clone();
+        let Some(stored) = self.contents.get(&id).cloned() else {
+            return self.prepare_ranges(node, id);
+        };
         let staging = &self.machine(node).disk.staging;
         if !staging.is_staged_durably(id) || !staging.is_durable(id, &stored)? {
             self.figures.prepares_rejected += 1;
@@ -82,7 +84,7 @@ impl Cluster {
         }
         let machine = self.machine_mut(node);
         let directory = machine.disk.data.directory().clone();
-        let prepared = machine.alive().snapshots.prepare(id, &stored.manifest, |generation| {
+        let prepared = machine.alive().snapshots.prepare(&stored.offer.meta, |generation| {
             directory.insert(generation, &MemoryState::from_checkpoint(&stored.checkpoint));
             let db = directory.state(generation);
             db.ok_or_else(|| PrepareError::Local("the generation is gone".to_owned()))
@@ -97,6 +99,42 @@ impl Cluster {
         let db = directory.state(generation).context("it was just prepared")?;
         self.checks.opened(node, id, &state::content_digest(&*db.view())?)?;
         self.trace.note(self.now_us, node, "prepared", [generation, stored.offer.meta.index]);
+        self.report(node, Input::SnapshotPrepared { id, generation });
+        Ok(())
+    }
+
+    fn prepare_ranges(&mut self, node: NodeId, id: SnapshotId) -> Result<()> {
+        let process = self.machine_mut(node).alive();
+        let Some((meta, staged)) = process.live.transfer.durable(id) else {
+            self.report(node, Input::PrepareFailed { id, reason: "its pull has ended".to_owned() });
+            return Ok(());
+        };
+        let transfer = process.live.transfer.shown(None).unwrap_or_default();
+        let corrected = self.check_staged(&*staged.view(), meta.index)?;
+        let machine = self.machine_mut(node);
+        let directory = machine.disk.data.directory().clone();
+        let prepared = machine.alive().snapshots.prepare(&meta, |generation| {
+            match &corrected {
+                Some(right) => directory.insert(generation, &MemoryState::from_checkpoint(right)),
+                None => staged
+                    .copy_to_generation(generation)
+                    .map_err(|it| PrepareError::Local(it.to_string()))?,
+            }
+            let db = directory.state(generation);
+            db.ok_or_else(|| PrepareError::Local("the generation is gone".to_owned()))
+        });
+        if self.halts_by_disk(node)? {
+            return Ok(());
+        }
+        let generation =
+            prepared.map_err(|error| anyhow!("pulled ranges could not be prepared: {error:?}"))?;
+        let db = directory.state(generation).context("it was just prepared")?;
+        self.checks.built(node, id, meta.index, &state::content_digest(&*db.view())?)?;
+        self.figures.range_snapshots += 1;
+        self.figures.ranges_from_several += u64::from(transfer.sources.len() > 1);
+        self.figures.ranges_resumed += u64::from(transfer.resumes > 0);
+        self.figures.files_replaced += u64::from(transfer.discarded_bytes > 0);
+        self.trace.note(self.now_us, node, "prepared", [generation, meta.index]);
         self.report(node, Input::SnapshotPrepared { id, generation });
         Ok(())
     }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use futures::channel::oneshot::{self, Sender};
 use futures::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
+use prost::Message;
 use ratoon_core::host::{
     BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Rebuild, Remote, Route,
 };
@@ -14,14 +15,17 @@ use ratoon_core::kv::{Batch, KvError, View};
 use ratoon_core::links::Direct;
 use ratoon_core::memory::Machine;
 use ratoon_core::objects::Objects;
+use ratoon_core::proto::internal::v1::{RangeAnswer, RangeCall};
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input, LogStore};
+use ratoon_core::ranges;
 use ratoon_core::recovery;
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
 use ratoon_core::snapshots::{MemorySnapshotStore, SnapshotStore};
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
-use ratoon_core::storage::{Generations, StateStorage, Storage, StorageError};
+use ratoon_core::storage::{Generations, RangeStaging, StateStorage, Storage, StorageError};
+use ratoon_core::transfer::receiver;
 use ratoon_core::types::{Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
 use slog::Logger;
 
@@ -41,6 +45,7 @@ pub enum Effect {
     /// Whether bulk data can reach a node now.
     Reach(NodeId, Sender<bool>),
     Report(Input),
+    TellReceiver(receiver::Input),
     Status(Sender<v1::NodeStatus>),
     /// To an attempt of the operator.
     Respond(u64, Response),
@@ -260,6 +265,10 @@ impl Host for NodeHost {
         self.effects.lock().push(Effect::Report(input));
     }
 
+    fn tell_receiver(&self, input: receiver::Input) {
+        self.effects.lock().push(Effect::TellReceiver(input));
+    }
+
     async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
         self.ask(|reply| Effect::Request(request, route, reply)).await
     }
@@ -291,6 +300,31 @@ impl Host for NodeHost {
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
         self.ask(|reply| Effect::Call(node, call, reply)).await
+    }
+
+    /// An answer may take very long, break off, or arrive damaged.
+    async fn read_ranges(
+        &self,
+        node: NodeId,
+        call: &RangeCall,
+        on_arrival: &(dyn Fn(usize) + Sync),
+    ) -> Result<RangeAnswer, Failure> {
+        let environment = &self.environment;
+        let silent = || Failure::new(Code::Unavailable, "it does not answer");
+        environment.delay(1, if environment.has_fault() { 20_000 } else { 50 }).await;
+        let is_reached = self.ask(|reply| Effect::Reach(node, reply)).await;
+        let source = environment.lock().hosts.get(&(self.owner.site, node)).cloned();
+        let source = source.filter(|_| is_reached).ok_or_else(silent)?;
+        let mut answer = ranges::answer(&*source.parts.live, call)?;
+        environment.delay(1, 50).await;
+        on_arrival(answer.encoded_len());
+        if environment.has_fault() {
+            return Err(silent());
+        }
+        if let Some(rows) = answer.rows.as_mut().filter(|_| environment.has_fault()) {
+            rows.content = rows.content.iter().map(|byte| byte ^ 1).collect();
+        }
+        Ok(answer)
     }
 
     fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {
@@ -334,6 +368,10 @@ impl Disk for NodeHost {
 
     fn snapshots(&self) -> &dyn SnapshotStore {
         &*self.parts.snapshots
+    }
+
+    fn range_staging(&self) -> &dyn RangeStaging {
+        self.parts.storage.directory()
     }
 
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {

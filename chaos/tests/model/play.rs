@@ -145,7 +145,13 @@ impl Stage {
             Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
         let founded = Genesis {
             cluster: ClusterId([7; 16]),
-            node: Node { id: NodeId(1), addresses, learner: false, lacks_packs: false },
+            node: Node {
+                id: NodeId(1),
+                addresses,
+                learner: false,
+                lacks_packs: false,
+                priority: 0,
+            },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),

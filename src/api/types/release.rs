@@ -44,6 +44,12 @@ pub const OPTIONAL_FILES: FeatureLevel = 3;
 /// From this level on, records are indexed by their expiry, and watches report it. Since 0.4.0.
 pub const EXPIRY_EVENTS: FeatureLevel = 3;
 
+/// From this level on, nodes have priorities for the leadership. Since 0.4.0.
+pub const LEADER_PRIORITIES: FeatureLevel = 3;
+
+/// From this level on, nodes serve snapshots by key ranges. Since 0.4.0.
+pub const RANGE_SNAPSHOTS: FeatureLevel = 3;
+
 /// A take-over at this level recognizes other take-overs of its cluster, and then refuses writes. Since 0.4.0.
 pub const RIVAL_TAKE_OVERS: FeatureLevel = 3;
 

@@ -76,6 +76,8 @@ pub enum BulkFile {
         name: String,
         crc32c: u32,
     },
+    /// The encoded answer to this encoded `RangeCall`.
+    RangeAnswer(Bytes),
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -151,6 +153,7 @@ fn read_to_wire(read: &ReadRequest) -> wire::ReadRequest {
     use wire::read_request::File;
     let file = match &read.file {
         BulkFile::Pack(id) => File::PackId(id.to_bytes()),
+        BulkFile::RangeAnswer(call) => File::RangeCall(call.clone()),
         BulkFile::State { name, crc32c } => {
             File::State(wire::StateFile { name: name.clone(), crc32c: *crc32c })
         }
@@ -171,9 +174,9 @@ pub fn decode_bulk_request(bytes: &[u8]) -> Result<BulkRequest, BulkError> {
     let body = message.body.ok_or_else(|| bad_request("this version does not know it"))?;
     let pull = |request| BulkRequest::Pull { request, accepts_zstd: message.accepts_zstd };
     Ok(match body {
-        Body::Manifest(request) => pull(PullRequest::Manifest {
-            snapshot: snapshot_id(&request.snapshot_id)?,
-        }),
+        Body::Manifest(request) => {
+            pull(PullRequest::Manifest { snapshot: snapshot_id(&request.snapshot_id)? })
+        }
         Body::Range(request) => pull(ranges_from_wire(&request)?),
         Body::Suspect(request) => pull(PullRequest::Suspect {
             snapshot: snapshot_id(&request.snapshot_id)?,
@@ -212,6 +215,7 @@ fn read_from_wire(request: wire::ReadRequest) -> Result<ReadRequest, BulkError> 
         Some(File::State(wire::StateFile { name, crc32c })) if is_part_name(&name) => {
             (BulkFile::State { name, crc32c }, CHUNK_BYTES_MAX.into())
         }
+        Some(File::RangeCall(call)) => (BulkFile::RangeAnswer(call), BULK_CONTENT_BYTES_MAX as u64),
         _ => return Err(bad_request("it names no file")),
     };
     if end.checked_sub(start).is_none_or(|bytes| bytes > bytes_max) {
@@ -511,8 +515,13 @@ mod tests {
 
     #[test]
     fn the_chunk_header_layout_is_stable() {
-        let header =
-            ChunkHeader { part: 1, offset: 0x0203_0405_0607, bytes: 0x0001_0000, crc32c: 9, is_compressed: false };
+        let header = ChunkHeader {
+            part: 1,
+            offset: 0x0203_0405_0607,
+            bytes: 0x0001_0000,
+            crc32c: 9,
+            is_compressed: false,
+        };
         let bytes = encode_chunk_header(&header);
         assert_eq!(
             bytes[..24],
@@ -523,7 +532,13 @@ mod tests {
 
     #[test]
     fn a_chunk_header_with_any_damaged_byte_is_refused() {
-        let good = encode_chunk_header(&ChunkHeader { part: 7, offset: 9, bytes: 11, crc32c: 13, is_compressed: false });
+        let good = encode_chunk_header(&ChunkHeader {
+            part: 7,
+            offset: 9,
+            bytes: 11,
+            crc32c: 13,
+            is_compressed: false,
+        });
         for at in 0..CHUNK_HEADER_BYTES {
             let mut bytes = good;
             bytes[at] ^= 0x10;

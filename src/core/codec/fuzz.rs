@@ -68,7 +68,8 @@ fn pull_responses() {
 #[test]
 fn chunk_headers() {
     let header = |part, offset, bytes| {
-        encode_chunk_header(&ChunkHeader { part, offset, bytes, crc32c: 9, is_compressed: false }).to_vec()
+        encode_chunk_header(&ChunkHeader { part, offset, bytes, crc32c: 9, is_compressed: false })
+            .to_vec()
     };
     let examples = vec![("first", header(0, 0, 1 << 20)), ("far", header(9, 1 << 40, 5))];
     Target::new("chunk-header", examples).run(|input| {

@@ -11,6 +11,7 @@ use thiserror::Error;
 use super::local;
 use super::manifest::{decode_reference, encode_reference};
 use crate::limits::PULL_RECORD_BYTES_MAX;
+use crate::proto::internal::v1::RangePullRecord;
 use crate::types::{
     ChunkSet, Digest, IncompletePart, NodeId, PartialChunk, PullCounters, PullRecord,
     TransferState, TransferStatus,
@@ -189,6 +190,15 @@ pub fn encode_counters(counters: &PullCounters) -> Bytes {
 
 pub fn decode_counters(bytes: &[u8]) -> Result<PullCounters, RecordError> {
     unframe(bytes).map(|disk| counters_from_disk(&disk))
+}
+
+pub fn encode_range_pull(record: &RangePullRecord) -> Bytes {
+    frame(&prost::Message::encode_to_vec(record))
+}
+
+/// None: it is damaged.
+pub fn decode_range_pull(bytes: &[u8]) -> Option<RangePullRecord> {
+    prost::Message::decode(&unframe::<Vec<u8>>(bytes).ok()?[..]).ok()
 }
 
 pub(super) fn frame<T: Encode>(value: &T) -> Bytes {

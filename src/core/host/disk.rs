@@ -6,13 +6,14 @@ use crate::kv::{Batch, KvError, View};
 use crate::log::LogStore;
 use crate::proto::internal::v1::Damage;
 use crate::snapshots::SnapshotStore;
-use crate::storage::StorageError;
+use crate::storage::{RangeStaging, StorageError};
 use crate::types::{Failure, Index};
 
 /// All calls block.
 pub trait Disk: Send + Sync {
     fn log(&self) -> &dyn LogStore;
     fn snapshots(&self) -> &dyn SnapshotStore;
+    fn range_staging(&self) -> &dyn RangeStaging;
 
     /// See `Generations::save_damage`.
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError>;

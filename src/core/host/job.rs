@@ -68,6 +68,8 @@ pub enum JobId {
     /// Notices that a file of this node was deleted or replaced.
     OwnFiles,
     Repair,
+    /// Pulls a snapshot by key ranges.
+    Ranges,
     Packs,
     /// Probes the object stores with packs.
     Stores,
@@ -106,6 +108,7 @@ impl JobId {
             JobId::SelfCheck => ("self-check", String::new()),
             JobId::OwnFiles => ("own-files", String::new()),
             JobId::Repair => ("repair", String::new()),
+            JobId::Ranges => ("ranges", String::new()),
             JobId::Packs => ("packs", String::new()),
             JobId::Stores => ("stores", String::new()),
             JobId::LogRetention => ("log-retention", String::new()),
@@ -126,6 +129,7 @@ impl JobId {
             JobId::Health | JobId::Chain => Priority::Urgent,
             JobId::SelfCheck | JobId::Repair | JobId::Scrub | JobId::Backup { .. } => Priority::Low,
             JobId::OwnFiles
+            | JobId::Ranges
             | JobId::Packs
             | JobId::Stores
             | JobId::LogRetention
@@ -154,6 +158,7 @@ impl JobId {
             // which notice much sooner that nothing moves.
             JobId::SelfCheck
             | JobId::Repair
+            | JobId::Ranges
             | JobId::Backup { .. }
             | JobId::Link(_)
             | JobId::Push { .. }
@@ -398,7 +403,8 @@ mod tests {
                 JobId::Chain => JobId::SelfCheck,
                 JobId::SelfCheck => JobId::OwnFiles,
                 JobId::OwnFiles => JobId::Repair,
-                JobId::Repair => JobId::Packs,
+                JobId::Repair => JobId::Ranges,
+                JobId::Ranges => JobId::Packs,
                 JobId::Packs => JobId::Stores,
                 JobId::Stores => JobId::LogRetention,
                 JobId::LogRetention => JobId::Conditions,

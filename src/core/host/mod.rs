@@ -26,11 +26,12 @@ pub use task::{Priority, Task};
 use crate::conditions::Observation;
 use crate::kv::View;
 use crate::objects::Objects;
-use crate::proto::internal::v1::{ScrubAnswer, ScrubCall};
+use crate::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
 use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input};
 use crate::replica::{LiveState, StateView, calls};
 use crate::state::{read, require_level};
+use crate::transfer::receiver;
 use crate::types::{
     Code, Command, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Release, Reply,
     Request,
@@ -78,6 +79,8 @@ pub trait Host: Clock {
 
     /// Passes an input without an answer to the raft core.
     fn report(&self, input: Input);
+    /// Passes an input to the receiver of snapshot files.
+    fn tell_receiver(&self, input: receiver::Input);
     /// Passes a request to the raft core, and returns its answer.
     async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure>;
     /// Returns once this node has applied everything that was committed before the call.
@@ -91,6 +94,14 @@ pub trait Host: Clock {
 
     /// The other node passes the call to `integrity::answer`.
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure>;
+    /// The other node passes the call to `ranges::answer`. It is bulk data, and `on_arrival` gets the size of each
+    /// piece of the answer. If the same call is repeated, at any node, it continues after those pieces.
+    async fn read_ranges(
+        &self,
+        node: NodeId,
+        call: &RangeCall,
+        on_arrival: &(dyn Fn(usize) + Sync),
+    ) -> Result<RangeAnswer, Failure>;
     /// The node at this API address passes the request to `recovery::answer_announcement`.
     async fn announce(
         &self,

@@ -1,6 +1,7 @@
 //! The settings of background jobs.
 
 use crate::limits::{MIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
+use crate::replica::RangeOptions;
 use crate::state::StepSizes;
 
 #[derive(Clone, Copy, Debug)]
@@ -8,6 +9,7 @@ pub struct JobOptions {
     pub collect: StepSizes,
     pub files: FileOptions,
     pub links: LinkOptions,
+    pub ranges: RangeOptions,
     pub scrub: ScrubOptions,
 }
 

@@ -30,6 +30,7 @@ pub use copies::ask;
 pub use dispute::end_dispute;
 pub use monitor::{ChainVote, HealthReport};
 pub use own_files::OwnFiles;
+pub(crate) use ranges::after;
 pub use repair::Repair;
 pub use scrub::{Scrubber, SelfCheck};
 pub use serve::answer;

@@ -21,7 +21,7 @@ pub(super) const PARTS: u64 = 8;
 const CUTS_MAX: usize = 2 * PARTS as usize;
 
 /// The smallest key that is greater than `key`.
-pub(super) fn after(key: &[u8]) -> Bytes {
+pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
@@ -65,8 +65,7 @@ impl Sweep {
     ) -> Result<Option<(RowRange, RowSum)>, KvError> {
         let Some(range) = self.unread.take() else { return Ok(None) };
         let sum = range.sum(view, bytes_max)?;
-        let next_family = Family::ALL.get(range.family as usize + 1).copied().map(RowRange::whole);
-        self.unread = range.rest_after(sum.rest.clone()).or(next_family);
+        self.unread = range.rest_after(sum.rest.clone()).or(range.next_family());
         Ok(Some((range, sum)))
     }
 }
@@ -93,12 +92,17 @@ impl RowRange {
         Family::ALL[self.family as usize % Family::ALL.len()]
     }
 
-    pub(super) fn ends_after(&self, key: &[u8]) -> bool {
+    /// None after the last one.
+    pub(crate) fn next_family(&self) -> Option<RowRange> {
+        Family::ALL.get(self.family as usize + 1).copied().map(RowRange::whole)
+    }
+
+    pub(crate) fn ends_after(&self, key: &[u8]) -> bool {
         self.end.is_empty() || key < &self.end[..]
     }
 
     /// The remainder of this range after a part that ends at `end`. None if nothing remains.
-    pub(super) fn rest_after(&self, end: Bytes) -> Option<RowRange> {
+    pub(crate) fn rest_after(&self, end: Bytes) -> Option<RowRange> {
         let has_remainder = !end.is_empty() && self.ends_after(&end);
         has_remainder.then(|| RowRange { start: end, ..self.clone() })
     }

@@ -22,6 +22,7 @@ use super::{CallKind, Cause, Host, ScrubAnswer, ScrubCall, own_view};
 use crate::files::{PackId, Packs};
 use crate::kv::StoreFault;
 use crate::proto::internal::v1::Verdict;
+use crate::state::read;
 use crate::state::scrub::opened;
 use crate::types::{Code, Failure, Index};
 
@@ -39,6 +40,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
             }
             // An error can be dropped here, because the next read reports the damage.
             answer.opened = opened(&*view()?).ok();
+            answer.feature_level = read::feature_level(&*view()?).unwrap_or(0);
             if refreshes {
                 refresh_disk(host)?;
             }

@@ -3,6 +3,7 @@
 //! | job | runs on | is in |
 //! |---|---|---|
 //! | health, chain, self-check, own-files, repair | every node | `integrity` |
+//! | ranges | every node | `ranges` |
 //! | packs, stores | every node | `files` |
 //! | log-retention | every node | `backup` |
 //! | conditions | every node | `conditions.rs` |
@@ -31,6 +32,7 @@ use crate::files::{StoreProbes, Upkeep};
 use crate::host::{Host, Job, JobId, Supervised, Task};
 use crate::integrity::{ChainVote, HealthReport, OwnFiles, Repair, Scrubber, SelfCheck};
 use crate::links::{Fetch, PushedMirror};
+use crate::ranges::RangePull;
 use crate::recovery::{Announcer, RivalWatch};
 use crate::state::{backups, links};
 use crate::types::Failure;
@@ -40,12 +42,13 @@ const CHECK_MS: u64 = 250;
 /// A leader lists its destinations and links this often, and whenever an entry has started work.
 const LISTING_MS: u64 = 5_000;
 
-const ON_EVERY_NODE: [JobId; 9] = [
+const ON_EVERY_NODE: [JobId; 10] = [
     JobId::Health,
     JobId::Chain,
     JobId::SelfCheck,
     JobId::OwnFiles,
     JobId::Repair,
+    JobId::Ranges,
     JobId::Packs,
     JobId::Stores,
     JobId::LogRetention,
@@ -122,6 +125,7 @@ fn start(host: &Arc<dyn Host>, id: &JobId) -> Option<Task<()>> {
         JobId::SelfCheck => spawn(host, id, SelfCheck::new(own)),
         JobId::OwnFiles => spawn(host, id, OwnFiles(own)),
         JobId::Repair => spawn(host, id, Repair::new(own)),
+        JobId::Ranges => spawn(host, id, RangePull::new(own)),
         JobId::Packs => spawn(host, id, Upkeep::new(own)),
         JobId::Stores => spawn(host, id, StoreProbes::new(own)),
         JobId::LogRetention => spawn(host, id, LogRetention::new(own)),

@@ -1,13 +1,14 @@
 //! A node of a cluster in memory. There is no raft: a request becomes an entry, which all nodes apply at once.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use prost::Message;
 use slog::Logger;
 
 use super::machine::Parts;
@@ -23,15 +24,16 @@ use crate::limits::CHUNK_BYTES_MIN;
 use crate::log::{HardState, LogStart, LogStore, LogWrite};
 use crate::manifest::{Manifest, Part};
 use crate::objects::Objects;
-use crate::proto::internal::v1::{Damage, ScrubAnswer, ScrubCall};
+use crate::proto::internal::v1::{Damage, RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
 use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input, normal_entry};
-use crate::replica::{Live, LiveState};
+use crate::replica::{Live, LiveState, RangeOptions};
 use crate::snapshots::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use crate::state::{Genesis, State, StepSizes, genesis, read};
 use crate::storage::memory::{MemoryState, MemoryStorage};
-use crate::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
+use crate::storage::{Generations, LogStorage, RangeStaging, StateStorage, Storage, StorageError};
+use crate::transfer::receiver;
 use crate::types::{
     Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
     NodeId, Now, Payload, RegisteredClient, Release, Reply,
@@ -50,6 +52,12 @@ pub struct MemoryHost {
     pub rebuilt: Arc<Mutex<Option<MemoryState>>>,
     /// All that jobs have passed to `Host::report`.
     pub reports: Mutex<Vec<Input>>,
+    /// All that they have passed to `Host::tell_receiver`.
+    pub told_receiver: Mutex<Vec<receiver::Input>>,
+    /// It applies no entries.
+    pub is_absent: AtomicBool,
+    /// How long it takes for a call about ranges, ms.
+    pub range_delay_ms: AtomicU64,
     /// See `Host::end_replaced`.
     pub replaced_by: Mutex<Option<Index>>,
     id: NodeId,
@@ -76,7 +84,7 @@ impl Machine {
         let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 };
         Genesis {
             cluster: ClusterId([cluster; 16]),
-            node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false },
+            node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false, priority: 0 },
             keyring: Keyring::of_node((FOUNDER, [cluster; 32])),
             created_unix_ms: CREATED_UNIX_MS,
             client: RegisteredClient::first([0; 32]),
@@ -140,6 +148,9 @@ impl Machine {
         live.release = release;
         live.health.note_applied(&[state.mark()]);
         let is_first = members.lock().is_empty();
+        let storage = MemoryStorage::create(start, hard_state);
+        storage.directory().insert(1, &db);
+        storage.directory().set_current_generation(1).expect("memory does not fail");
         let host = Arc::new(MemoryHost {
             db,
             packs: Arc::default(),
@@ -149,12 +160,15 @@ impl Machine {
             id,
             members,
             reports: Mutex::default(),
+            told_receiver: Mutex::default(),
+            is_absent: AtomicBool::new(false),
+            range_delay_ms: AtomicU64::new(0),
             replaced_by: Mutex::default(),
             machine: self.0.clone(),
             began: state.time(),
             state: Mutex::new(state),
             live,
-            storage: MemoryStorage::create(start, hard_state),
+            storage,
             snapshots: MemorySnapshotStore::new(PinPolicy::default()),
             snapshot_states: Mutex::default(),
             options: JobOptions {
@@ -165,6 +179,11 @@ impl Machine {
                     packs: PackSizes { page: 4, ..PackSizes::default() },
                 },
                 links: LinkOptions::default(),
+                ranges: RangeOptions {
+                    snapshot_bytes_min: 0,
+                    range_bytes: 16_384,
+                    ..RangeOptions::default()
+                },
                 scrub: ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 4_096 },
             },
             jobs: JobState::default(),
@@ -201,8 +220,16 @@ impl MemoryHost {
 
     /// Returns the answer of this node.
     fn commit(&self, request: &[u8]) -> Result<Answer, Failure> {
+        let mut present = self.members();
+        present.retain(|member| !member.is_absent.load(Ordering::Relaxed));
+        if self.is_absent.load(Ordering::Relaxed) {
+            let leader = present.iter().find(|member| self.reach(member.id).is_ok());
+            return leader
+                .ok_or_else(|| Failure::new(Code::Unavailable, "no leader"))?
+                .commit(request);
+        }
         let entry = encode_entry(self.now().monotonic_ms, request);
-        for other in self.members().iter().filter(|member| member.id != self.id) {
+        for other in present.iter().filter(|member| member.id != self.id) {
             // It gives the same answer, or shows its damage to the test.
             let _answer = other.apply(entry.clone());
         }
@@ -342,6 +369,10 @@ impl Host for MemoryHost {
         self.reports.lock().push(input);
     }
 
+    fn tell_receiver(&self, input: receiver::Input) {
+        self.told_receiver.lock().push(input);
+    }
+
     async fn request(&self, request: ClientRequest, _: Route) -> Result<Answer, Failure> {
         match request {
             ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
@@ -366,6 +397,18 @@ impl Host for MemoryHost {
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
         crate::integrity::answer(&self.reach(node)?.host(), call).await
+    }
+
+    async fn read_ranges(
+        &self,
+        node: NodeId,
+        call: &RangeCall,
+        on_arrival: &(dyn Fn(usize) + Sync),
+    ) -> Result<RangeAnswer, Failure> {
+        self.sleep(self.reach(node)?.range_delay_ms.load(Ordering::Relaxed)).await;
+        let answer = crate::ranges::answer(&self.reach(node)?.live, call)?;
+        on_arrival(answer.encoded_len());
+        Ok(answer)
     }
 
     fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure> {
@@ -409,6 +452,10 @@ impl Disk for MemoryHost {
 
     fn snapshots(&self) -> &dyn SnapshotStore {
         &self.snapshots
+    }
+
+    fn range_staging(&self) -> &dyn RangeStaging {
+        self.storage.directory()
     }
 
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {

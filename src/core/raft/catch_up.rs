@@ -48,10 +48,11 @@ impl CatchUp {
     /// On the leader: finds the member that lags most, among those that its log can still serve.
     pub fn tick(&mut self, cx: &Context) {
         let others = cx.raw.raft.prs().iter().filter(|(id, _)| **id != cx.config.node.0);
-        let positions = others.filter(|(id, _)| !cx.awaits_snapshot(NodeId(**id))).map(|(_, peer)| {
-            // A member that has never answered this leader is where the last leader has seen it.
-            if peer.matched == 0 { self.inherited } else { peer.matched }
-        });
+        let positions =
+            others.filter(|(id, _)| !cx.awaits_snapshot(NodeId(**id))).map(|(_, peer)| {
+                // A member that has never answered this leader is where the last leader has seen it.
+                if peer.matched == 0 { self.inherited } else { peer.matched }
+            });
         self.needed_after =
             positions.filter(|index| *index >= cx.log_start()).min().unwrap_or(Index::MAX);
     }

@@ -26,6 +26,7 @@ use super::log_writes::LogWrites;
 use super::membership::Membership;
 use super::message_validation::{LocalState, validate};
 use super::pacing::Pacing;
+use super::priority::PreferredLeader;
 use super::proposals::{Parked, Proposals};
 use super::reads::Reads;
 use super::refill::Refill;
@@ -56,6 +57,7 @@ pub struct Core {
     pub(super) progress: SnapshotProgress,
     pub(super) build: SnapshotBuild,
     pub(super) refill: Refill,
+    pub(super) preferred: PreferredLeader,
     install: Install,
     notice: CommitNotice,
     pub(super) status: RaftStatus,
@@ -109,6 +111,7 @@ impl Core {
             progress: SnapshotProgress::default(),
             build: SnapshotBuild::default(),
             refill: if boot.has_lost_log { Refill::Silent } else { Refill::Done },
+            preferred: PreferredLeader::default(),
             install: Install::default(),
             catch_up,
             notice: CommitNotice::default(),
@@ -363,6 +366,7 @@ impl Core {
         }
         self.writes.speed.update(cx.now.monotonic_ms);
         self.hand_over_if_slow();
+        self.hand_over_to_preferred();
         let cx = &mut self.cx;
         self.membership.tick(cx);
         if cx.leads() {

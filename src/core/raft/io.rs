@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{LogEntry, LogStart, LogWrite};
 use crate::log::InstallPlan;
+use crate::manifest::Manifest;
 use crate::types::{
     Code, CommitTime, Committed, ConfState, EmbeddedSnapshot, Failure, Index, MembershipChange,
     Name, Node, NodeId, Pin, Reply, Role, SnapshotId, SnapshotOffer, Term,
@@ -359,12 +360,19 @@ pub struct Offer {
 /// The metadata of a snapshot that raft needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotMeta {
-    /// Digest of the manifest.
+    /// Digest of the manifest; for key ranges, of the index.
     pub id: SnapshotId,
     /// The last entry that the snapshot includes.
     pub index: Index,
     pub term: Term,
     pub conf_state: ConfState,
+}
+
+impl SnapshotMeta {
+    pub fn of(id: SnapshotId, manifest: &Manifest) -> SnapshotMeta {
+        let Manifest { index, term, conf_state, .. } = manifest;
+        SnapshotMeta { id, index: *index, term: *term, conf_state: conf_state.clone() }
+    }
 }
 
 /// The role of a node in its cluster.

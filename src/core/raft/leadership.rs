@@ -61,6 +61,17 @@ impl Core {
         cx.raw.transfer_leader(to.0);
     }
 
+    /// See `priority.rs`.
+    pub(super) fn hand_over_to_preferred(&mut self) {
+        let cx = &mut self.cx;
+        let may_hand_over = cx.leads() && cx.raw.raft.lead_transferee.is_none();
+        let best = may_hand_over.then(|| self.membership.preferred_successor(cx)).flatten();
+        if let Some(to) = self.preferred.follow(best, cx.now.monotonic_ms) {
+            slog::info!(cx.logger, "handing the leadership to a voter with a higher priority"; "to" => to.0);
+            cx.raw.transfer_leader(to.0);
+        }
+    }
+
     /// Reports changes of role, term, leader and membership, and acts on them.
     pub(super) fn update_status(&mut self) {
         let raft = &self.cx.raw.raft;

@@ -18,7 +18,7 @@ use super::context::{Context, unavailable};
 use super::wire::conf_state_from_raft;
 use super::{Answer, CheckedClient, Condition, Output, PeerReport, RequestId};
 use crate::codec;
-use crate::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX};
+use crate::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, SLOW_SYNC_MS};
 use crate::types::{
     Code, Command, ConfState, Failure, Index, MembershipChange, Node, NodeId, Principal, Request,
 };
@@ -198,11 +198,23 @@ impl Membership {
         self.contacts.get(&node).is_some_and(|contact| contact.spare_disk_bytes > 0)
     }
 
+    fn could_lead(&self, cx: &Context, node: NodeId) -> bool {
+        self.is_voter(node) && self.is_caught_up(cx, node) && self.contacts[&node].is_intact
+    }
+
+    /// The voter with the highest priority, among those that could lead at once and have a higher one than this
+    /// node. One with a slow disk would only hand the leadership back.
+    pub fn preferred_successor(&self, cx: &Context) -> Option<NodeId> {
+        let own = self.nodes.iter().find(|node| node.id == cx.config.node)?.priority;
+        let is_fast = |node| self.contacts[&node].sync_ms.is_none_or(|ms| ms < SLOW_SYNC_MS);
+        let better = self.nodes.iter().filter(|node| node.priority > own);
+        let fit = better.filter(|node| self.could_lead(cx, node.id) && is_fast(node.id));
+        fit.max_by_key(|node| node.priority).map(|node| node.id)
+    }
+
     /// The voter with the fastest disk, among those that could lead at once and are at least this fast.
     pub fn fastest_successor(&self, cx: &Context, sync_ms_max: u64) -> Option<NodeId> {
-        let fit = self.contacts.iter().filter(|(node, contact)| {
-            self.is_voter(**node) && self.is_caught_up(cx, **node) && contact.is_intact
-        });
+        let fit = self.contacts.iter().filter(|(node, _)| self.could_lead(cx, **node));
         let (sync_ms, node) =
             fit.filter_map(|(node, contact)| Some((contact.sync_ms?, *node))).min()?;
         (sync_ms <= sync_ms_max).then_some(node)
@@ -431,9 +443,7 @@ impl Membership {
             cx.condition != Condition::Intact
                 && cx.progress(**node).is_some_and(|it| it.matched + 1 >= first)
         });
-        let is_ready = |to: &NodeId| {
-            self.is_voter(*to) && self.is_caught_up(cx, *to) && self.contacts[to].is_intact
-        };
+        let is_ready = |to: &NodeId| self.could_lead(cx, *to);
         if cx.leads()
             && cx.raw.raft.lead_transferee.is_none()
             && let Some(to) = wanted.chain(others).copied().find(is_ready)

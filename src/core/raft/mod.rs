@@ -27,6 +27,7 @@ mod log_writes;
 mod membership;
 mod message_validation;
 mod pacing;
+mod priority;
 mod proposals;
 mod reads;
 mod ready;

@@ -164,7 +164,7 @@ mod tests {
     }
 
     fn node(id: NodeId, host: &str, version: u64) -> Node {
-        Node { id, addresses: at(host, version), learner: false, lacks_packs: false }
+        Node { id, addresses: at(host, version), learner: false, lacks_packs: false, priority: 0 }
     }
 
     fn raft_of(book: &AddressBook, node: NodeId) -> Option<String> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::calls::Forwarding;
-use super::{AddressBook, ApplyJob, LogJob, Snapshots, Task, frames};
+use super::{AddressBook, ApplyJob, LogJob, Method, RangeOptions, Snapshots, Task, frames};
 use crate::proto::internal::v1::{Envelope, envelope};
 use crate::raft::{Answer, Output, RaftStatus, RequestId};
 use crate::snapshots::SnapshotStore;
@@ -55,11 +55,16 @@ pub trait Runtime {
 pub struct Dispatcher<S: Storage, T: ?Sized> {
     snapshots: Arc<Snapshots<S, T>>,
     addresses: Arc<AddressBook>,
+    ranges: RangeOptions,
 }
 
 impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
-    pub fn new(snapshots: Arc<Snapshots<S, T>>, addresses: Arc<AddressBook>) -> Self {
-        Dispatcher { snapshots, addresses }
+    pub fn new(
+        snapshots: Arc<Snapshots<S, T>>,
+        addresses: Arc<AddressBook>,
+        ranges: RangeOptions,
+    ) -> Self {
+        Dispatcher { snapshots, addresses, ranges }
     }
 
     pub fn dispatch<R: Runtime>(
@@ -120,9 +125,10 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             }
             Output::ReadReady { request_id, index } => runtime.serve_read(request_id, index),
             Output::BuildSnapshot => runtime.build_snapshot(),
-            Output::FetchSnapshot { from, offer } => runtime.pull(from, offer),
+            Output::FetchSnapshot { from, offer } => self.take_offer(from, offer, runtime),
             Output::PrepareSnapshot { id } => runtime.prepare_snapshot(id),
             Output::DiscardSnapshot { id } => {
+                self.snapshots.live.transfer.note_discarded(id);
                 runtime.pulled(receiver::Input::Superseded(id))?;
                 runtime.start(Task::DiscardSnapshot(id))
             }
@@ -131,7 +137,10 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
                 self.snapshots.log_starts_at(plan.start.index);
                 runtime.log(LogJob::Install(plan))
             }
-            Output::SnapshotInstalled { id } => runtime.pulled(receiver::Input::Installed(id)),
+            Output::SnapshotInstalled { id } => {
+                self.snapshots.live.transfer.note_installed(id);
+                runtime.pulled(receiver::Input::Installed(id))
+            }
             Output::Refilled => runtime.start(Task::EndRefill),
             Output::Pins(pins) => {
                 self.snapshots.set_pins(&pins, now.monotonic_ms);
@@ -139,6 +148,19 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             }
             Output::Nodes(nodes) => self.take_nodes(nodes, runtime),
             Output::Changed(raft_status) => runtime.status_changed(raft_status),
+        }
+    }
+
+    fn take_offer<R: Runtime>(
+        &self,
+        from: NodeId,
+        offer: SnapshotOffer,
+        runtime: &mut R,
+    ) -> Result<(), R::Error> {
+        let live = &self.snapshots.live;
+        match live.transfer.take_offer(&offer, live.intact_bytes(), &self.ranges) {
+            Method::Files => runtime.pull(from, offer),
+            Method::Ranges => Ok(()),
         }
     }
 

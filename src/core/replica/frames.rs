@@ -32,7 +32,8 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
     let is_intact = mark.inspect(|mark| health.note_peer(from, *mark)).is_some();
     Ok(match frame.body {
         Some(envelope::Body::Raft(bytes)) => {
-            let report = PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, is_intact };
+            let report =
+                PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, is_intact };
             let embedded = frame.embedded;
             Some(Input::Message { from, bytes, report, embedded })
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
-use super::ReplicaError;
+use super::{ReplicaError, TransferChoice};
 use crate::health::Health;
 use crate::kv::{StoreFault, View};
 use crate::proto::internal::v1::damage::Cause;
@@ -16,6 +16,7 @@ use crate::types::{Code, Failure, Index, Register, Release, SnapshotId};
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
     pub health: Health,
+    pub transfer: TransferChoice,
     /// That of this build. The simulation and tests let nodes stand for other releases.
     pub release: Release,
     current: RwLock<Option<(u64, S)>>,
@@ -39,6 +40,7 @@ impl<S: StateStorage> Live<S> {
     pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
         Live {
             health: Health::default(),
+            transfer: TransferChoice::default(),
             release: Release::THIS,
             current: RwLock::new(current),
             register: RwLock::new(register),
@@ -98,6 +100,12 @@ impl<S: StateStorage> Live<S> {
         self.current().ok_or_else(|| "there is no state yet".to_owned())
     }
 
+    /// The size of the state; 0 if it is missing or damaged.
+    pub(super) fn intact_bytes(&self) -> u64 {
+        let intact = self.health.mark().and(self.current());
+        intact.and_then(|(_, db)| db.approximate_bytes().ok()).unwrap_or(0)
+    }
+
     /// Notes the damage that any reader of the live state has met.
     pub fn note_failed_reads(&self) {
         let current = self.current.read();
@@ -139,6 +147,7 @@ impl<S: StateStorage> Live<S> {
 /// What jobs use of `Live`, whatever stores the state.
 pub trait LiveState: Send + Sync {
     fn health(&self) -> &Health;
+    fn transfer(&self) -> &TransferChoice;
     fn release(&self) -> Release;
     fn register(&self) -> Arc<Register>;
     /// Changes when a snapshot is installed. None: there is no state.
@@ -156,6 +165,10 @@ pub trait LiveState: Send + Sync {
 impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
     fn health(&self) -> &Health {
         &self.health
+    }
+
+    fn transfer(&self) -> &TransferChoice {
+        &self.transfer
     }
 
     fn release(&self) -> Release {

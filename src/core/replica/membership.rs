@@ -140,8 +140,13 @@ mod tests {
 
     /// Node 1 has moved and knows the leader 2.
     fn moved() -> (MembershipWatch, RaftStatus, Vec<Node>) {
-        let node =
-            |id| Node { id: NodeId(id), addresses: at("old"), learner: false, lacks_packs: false };
+        let node = |id| Node {
+            id: NodeId(id),
+            addresses: at("old"),
+            learner: false,
+            lacks_packs: false,
+            priority: 0,
+        };
         let nodes: Vec<Node> = (1..=3).map(node).collect();
         let book = AddressBook::new(OWN, at("new"), &nodes);
         let status = RaftStatus {

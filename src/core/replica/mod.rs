@@ -29,6 +29,7 @@ mod snapshots;
 mod state_view;
 mod tasks;
 pub mod timing;
+mod transfer_choice;
 
 use thiserror::Error;
 
@@ -52,6 +53,8 @@ pub use seeds::{SeedKeeper, Seeds};
 pub use snapshots::{PrepareError, Snapshots};
 pub use state_view::StateView;
 pub use tasks::Task;
+pub(crate) use transfer_choice::Choice;
+pub use transfer_choice::{Method, RangeOptions, TransferChoice};
 
 use crate::kv::KvError;
 use crate::raft::LogError;

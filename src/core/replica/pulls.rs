@@ -14,12 +14,9 @@ impl From<Event> for Input {
             Event::Progress(status) => pulling(&status, false),
             Event::WantsNewOffer(status) => pulling(&status, true),
             Event::Failed { id, index, reason } => Input::PullFailed { id, index, reason },
-            Event::Durable { id, manifest } => Input::SnapshotDurable(SnapshotMeta {
-                id,
-                index: manifest.index,
-                term: manifest.term,
-                conf_state: manifest.conf_state.clone(),
-            }),
+            Event::Durable { id, manifest } => {
+                Input::SnapshotDurable(SnapshotMeta::of(id, &manifest))
+            }
         }
     }
 }

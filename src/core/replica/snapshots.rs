@@ -9,7 +9,6 @@ use slog::{Logger, debug, info};
 
 use super::{Live, Prepared};
 use crate::limits::EMBEDDED_BYTES_MAX;
-use crate::manifest::Manifest;
 use crate::proto::internal::v1::{EmbeddedSnapshot, Envelope};
 use crate::raft::{Offer, SnapshotMeta};
 use crate::snapshots::{Retained, SnapshotStore, StoreError};
@@ -60,12 +59,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         let stored = self.store.manifest(id).ok()?;
         let manifest = &stored.manifest;
         Some(Offer {
-            meta: SnapshotMeta {
-                id,
-                index: manifest.index,
-                term: manifest.term,
-                conf_state: manifest.conf_state.clone(),
-            },
+            meta: SnapshotMeta::of(id, manifest),
             total_bytes: manifest.total_bytes(),
             parts: manifest.parts.len() as u32,
             manifest_bytes: stored.encoded.len() as u64,
@@ -92,12 +86,14 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         Ok(())
     }
 
-    /// Applies the replicated pins to the store. Ignores pins of snapshots on other nodes.
+    /// Applies the replicated pins to the store. Ignores pins of snapshots on other nodes. A receiver of key ranges
+    /// names itself as the source, because only it has that snapshot.
     pub fn set_pins(&self, pins: &[Pin], now_ms: u64) {
         let mut wanted = BTreeMap::new();
         for pin in pins {
             if let Some((id, source)) = pin.snapshot
                 && source == self.node
+                && source != pin.receiver
             {
                 wanted.insert(pin.receiver, id);
             }
@@ -134,8 +130,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
     /// that generation.
     pub fn prepare(
         &self,
-        id: SnapshotId,
-        manifest: &Manifest,
+        meta: &SnapshotMeta,
         open: impl FnOnce(u64) -> Result<S::State, PrepareError>,
     ) -> Result<u64, PrepareError> {
         let mut prepared = self.live.lock_prepared();
@@ -150,7 +145,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
             }
             Err(error) => return unusable(error.to_string()),
         };
-        let promised = (manifest.index, manifest.term, &manifest.conf_state);
+        let promised = (meta.index, meta.term, &meta.conf_state);
         let found = (state.applied(), state.applied_term(), state.conf_state());
         if promised != found {
             return unusable(format!("its manifest says {promised:?}, but it contains {found:?}"));
@@ -158,7 +153,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         if state.cluster() != self.cluster {
             return unusable(format!("it belongs to cluster {}", state.cluster()));
         }
-        *prepared = Some(Prepared { id, generation, db, state });
+        *prepared = Some(Prepared { id: meta.id, generation, db, state });
         Ok(generation)
     }
 
@@ -182,7 +177,7 @@ mod tests {
 
     use super::*;
     use crate::limits::CHUNK_BYTES_MIN;
-    use crate::manifest::Part;
+    use crate::manifest::{Manifest, Part};
     use crate::raft::{HardState, LogStart};
     use crate::snapshots::{MemorySnapshotStore, PinPolicy, Sums, sum_bytes};
     use crate::storage::memory::MemoryStorage;

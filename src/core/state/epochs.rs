@@ -189,7 +189,9 @@ fn replace_nodes(
     transaction: &mut Transaction<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
-    for table in [rows::nodes().range, rows::pins().range, rows::tokens().range] {
+    for table in
+        [rows::nodes().range, rows::priorities().range, rows::pins().range, rows::tokens().range]
+    {
         delete_all(view, transaction, &table)?;
     }
     match new.identity {

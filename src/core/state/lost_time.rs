@@ -155,7 +155,7 @@ impl Survey<'_> {
             Key::FileStores => self.file_stores()?,
 
             // `epochs::begin` replaces or deletes these. That ends all old nodes and join tokens.
-            Key::Cluster | Key::ConfState | Key::Node(_) | Key::RemovedNode(_) | Key::Pin(_) | Key::Token(_)
+            Key::Cluster | Key::ConfState | Key::Node(_) | Key::RemovedNode(_) | Key::Priority(_) | Key::Pin(_) | Key::Token(_)
             | Key::Scrub => return SKIP,
             // These are shown with their token, their clone or their collection.
             Key::TokenRestriction(..) | Key::Deadline(_) | Key::Namespace(_) | Key::Descriptor { .. }

@@ -99,14 +99,26 @@ impl Execution<'_> {
     }
 
     fn remove_node(&mut self, node: NodeId) -> Result<Reply, Failure> {
-        if self.state.nodes.remove(&node).is_none() {
-            return Err(node_not_found(node));
+        let removed = self.state.nodes.remove(&node).ok_or_else(|| node_not_found(node))?;
+        if removed.priority != 0 {
+            self.transaction.delete(&Key::Priority(node));
         }
         self.nodes_changed = true;
         self.transaction.delete(&Key::Node(node));
         let index = self.index();
         self.transaction.put(&Key::RemovedNode(node), &AtIndex { index });
         self.release_pin(node);
+        Ok(Reply::Done)
+    }
+
+    pub fn set_priority(&mut self, id: NodeId, priority: i32) -> Result<Reply, RequestError> {
+        let node = self.state.nodes.get_mut(&id).ok_or_else(|| node_not_found(id))?;
+        node.priority = priority;
+        self.nodes_changed = true;
+        match priority {
+            0 => self.transaction.delete(&Key::Priority(id)),
+            _ => self.transaction.put(&Key::Priority(id), &stored::Priority(priority)),
+        }
         Ok(Reply::Done)
     }
 

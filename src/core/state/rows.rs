@@ -345,6 +345,10 @@ pub fn nodes() -> Table<NodeId, stored::Node> {
     Table::new(Family::Meta, vec![key::NODE], fields!(Key::Node(id) => id))
 }
 
+pub fn priorities() -> Table<NodeId, stored::Priority> {
+    Table::new(Family::Meta, vec![key::PRIORITY], fields!(Key::Priority(id) => id))
+}
+
 /// With the index of the removal.
 pub fn removed_nodes() -> Table<NodeId, AtIndex> {
     Table::new(Family::Meta, vec![key::REMOVED_NODE], fields!(Key::RemovedNode(id) => id))

@@ -83,6 +83,7 @@ impl Replica {
                 addresses: addresses("one"),
                 learner: false,
                 lacks_packs: false,
+                priority: 0,
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,

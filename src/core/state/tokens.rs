@@ -134,6 +134,7 @@ impl Execution<'_> {
             addresses: addresses.clone(),
             learner: token.learner,
             lacks_packs: false,
+            priority: 0,
         });
         Ok(Reply::Node(id))
     }

@@ -4,6 +4,7 @@
 mod error;
 mod generations;
 pub mod memory;
+mod range_staging;
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 
 pub use error::StorageError;
 pub use generations::Generations;
+pub use range_staging::{RangeStaging, StagedState};
 
 use crate::kv::{Batch, Family, KvError, View};
 use crate::raft::{HardState, LogStart, LogStore, LogWrite};

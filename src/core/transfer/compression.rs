@@ -80,7 +80,8 @@ pub fn decode_block(block: Bytes, content_bytes: usize) -> Result<Bytes, BulkErr
     if block.len() == content_bytes {
         return Ok(block);
     }
-    decompress(&block, content_bytes).ok_or_else(|| malformed_block("it is no zstd frame of its size"))
+    decompress(&block, content_bytes)
+        .ok_or_else(|| malformed_block("it is no zstd frame of its size"))
 }
 
 fn malformed_block(problem: &str) -> BulkError {

@@ -279,7 +279,8 @@ fn records_and_answers_at_a_receiver() {
     let manifest = say(&PullResponse::ManifestFollows { bytes: content.encoded.len() as u64 });
     let chunk = |part: u32, offset: u64, bytes: u32| {
         let data = &content.parts[part as usize][offset as usize..][..bytes as usize];
-        let header = ChunkHeader { part, offset, bytes, crc32c: crc32c::crc32c(data), is_compressed: false };
+        let header =
+            ChunkHeader { part, offset, bytes, crc32c: crc32c::crc32c(data), is_compressed: false };
         [&encode_chunk_header(&header)[..], data].concat()
     };
     let ranges = say(&PullResponse::RangesFollow { frames: 1 });

@@ -15,6 +15,8 @@ pub struct Node {
     pub learner: bool,
     /// The node has joined, and still fetches the content of files.
     pub lacks_packs: bool,
+    /// A leader hands over to a voter with a higher one; see `raft/priority.rs`.
+    pub priority: i32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

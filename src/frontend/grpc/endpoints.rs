@@ -54,7 +54,7 @@ mod tests {
 
     fn node(api: &str) -> Node {
         let addresses = Addresses { api: api.to_owned(), ..Addresses::default() };
-        Node { id: NodeId(1), addresses, learner: false, lacks_packs: false }
+        Node { id: NodeId(1), addresses, learner: false, lacks_packs: false, priority: 0 }
     }
 
     #[test]

@@ -28,7 +28,13 @@ pub(super) fn state_after(commands: Vec<Command>) -> MemoryState {
     let id = NodeId(1);
     let first = genesis(&Genesis {
         cluster: ClusterId([1; 16]),
-        node: Node { id, addresses: Addresses::default(), learner: false, lacks_packs: false },
+        node: Node {
+            id,
+            addresses: Addresses::default(),
+            learner: false,
+            lacks_packs: false,
+            priority: 0,
+        },
         keyring: Keyring::of_node((id, [0; 32])),
         created_unix_ms: 1,
         client: RegisteredClient::first([0; 32]),

@@ -136,6 +136,15 @@ impl Cluster for ClusterService {
         Ok(RemoveNodeResponse { index })
     }
 
+    async fn set_priority(
+        &self,
+        client: Caller,
+        request: SetPriorityRequest,
+    ) -> Result<SetPriorityResponse, Failure> {
+        let (index, _) = self.handle.execute(client.request(request.into())).await?;
+        Ok(SetPriorityResponse { index })
+    }
+
     async fn transfer_leader(
         &self,
         _: Caller,

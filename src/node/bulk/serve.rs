@@ -21,6 +21,9 @@ use ratoon_core::proto::internal::v1::RowsRequest;
 use ratoon_core::types::{Code, Failure};
 use ratoon_net::{Connection, NetError, RecvStream, SendStream};
 
+/// Outlines and sums overtake the rows of ranges, so that the next calls are ready in time.
+const URGENT_RANGE_BYTES_MAX: u64 = 16 * 1024;
+
 /// The content of this node. No method may block the calling thread.
 #[async_trait::async_trait]
 pub trait Holder: Send + Sync {
@@ -35,6 +38,9 @@ pub trait Holder: Send + Sync {
 
     /// Returns an encoded `PeerResponse`.
     async fn read_rows(&self, request: RowsRequest) -> Bytes;
+
+    /// Takes an encoded `RangeCall`, and returns an encoded `RangeAnswer`.
+    async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure>;
 }
 
 #[derive(Clone)]
@@ -76,7 +82,14 @@ impl Server {
         mut stream: RecvStream,
     ) -> Result<(), NetError> {
         let Some(frame) = stream.read_frame(BULK_FRAME_BYTES_MAX).await? else { return Ok(()) };
-        let (response, content) = match decode_bulk_request(&frame) {
+        let request = decode_bulk_request(&frame);
+        let urgent_bytes_max = match &request {
+            Ok(BulkRequest::Read(ReadRequest { file: BulkFile::RangeAnswer(_), .. })) => {
+                URGENT_RANGE_BYTES_MAX
+            }
+            _ => CHUNKS_READ_BYTES_MAX,
+        };
+        let (response, content) = match request {
             Ok(BulkRequest::Pull { request, accepts_zstd }) => {
                 self.snapshots.serve(connection, send, Ok(request), accepts_zstd).await;
                 return Ok(());
@@ -100,7 +113,7 @@ impl Server {
             }
         };
         // A client may wait for a small read, so that is not queued behind whole packs.
-        if content.len() as u64 > CHUNKS_READ_BYTES_MAX {
+        if content.len() as u64 > urgent_bytes_max {
             send.set_priority(self.transport.next_priority())?;
         }
         send.write_frame(&encode_content_response(&response)).await?;
@@ -112,6 +125,7 @@ impl Server {
         let ReadRequest { file, range, kept_bytes, kept_crc32c } = request;
         let content = match file {
             BulkFile::Pack(id) => self.holder.read_pack(id, range).await,
+            BulkFile::RangeAnswer(call) => self.holder.read_ranges(call).await.map(Some),
             BulkFile::State { name, crc32c } => {
                 Ok(self.holder.read_state(name, range, crc32c).await)
             }

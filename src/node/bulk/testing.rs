@@ -94,6 +94,10 @@ impl Holder for MemoryPacks {
         None
     }
 
+    async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure> {
+        Ok(call)
+    }
+
     async fn read_rows(&self, request: RowsRequest) -> Bytes {
         content(request.index as usize).into()
     }

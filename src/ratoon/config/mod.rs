@@ -19,7 +19,7 @@ use thiserror::Error;
 pub use load::{FILE_NAME, unknown_environment};
 pub use settings::{
     Advertise, Bulk, Config, Files, Http, Listen, Log, LogFormat, LogLevel, Membership, Raft, S3,
-    SETTINGS, Setting, Snapshot, SnapshotMode, Storage,
+    SETTINGS, Setting, Snapshot, SnapshotMethod, SnapshotMode, Storage,
 };
 
 /// Why a configuration is rejected. The operator must correct it.

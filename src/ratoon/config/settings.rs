@@ -131,6 +131,9 @@ settings! {
         /// streaming (over the bulk channel) or embedded (small states are sent together with
         /// raft's message).
         mode: SnapshotMode = SnapshotMode::Streaming;
+        /// How this node pulls a snapshot: files (of one node), ranges (the rows that it lacks, from all
+        /// members), or auto.
+        method: SnapshotMethod = SnapshotMethod::Auto;
         /// Bytes of a chunk, 1 MiB to 4 MiB.
         chunk_bytes: u32 = limits::CHUNK_BYTES_DEFAULT, in limits::CHUNK_BYTES_MIN as u64..=limits::CHUNK_BYTES_MAX as u64;
         /// Snapshots kept in addition to those in use, as long as the log continues from them.
@@ -277,4 +280,14 @@ pub enum SnapshotMode {
     Streaming,
     /// Small states are sent with `MsgSnapshot`.
     Embedded,
+}
+
+/// What a receiver pulls.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SnapshotMethod {
+    /// It chooses for each snapshot.
+    Auto,
+    Files,
+    Ranges,
 }

@@ -174,6 +174,7 @@ fn the_rendered_file_contains_the_whole_configuration() {
         ("log.format", "json"),
         ("log.level", "debug"),
         ("snapshot.mode", "embedded"),
+        ("snapshot.method", "ranges"),
         ("membership.promote", "false"),
         ("bulk.bytes_per_second_max", "1000000"),
     ];

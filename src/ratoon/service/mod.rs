@@ -33,12 +33,13 @@ pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo
 pub use self::replace::{Replaced, replace};
 pub use self::restore::{BackupReader, Losses};
 pub use self::succession::{Succession, administrators, adopt_profile, lost_time};
-use crate::config::{Config, FILE_NAME, SnapshotMode};
+use crate::config::{Config, FILE_NAME, SnapshotMethod, SnapshotMode};
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::codec::keys::decode_join_register;
 use ratoon_core::fault::{self, Point};
 use ratoon_core::host::{FileOptions, JobOptions, LinkOptions, PackSizes, ScrubOptions};
 use ratoon_core::proto::v1;
+use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::state::Genesis;
 use ratoon_core::state::StepSizes;
 use ratoon_core::storage::Generations;
@@ -124,7 +125,7 @@ async fn create_cluster(
     let profile = profile::issue(&authority, cluster, endpoints, &client.name, &key)?;
     let genesis = Genesis {
         cluster,
-        node: EnrolledNode { id: node, addresses, learner: false, lacks_packs: false },
+        node: EnrolledNode { id: node, addresses, learner: false, lacks_packs: false, priority: 0 },
         keyring: authority.keyring().clone(),
         created_unix_ms: unix_ms(),
         client,
@@ -234,6 +235,7 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
                 addresses,
                 learner: false,
                 lacks_packs: false,
+                priority: 0,
             })
         })
         .collect();
@@ -478,6 +480,14 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
                 packs: PackSizes::default(),
             },
             links: LinkOptions::default(),
+            ranges: RangeOptions {
+                method: match config.snapshot.method {
+                    SnapshotMethod::Auto => None,
+                    SnapshotMethod::Files => Some(Method::Files),
+                    SnapshotMethod::Ranges => Some(Method::Ranges),
+                },
+                ..RangeOptions::default()
+            },
             scrub: ScrubOptions {
                 every_ms: config.scrub.every_ms,
                 bytes_per_second: config.scrub.bytes_per_second_max,

@@ -125,7 +125,7 @@ impl Predecessor {
         let authority =
             CertificateAuthority::succeed(newest, &identity, take_over).map_err(of_net)?;
         let addresses = advertised(config.addresses(), &[], None);
-        let node = Node { id, addresses, learner: false, lacks_packs: false };
+        let node = Node { id, addresses, learner: false, lacks_packs: false, priority: 0 };
         let member = (node, authority.keyring().clone());
         inherited.begin_epoch(config, &data, epoch, member, ClusterIdentity::TakeOver)?;
         data.end_init().map_err(of_storage)?;

@@ -27,7 +27,8 @@ use super::inspect::remove_if_there;
 use crate::free_bytes;
 use ratoon_core::codec::manifest::decode_manifest;
 use ratoon_core::codec::pull_record::{
-    decode_counters, decode_last_status, decode_pull_record, encode_counters, encode_last_status, encode_pull_record,
+    decode_counters, decode_last_status, decode_pull_record, decode_range_pull, encode_counters,
+    encode_last_status, encode_pull_record, encode_range_pull,
 };
 use ratoon_core::fault::{self, Point};
 use ratoon_core::limits::{
@@ -35,6 +36,7 @@ use ratoon_core::limits::{
     STAGED_FILES_OPEN_MAX,
 };
 use ratoon_core::manifest::Manifest;
+use ratoon_core::proto::internal::v1::RangePullRecord;
 use ratoon_core::snapshots::StoreError;
 use ratoon_core::transfer::receiver::StagedSnapshot;
 use ratoon_core::types::{Digest, PullCounters, PullRecord, SnapshotId, TransferStatus};
@@ -42,6 +44,8 @@ use ratoon_core::types::{Digest, PullCounters, PullRecord, SnapshotId, TransferS
 pub(super) const PARTIAL_DIRECTORY: &str = "partial";
 const RECORD_FILE: &str = "record";
 const STATUS_FILE: &str = "last-status";
+const RANGES_DIRECTORY: &str = "ranges";
+const RANGE_PULL_FILE: &str = "range-pull";
 const PACK_COUNTERS_FILE: &str = "pack-counters";
 /// Free space is checked again after this many written bytes.
 const SPACE_CHECK_BYTES: u64 = 16 * MIB as u64;
@@ -154,6 +158,22 @@ impl Staging {
     pub fn save_pack_counters(&self, counters: &PullCounters) -> Result<(), StoreError> {
         let path = self.root.join(PACK_COUNTERS_FILE);
         write_atomically(&path, &encode_counters(counters), Point::StagingStatusStaged)
+    }
+
+    /// Where a pull of key ranges keeps its database. It may not exist.
+    pub fn ranges_directory(&self) -> PathBuf {
+        self.root.join(RANGES_DIRECTORY)
+    }
+
+    /// None if it is missing or damaged.
+    pub fn range_pull(&self) -> Option<RangePullRecord> {
+        let bytes = read_bounded(&self.root.join(RANGE_PULL_FILE), PULL_RECORD_BYTES_MAX as u64);
+        decode_range_pull(&bytes.ok()?)
+    }
+
+    pub fn save_range_pull(&self, record: &RangePullRecord) -> Result<(), StoreError> {
+        let path = self.root.join(RANGE_PULL_FILE);
+        write_atomically(&path, &encode_range_pull(record), Point::StagingStatusStaged)
     }
 
     /// Fails if writing this many bytes would use the disk reserve.

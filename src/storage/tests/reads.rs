@@ -81,6 +81,7 @@ fn apply_commands(store: &impl StateStorage) {
             addresses: Addresses::default(),
             learner: false,
             lacks_packs: false,
+            priority: 0,
         },
         keyring: Keyring::of_node((NodeId(1), [0; 32])),
         created_unix_ms: FOUNDED_MS,

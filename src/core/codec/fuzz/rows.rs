@@ -221,6 +221,7 @@ fn rows_of_the_state() {
             row::<stored::Arrival>(input),
             row::<stored::Node>(input),
             row::<stored::AtIndex>(input),
+            row::<stored::Priority>(input),
             row::<stored::TimeRow>(input),
             row::<stored::Pin>(input),
             row::<stored::Token>(input),

@@ -160,7 +160,7 @@ impl From<&types::Node> for Node {
 }
 
 impl Node {
-    /// Converts the row whose key is `id`.
+    /// Converts the row whose key is `id`. The priority has a row of its own.
     pub fn into_node(self, id: NodeId) -> types::Node {
         let Node { raft, bulk, api, version, learner, lacks_packs } = self;
         types::Node {
@@ -168,9 +168,14 @@ impl Node {
             addresses: types::Addresses { raft, bulk, api, version },
             learner,
             lacks_packs,
+            priority: 0,
         }
     }
 }
+
+/// That of a node for the leadership, unless it is 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Priority(pub i32);
 
 /// A log and snapshot pin; its receiver is the key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]

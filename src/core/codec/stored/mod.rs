@@ -84,6 +84,7 @@ rows! {
     Lock = "lock row", 1;
     Node = "node row", 3;
     AtIndex = "index row", 1;
+    Priority = "priority", 1;
     TimeRow = "time row", 1;
     Pin = "pin row", 1;
     Token = "token row", 4;

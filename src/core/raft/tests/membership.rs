@@ -2,9 +2,9 @@
 
 use raft::eraftpb::MessageType;
 
-use super::{ELECTION_TICKS, TICK_MS, Tester, entry, message};
+use super::{ELECTION_TICKS, TICK_MS, Tester, boot, entry, message};
 use crate::raft::membership::FIRST_ANSWER_MS_MAX;
-use crate::raft::{CheckedClient, ClientRequest, Input};
+use crate::raft::{CheckedClient, ClientRequest, HardState, Input};
 use crate::replica::calls::{self, Call};
 use crate::types::{Code, Command, MembershipChange, Name, NodeId, Role};
 
@@ -138,4 +138,42 @@ fn a_membership_change_is_refused_if_a_client_has_changed_since_its_check() {
         let current = leader.request(removal(after));
         assert!(leader.answer(current).unwrap().is_ok());
     }
+}
+
+/// Node 1 leads; node 4 is a learner.
+fn leader_with_priorities(priorities: [i32; 4]) -> Tester {
+    let mut leader = Tester::leader();
+    let mut nodes = boot(HardState::default(), 0).nodes;
+    nodes.iter_mut().zip(priorities).for_each(|(node, priority)| node.priority = priority);
+    leader.core.membership.set_nodes(&mut leader.core.cx, nodes);
+    leader
+}
+
+fn successors_within(leader: &mut Tester, seconds: u64) -> Vec<u64> {
+    leader.ticks((seconds * 1_000 / TICK_MS) as usize);
+    let mut successors: Vec<_> =
+        leader.take_sent(MessageType::MsgTimeoutNow).iter().map(|it| it.to).collect();
+    successors.dedup();
+    successors
+}
+
+#[test]
+fn a_leader_hands_over_to_the_voter_with_the_highest_priority_above_its_own() {
+    let cases: [(_, &[u64]); 4] =
+        [([0, 0, 0, 9], &[]), ([1, 1, -1, 0], &[]), ([0, 2, 1, 9], &[2]), ([-1, -5, 0, 0], &[3])];
+    for (priorities, expected) in cases {
+        let mut leader = leader_with_priorities(priorities);
+        assert!(successors_within(&mut leader, 9).is_empty());
+        assert_eq!(successors_within(&mut leader, 2), expected, "{priorities:?}");
+    }
+}
+
+#[test]
+fn a_preferred_voter_that_comes_and_goes_does_not_get_the_leadership() {
+    let mut leader = leader_with_priorities([0, 5, 0, 0]);
+    for peers in [vec![2, 3], vec![3], vec![2, 3], vec![3], vec![2, 3]] {
+        leader.peers = peers;
+        assert!(successors_within(&mut leader, 6).is_empty());
+    }
+    assert_eq!(successors_within(&mut leader, 6), [2]);
 }

@@ -104,6 +104,7 @@ fn boot(hard_state: HardState, applied: Index) -> Boot {
         addresses: Addresses::default(),
         learner: false,
         lacks_packs: false,
+        priority: 0,
     };
     Boot {
         condition: crate::raft::Condition::Intact,

@@ -3,14 +3,16 @@
 use bytes::Bytes;
 
 use super::{Effect, Plan, Rules, hash_from, known};
+use crate::limits::PRIORITY_MAX;
 use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX};
 use crate::proto::internal::v1 as internal;
 use crate::proto::keyring::decode_keyring;
-use crate::proto::{DecodeError, addresses_from, node_id};
+use crate::proto::{DecodeError, addresses_from, node_id, v1};
 use crate::state::audit::Audit;
 use crate::state::key::AuditPart;
 use crate::types::{
-    Code, Digest, MembershipChange, RIVAL_TAKE_OVERS, Reply, ScrubCommand, TokenId,
+    Code, Digest, LEADER_PRIORITIES, MembershipChange, RIVAL_TAKE_OVERS, Reply, ScrubCommand,
+    TokenId,
 };
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
@@ -87,6 +89,20 @@ pub fn set_node_addresses(message: internal::SetNodeAddresses) -> Result<Plan, D
     let node = node_id(message.node)?;
     let addresses = addresses_from(message.addresses)?;
     Ok(Rules::admin().call(move |execution| execution.set_node_addresses(node, &addresses)))
+}
+
+pub fn set_priority(request: v1::SetPriorityRequest) -> Result<Plan, DecodeError> {
+    let node = node_id(request.id)?;
+    let priority = request.priority;
+    if priority.unsigned_abs() > PRIORITY_MAX {
+        let problem =
+            format!("the priority {priority} is not between -{PRIORITY_MAX} and {PRIORITY_MAX}");
+        return Err(DecodeError::refused(problem));
+    }
+    Ok(Rules::admin()
+        .since(LEADER_PRIORITIES, Code::Incompatible)
+        .audit(Audit::access("set priority", format!("{priority} of node {node}")))
+        .call(move |execution| execution.set_priority(node, priority)))
 }
 
 pub fn add_learner(message: internal::AddLearner) -> Result<Plan, DecodeError> {

@@ -132,6 +132,7 @@ commands! {
     RotateAuthority => cluster::rotate_authority;
     RecordRival(internal::RecordRival) => cluster::record_rival;
     SetNodeAddresses(internal::SetNodeAddresses) => cluster::set_node_addresses;
+    SetPriority(v1::SetPriorityRequest) => cluster::set_priority;
     AddLearner(internal::AddLearner) => cluster::add_learner;
     PromoteNode(internal::PromoteNode) => cluster::promote_node;
     RemoveNode(internal::RemoveNode) => cluster::remove_node;

@@ -193,6 +193,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::rotate_authority(Keyring::default()), "admin, Access of all: rotate ca <af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262>"),
         (internal::RecordRival { epoch: 7 }.into(), "admin, Access of all: meet rival <epoch 7>"),
         (Command::set_node_addresses(node, addresses("two")), "admin"),
+        (v1::SetPriorityRequest { id: 2, priority: -1 }.into(), "admin, Access of all: set priority <-1 of node 2>"),
         (Command::add_learner(node), "admin"),
         (Command::promote_node(node), "admin, Access of clients: promote node <2>"),
         (Command::remove_node(node), "admin, Access of all: remove node <2>"),

@@ -151,6 +151,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
 fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
     match tag {
         NODE => number(rest).map(NodeId).map(Key::Node),
+        PRIORITY => number(rest).map(NodeId).map(Key::Priority),
         REMOVED_NODE => number(rest).map(NodeId).map(Key::RemovedNode),
         PIN => number(rest).map(NodeId).map(Key::Pin),
         TOKEN => fixed(rest).map(Key::Token),

@@ -63,6 +63,7 @@ pub const AUDIT_SHARE: u8 = 0x29;
 pub const TOKEN_RESTRICTION: u8 = 0x2a;
 pub const INVITATION: u8 = 0x2b;
 pub const STRICT_SINCE: u8 = 0x2c;
+pub const PRIORITY: u8 = 0x2d;
 pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
 pub const KEY_ORDER: u8 = 0x32;
@@ -212,6 +213,7 @@ pub enum Key {
     ChunkUse(Bytes, CollectionId),
     Node(NodeId),
     RemovedNode(NodeId),
+    Priority(NodeId),
     /// A pin, by its receiver.
     Pin(NodeId),
     /// A join token, by the hash of its secret.
@@ -423,6 +425,7 @@ impl Key {
                 tagged(LINK, &[namespace.as_str().as_bytes(), &[0], name.as_bytes()])
             }
             Key::Node(node) => tagged(NODE, &[&node.0.to_be_bytes()]),
+            Key::Priority(node) => tagged(PRIORITY, &[&node.0.to_be_bytes()]),
             Key::RemovedNode(node) => tagged(REMOVED_NODE, &[&node.0.to_be_bytes()]),
             Key::Pin(receiver) => tagged(PIN, &[&receiver.0.to_be_bytes()]),
             Key::Token(hash) => tagged(TOKEN, &[hash]),

@@ -60,6 +60,7 @@ fn any_key() -> impl Strategy<Value = Key> {
         any_lock().prop_map(|name| Key::Due(1, Expiring::Lock(name))),
         number().prop_map(|id| Key::Node(NodeId(id))),
         number().prop_map(|id| Key::RemovedNode(NodeId(id))),
+        number().prop_map(|id| Key::Priority(NodeId(id))),
         number().prop_map(|id| Key::Pin(NodeId(id))),
         any::<[u8; 32]>().prop_map(Key::Token),
         collection_name().prop_map(|name| Key::Client(name.name)),

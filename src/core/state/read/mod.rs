@@ -104,8 +104,13 @@ pub fn cluster(view: &dyn View) -> Result<(ClusterId, Keyring), StateError> {
 
 /// Enrolled nodes, by id.
 pub fn nodes(view: &dyn View) -> Result<Vec<Node>, StateError> {
-    let nodes = rows::nodes().rows(view).map(|row| row.map(|(id, node)| node.into_node(id)));
-    nodes.collect()
+    let mut nodes = Vec::new();
+    for row in rows::nodes().rows(view) {
+        let (id, node) = row?;
+        let priority = rows::find(view, &Key::Priority(id))?.map_or(0, |stored::Priority(it)| it);
+        nodes.push(Node { priority, ..node.into_node(id) });
+    }
+    Ok(nodes)
 }
 
 /// The index at which a node was removed, if it was.

@@ -167,3 +167,18 @@ fn releasing_a_pin_twice_is_harmless() {
     replica.run(set_pin(1, None)).unwrap();
     assert_eq!(replica.state.pins()[0].index, 1);
 }
+
+#[test]
+fn a_priority_is_stored_until_its_node_is_removed() {
+    let set = |id, priority| crate::proto::v1::SetPriorityRequest { id, priority };
+    let mut replica = Replica::new();
+    replica.enrol("two");
+    replica.run(set(2, -3)).unwrap();
+    assert_eq!(read::nodes(&replica.view()).unwrap(), replica.state.nodes());
+    assert_eq!(replica.state.nodes()[1].priority, -3);
+    assert_refused(replica.run(set(2, 101)), Code::InvalidArgument);
+    assert_refused(replica.run(set(3, 1)), Code::NodeNotFound);
+    replica.conf_change(Command::remove_node(TWO), members(&[1], &[]));
+    assert!(crate::state::rows::priorities().all(&replica.view()).unwrap().is_empty());
+    assert_refused(Replica::at_level(2).run(set(1, 1)), Code::Incompatible);
+}

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Fuse, MemoryLog, MemoryState};
-use crate::proto::internal::v1::Damage;
+use crate::kv::{Batch, KvError, View};
+use crate::proto::internal::v1::{Damage, RangePullRecord};
 use crate::raft::{HardState, InstallPlan, LogStart};
-use crate::storage::{Generations, Storage, StorageError};
+use crate::storage::{Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError};
 use crate::types::{FeatureLevel, Index};
 
 /// Clones share the disk.
@@ -44,7 +45,8 @@ impl MemoryStorage {
     pub fn crash(&self, log_seed: u64, state_seed: u64) {
         self.fuse.replace();
         self.log.crash(log_seed);
-        for state in self.directory.lock().states.values() {
+        let directory = self.directory.lock();
+        for state in directory.states.values().chain(&directory.staged) {
             state.flush_some(state_seed);
             state.crash();
         }
@@ -81,6 +83,8 @@ struct Inner {
     log_loss: Option<String>,
     rebuilt: Option<(Index, MemoryState)>,
     feature_level: Option<FeatureLevel>,
+    staged: Option<MemoryState>,
+    range_pull: Option<RangePullRecord>,
 }
 
 impl MemoryDirectory {
@@ -94,6 +98,11 @@ impl MemoryDirectory {
 
     pub fn state(&self, generation: u64) -> Option<MemoryState> {
         self.lock().states.get(&generation).cloned()
+    }
+
+    /// What a pull of ranges has staged.
+    pub fn staged(&self) -> Option<MemoryState> {
+        self.lock().staged.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -188,5 +197,60 @@ impl Generations for MemoryDirectory {
         self.change(|inner| {
             inner.states.remove(&generation);
         })
+    }
+}
+
+impl RangeStaging for MemoryDirectory {
+    fn open_state(&self) -> Result<Arc<dyn StagedState>, StorageError> {
+        if self.staged().is_none() {
+            let live = self.current_generation()?.and_then(|current| self.state(current));
+            let base = live.unwrap_or_default().copy()?;
+            self.change(|inner| inner.staged = Some(base.with_fuse(self.fuse.clone())))?;
+        }
+        let state = self.staged().expect("it was just created");
+        Ok(Arc::new(Staged { state, directory: self.clone() }))
+    }
+
+    fn remove_state(&self) -> Result<(), StorageError> {
+        self.change(|inner| inner.staged = None)
+    }
+
+    fn record(&self) -> Option<RangePullRecord> {
+        self.lock().range_pull.clone()
+    }
+
+    fn save_record(&self, record: &RangePullRecord) -> Result<(), StorageError> {
+        self.change(|inner| inner.range_pull = Some(record.clone()))
+    }
+}
+
+struct Staged {
+    state: MemoryState,
+    directory: MemoryDirectory,
+}
+
+impl StagedState for Staged {
+    fn view(&self) -> Arc<dyn View> {
+        self.state.view()
+    }
+
+    fn write(&self, batch: &Batch) -> Result<(), KvError> {
+        self.state.write(batch)
+    }
+
+    fn flush(&self) -> Result<(), KvError> {
+        self.state.flush()
+    }
+
+    fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError> {
+        self.directory.insert(generation, &self.state.copy()?);
+        Ok(())
+    }
+}
+
+impl MemoryState {
+    fn copy(&self) -> Result<MemoryState, StorageError> {
+        let failed = |error| StorageError::io("copying a state", std::io::Error::other(error));
+        Ok(MemoryState::from_checkpoint(&self.checkpoint().map_err(failed)?))
     }
 }

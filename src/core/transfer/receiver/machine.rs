@@ -95,6 +95,7 @@ impl Receiver {
             Input::Limit(rate) => self.context.throttle.set_rate(now.monotonic_ms, rate),
             Input::Pause(paused) => self.context.paused = paused,
             Input::Cancel => self.cancel(now),
+            Input::GiveWay => self.give_way(now),
             Input::Installed(id) => self.complete(now, id, TransferState::Installed),
             Input::Superseded(id) => self.complete(now, id, TransferState::Superseded),
             Input::Disk { ticket, result: DiskResult::Full { .. } }
@@ -213,6 +214,12 @@ impl Receiver {
             pull.progress.counters.discarded += pull.staged_bytes();
             Err(Stop::Failed { reason: "cancelled by an operator".to_owned(), remove: true })
         });
+    }
+
+    fn give_way(&mut self, now: Now) {
+        if let Some(pull) = self.active().filter(|pull| !pull.has_all_bytes()) {
+            self.complete(now, pull.offer.reference.id, TransferState::Superseded);
+        }
     }
 
     /// The node has installed the snapshot or does not need it, so another offer is not needed

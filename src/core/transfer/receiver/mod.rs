@@ -159,6 +159,9 @@ pub enum Input {
     Pause(bool),
     /// Cancel the pull and remove its staged data.
     Cancel,
+    /// The node gets its state in another way. Like `Superseded`, unless all bytes have arrived: then the
+    /// snapshot may already be on its way to raft.
+    GiveWay,
     /// raft-rs has accepted the snapshot.
     Stepped(SnapshotId),
     Installed(SnapshotId),

@@ -369,7 +369,7 @@ impl Pull {
         !self.requests.is_empty() || !self.helpers.is_idle()
     }
 
-    fn has_all_bytes(&self) -> bool {
+    pub(super) fn has_all_bytes(&self) -> bool {
         !self.needs_source() && !self.state.is_final()
     }
 

@@ -274,7 +274,8 @@ impl Script {
         if is_bad {
             data[0] ^= 1;
         }
-        let header = ChunkHeader { part, offset, bytes: data.len() as u32, crc32c, is_compressed: false };
+        let header =
+            ChunkHeader { part, offset, bytes: data.len() as u32, crc32c, is_compressed: false };
         data.truncate(bytes.unwrap_or(data.len()));
         if is_done && bytes.is_none() {
             self.requested.pop_front();

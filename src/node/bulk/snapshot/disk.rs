@@ -70,7 +70,8 @@ impl BulkDisk {
         logger: Logger,
     ) -> io::Result<(Self, mpsc::Receiver<(u64, DiskResult)>)> {
         let (results, receiver) = mpsc::channel(RESULTS_MAX);
-        let shared = Shared { staging, store, live_directory, open: Arc::default(), results, logger };
+        let shared =
+            Shared { staging, store, live_directory, open: Arc::default(), results, logger };
         let start = |queue| Ok((queue, Worker::start(queue, shared.clone())?));
         let workers: io::Result<_> = DiskQueue::ALL.into_iter().map(start).collect();
         Ok((BulkDisk { workers: workers? }, receiver))

@@ -58,7 +58,8 @@ impl BulkReceiver {
         logger: Logger,
     ) -> io::Result<(Self, mpsc::Receiver<Event>)> {
         let last = staging.last_status();
-        let (disk, disk_results) = BulkDisk::start(staging.clone(), store, live_directory, logger.clone())?;
+        let (disk, disk_results) =
+            BulkDisk::start(staging.clone(), store, live_directory, logger.clone())?;
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (events, event_queue) = mpsc::channel(EVENTS_MAX);
         let (data, data_queue) = mpsc::channel(BULK_QUEUE_MAX);
@@ -134,7 +135,8 @@ impl BulkReceiver {
         self.status.lock().clone()
     }
 
-    fn send(&self, input: Input) -> bool {
+    /// Returns false if the queue is full.
+    pub fn send(&self, input: Input) -> bool {
         self.commands.try_send(input).is_ok()
     }
 }

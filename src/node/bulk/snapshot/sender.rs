@@ -98,7 +98,12 @@ impl BulkSender {
 
 /// Messages from connection and stream tasks to the driver.
 enum Message {
-    Request { connection: Connection, stream: SendStream, request: Result<PullRequest, String>, accepts_zstd: bool },
+    Request {
+        connection: Connection,
+        stream: SendStream,
+        request: Result<PullRequest, String>,
+        accepts_zstd: bool,
+    },
     Input(Input),
 }
 

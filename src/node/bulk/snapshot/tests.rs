@@ -20,8 +20,8 @@ use ratoon_core::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTI
 use ratoon_core::proto::internal::v1::RowsRequest;
 use ratoon_core::transfer::receiver::{Event, ReceiverOptions};
 use ratoon_core::types::{
-    ByteRange, ClusterId, ConfState, NodeId, PullRequest, SnapshotId, SnapshotOffer, SnapshotReference, SnapshotSource,
-    TransferState,
+    ByteRange, ClusterId, ConfState, NodeId, PullRequest, SnapshotId, SnapshotOffer,
+    SnapshotReference, SnapshotSource, TransferState,
 };
 use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};

@@ -1,0 +1,27 @@
+//! Moves the leadership to the voter that an operator prefers.
+//!
+//! Raft elects whoever has the log first, even a node behind a bad link, through which all writes then go.
+//! Priorities never restrict an election, because that would cost availability. Instead, a leader hands over.
+
+use crate::types::NodeId;
+
+/// A successor must have been fit to lead for this time without a break. So a node on a link that comes and goes
+/// does not take the leadership each time, and an operator's own transfer lasts long enough to stop a node.
+const STEADY_MS: u64 = 10_000;
+
+#[derive(Default)]
+pub(super) struct PreferredLeader {
+    /// The preferred voter, and since when it has been fit.
+    candidate: Option<(NodeId, u64)>,
+}
+
+impl PreferredLeader {
+    /// Call it at each tick, with the best voter that could lead now and has a higher priority than the leader.
+    /// Returns it when it is time to hand over. If that fails, it has to be steady once more.
+    pub fn follow(&mut self, best: Option<NodeId>, now_ms: u64) -> Option<NodeId> {
+        let known = self.candidate.filter(|(node, _)| Some(*node) == best);
+        self.candidate = known.or(best.map(|node| (node, now_ms)));
+        let steady = self.candidate.take_if(|(_, since_ms)| *since_ms + STEADY_MS <= now_ms);
+        steady.map(|(node, _)| node)
+    }
+}

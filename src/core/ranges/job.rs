@@ -1,0 +1,313 @@
+//! The life of a pull. One step of the job is one attempt, which ends when no source is left.
+//!
+//! ```text
+//!   an offer, a slow pull of files, ──► open a view ──► fill all ranges ──► Durable ──► Installed
+//!   or the record of an earlier process      ▲                │
+//!                                            └── no source ───┘
+//! ```
+//!
+//! From `Durable` on, the raft core treats the state like any pulled snapshot. It ends the pull at any time if
+//! the log catches up. If ranges cannot work, the node pulls the files of the offered snapshot instead.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::future::{Either, pending, select};
+use parking_lot::Mutex;
+use slog::{info, warn};
+
+use super::plan::Plan;
+use super::progress::Progress;
+use super::pull::Pull;
+use super::{Stop, views};
+use crate::backoff::Backoff;
+use crate::host::{Host, Job, JobStep};
+use crate::kv::KvError;
+use crate::proto::internal::v1::SourceView;
+use crate::proto::v1::Transfer;
+use crate::raft::{Input, SnapshotMeta};
+use crate::replica::{Choice, Method};
+use crate::state::State;
+use crate::storage::StagedState;
+use crate::transfer::receiver;
+use crate::types::{Code, Failure, Retry, SnapshotOffer, TransferState, TransferStatus};
+
+const IDLE_MS: u64 = 1_000;
+/// Ranges are no better than files for a new node unless it has this many sources.
+const SEVERAL_SOURCES: usize = 2;
+
+pub struct RangePull {
+    host: Arc<dyn Host>,
+    is_starting: bool,
+    running: Option<Running>,
+}
+
+struct Running {
+    host: Arc<dyn Host>,
+    progress: Mutex<Progress>,
+    /// That of `Progress::view`.
+    plan: Mutex<Plan>,
+    staged: Option<Arc<dyn StagedState>>,
+}
+
+#[async_trait]
+impl Job for RangePull {
+    async fn step(&mut self) -> Result<JobStep, Failure> {
+        if self.running.is_none() {
+            self.running =
+                self.next_pull().await.map(|progress| Running::begin(&self.host, progress));
+        }
+        let Some(running) = &mut self.running else { return Ok(JobStep::Idle { pause_ms: 0 }) };
+        let ending = self.host.live().transfer().until(|notes| notes.ending.clone());
+        let outcome = match select(pin!(ending), pin!(running.attempt())).await {
+            Either::Left((state, _)) => Ok(state),
+            Either::Right((outcome, _)) => outcome,
+        };
+        if let Err(Stop::Retry(failure)) = outcome {
+            let mut progress = running.progress.lock();
+            progress.note_stall(failure.message.clone());
+            progress.publish(&self.host);
+            return Err(Failure { code: Code::Unavailable, ..failure });
+        }
+        let running = self.running.take().expect("it has just run");
+        match outcome {
+            Ok(state) => running.end(&state),
+            Err(Stop::GiveUp(failure) | Stop::Retry(failure)) => running.give_up(&failure),
+        }
+        Ok(JobStep::Worked { pause_ms: 0 })
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(100, 1_000)
+    }
+}
+
+impl RangePull {
+    pub fn new(host: Arc<dyn Host>) -> RangePull {
+        RangePull { host, is_starting: true, running: None }
+    }
+
+    /// Waits a moment for a reason to pull.
+    async fn next_pull(&mut self) -> Option<Progress> {
+        if std::mem::take(&mut self.is_starting)
+            && let Some(resumed) = self.resume()
+        {
+            return Some(resumed);
+        }
+        let host = &self.host;
+        let options = &host.options().ranges;
+        let has_several_sources = || views::others(host).len() >= SEVERAL_SOURCES;
+        let wanted = host.live().transfer().until(|notes| {
+            let is_slow = notes.slow_files(options).is_some() && has_several_sources();
+            (notes.choice == Choice::Ranges || is_slow).then_some(notes.choice)
+        });
+        let Either::Left((choice, _)) = select(pin!(wanted), host.sleep(IDLE_MS)).await else {
+            return None;
+        };
+        if choice != Choice::Ranges {
+            return self.replace_slow_files().await;
+        }
+        let notes = host.live().transfer().notes();
+        Some(Progress::new(self.transfer_of(notes.offer.as_ref()?, &notes.reason)))
+    }
+
+    /// The pull that an earlier process has not finished.
+    fn resume(&self) -> Option<Progress> {
+        let record = self.host.disk().range_staging().record().unwrap_or_default();
+        match &record.transfer {
+            Some(transfer) if transfer.finished_unix_ms == 0 => Some(Progress::resume(record)),
+            last => {
+                self.host.live().transfer().notes().ranges.clone_from(last);
+                remove_staged(&self.host);
+                None
+            }
+        }
+    }
+
+    /// The files keep arriving until it is certain that several members can send ranges.
+    async fn replace_slow_files(&self) -> Option<Progress> {
+        let opened = views::open_shared(&self.host, SEVERAL_SOURCES).await;
+        let mut notes = self.host.live().transfer().notes();
+        let files = notes.slow_files(&self.host.options().ranges)?.clone();
+        // After a failure, the next report is a reason to try again.
+        notes.files = None;
+        let view = match opened {
+            Ok(view) => view,
+            Err(Stop::Retry(_)) => return None,
+            Err(Stop::GiveUp(failure)) => {
+                notes.choose(Choice::FilesAfterRanges, failure.message);
+                return None;
+            }
+        };
+        let TransferStatus { started_unix_ms, received_bytes, .. } = files;
+        let reason = "the link is slow, so several members share the work";
+        let transfer = Transfer {
+            started_unix_ms,
+            received_bytes,
+            discarded_bytes: received_bytes,
+            ..self.transfer_of(notes.offer.as_ref()?, reason)
+        };
+        let mut progress = Progress::new(transfer);
+        progress.view = Some(view);
+        Some(progress)
+    }
+
+    fn transfer_of(&self, offer: &SnapshotOffer, reason: &str) -> Transfer {
+        Transfer {
+            snapshot_id: offer.reference.id.to_string(),
+            receiver: self.host.id().0,
+            source: offer.reference.sources.first().map_or(0, |source| source.node.0),
+            state: TransferState::Offered.name().to_owned(),
+            total_bytes: offer.reference.total_bytes,
+            message_bytes: offer.message_bytes,
+            started_unix_ms: self.host.local_time().unix_ms,
+            index: offer.index,
+            method: Method::Ranges.name().to_owned(),
+            reason: reason.to_owned(),
+            ..Transfer::default()
+        }
+    }
+}
+
+impl Running {
+    fn begin(host: &Arc<dyn Host>, progress: Progress) -> Running {
+        let reason = &progress.transfer.reason;
+        info!(host.logger(), "pulling a snapshot by key ranges"; "because" => reason);
+        host.live().transfer().notes().choose(Choice::Ranges, reason);
+        progress.publish(host);
+        host.tell_receiver(receiver::Input::GiveWay);
+        let plan = Mutex::new(Plan::new());
+        Running { host: host.clone(), progress: Mutex::new(progress), plan, staged: None }
+    }
+
+    /// Once the state is durable, it waits until it is dropped.
+    async fn attempt(&mut self) -> Result<TransferState, Stop> {
+        if let Some(state) = self.needless_state() {
+            return Ok(state);
+        }
+        let view = self.open_view().await?;
+        let staged = match &self.staged {
+            Some(staged) => staged.clone(),
+            None => self.host.disk().range_staging().open_state().map_err(KvError::from)?,
+        };
+        self.staged = Some(staged.clone());
+        self.plan.lock().begin_attempt(&views::others(&self.host));
+        self.progress.lock().begin_attempt(view, self.host.elapsed_ms());
+        let Running { host, plan, progress, .. } = &*self;
+        let (changed, has_unflushed_rows) = Default::default();
+        Pull { host, view, staged: &*staged, plan, progress, changed, has_unflushed_rows }
+            .run()
+            .await?;
+        self.hand_over(view, staged)?;
+        pending().await
+    }
+
+    /// The raft core notices only by a report that the node has caught up, and a restart forgets an install.
+    fn needless_state(&self) -> Option<TransferState> {
+        let applied = self.host.live().health().mark()?.index;
+        let transfer = &self.progress.lock().transfer;
+        let was_durable = transfer.state == TransferState::Durable.name();
+        let state = if was_durable { TransferState::Installed } else { TransferState::Superseded };
+        (applied >= transfer.index).then_some(state)
+    }
+
+    /// A new view costs a comparison of all ranges. So while no member answers, the pull waits for the old one.
+    async fn open_view(&self) -> Result<SourceView, Stop> {
+        let host = &self.host;
+        let old = self.progress.lock().view;
+        if let Some(view) = old {
+            let wrong = self.plan.lock().wrong_sources.clone();
+            let mut nodes = views::others(host);
+            nodes.retain(|node| !wrong.contains(node));
+            match views::confirm(host, view, &nodes, 1).await {
+                Err(Stop::Retry(failure)) if failure.retry == Retry::Never || !wrong.is_empty() => {
+                }
+                confirmed => return confirmed.map(|()| view),
+            }
+        }
+        let shared = views::open_shared(host, 1).await;
+        let offer = host.live().transfer().notes().offer.clone();
+        let view = match (shared, offer) {
+            (Err(Stop::Retry(_)), Some(offer)) => views::open_stale(host, &offer).await?,
+            (shared, _) => shared?,
+        };
+        *self.plan.lock() = Plan::new();
+        self.progress.lock().view = Some(view);
+        Ok(view)
+    }
+
+    /// Gives the complete state to the raft core.
+    fn hand_over(&self, view: SourceView, staged: Arc<dyn StagedState>) -> Result<(), Stop> {
+        let state = State::load(&*staged.view()).map_err(|error| Stop::GiveUp(error.into()))?;
+        let meta = SnapshotMeta {
+            id: view.snapshot_id(),
+            index: view.index,
+            term: state.applied_term(),
+            conf_state: state.conf_state().clone(),
+        };
+        let mut progress = self.progress.lock();
+        progress.come_to_rest(&TransferState::Durable);
+        progress.publish(&self.host);
+        progress.save(&self.host);
+        let sent = progress.by_source.values();
+        let helped_bytes = sent.clone().sum::<u64>() - sent.max().unwrap_or(&0);
+        info!(self.host.logger(), "a pulled snapshot is durable"; "snapshot" => %meta.id,
+            "index" => meta.index, "bytes" => progress.transfer.total_bytes,
+            "received_bytes" => progress.transfer.received_bytes, "helped_bytes" => helped_bytes);
+        self.host.live().transfer().notes().durable = Some((meta.clone(), staged));
+        self.host.report(Input::SnapshotDurable(meta));
+        Ok(())
+    }
+
+    fn end(self, state: &TransferState) {
+        let host = self.host.clone();
+        let view = self.progress.lock().view;
+        self.close(state);
+        host.live().transfer().notes().reopen();
+        if let (TransferState::Failed(reason), Some(view)) = (state, view) {
+            host.report(Input::PullFailed {
+                id: view.snapshot_id(),
+                index: view.index,
+                reason: reason.clone(),
+            });
+        }
+    }
+
+    /// Without an offer, the leader makes one as soon as the reports have ceased.
+    fn give_up(self, failure: &Failure) {
+        let host = self.host.clone();
+        warn!(host.logger(), "pulling the files of a snapshot instead of key ranges"; "because" => &failure.message);
+        self.close(&TransferState::Superseded);
+        let mut notes = host.live().transfer().notes();
+        notes.choose(Choice::FilesAfterRanges, &failure.message);
+        notes
+            .offer
+            .clone()
+            .into_iter()
+            .for_each(|offer| host.tell_receiver(receiver::Input::Offer(offer)));
+    }
+
+    fn close(self, state: &TransferState) {
+        let Running { host, progress, staged, .. } = self;
+        let mut progress = progress.into_inner();
+        progress.come_to_rest(state);
+        progress.transfer.finished_unix_ms = host.local_time().unix_ms.max(1);
+        progress.publish(&host);
+        let durable = {
+            let mut notes = host.live().transfer().notes();
+            notes.ending = None;
+            notes.durable.take()
+        };
+        drop((staged, durable));
+        progress.save(&host);
+        remove_staged(&host);
+    }
+}
+
+/// What remains is the beginning of the next pull, or is removed at the next start.
+fn remove_staged(host: &Arc<dyn Host>) {
+    if let Err(error) = host.disk().range_staging().remove_state() {
+        warn!(host.logger(), "staged ranges stay on the disk"; "error" => %error);
+    }
+}

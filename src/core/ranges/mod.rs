@@ -1,0 +1,62 @@
+//! Snapshots by key ranges: a node gets only the rows that it lacks, from all members at once.
+//!
+//! The files of two replicas differ, but at one log index their rows are equal. So the receiver commits an entry
+//! at which every member keeps a *view* of its state. It then turns a copy of its own state, the *staged* one, into
+//! that view, range by range:
+//!
+//! ```text
+//!   receiver                                               sources
+//!      │ ── outline ──────────────────────────────────────► two of them   the ranges, with their digests
+//!      │    its own digest is equal: done
+//!      │ ── sums ─────────────────────────────────────────► any           4 bytes for each bucket of 16 rows
+//!      │ ── rows: its fingerprints in the other buckets ──► the same      the rows that it lacks, and its surplus
+//!      │    writes them, and compares the digest again
+//! ```
+//!
+//! Only the digests decide, so any staged state is a valid beginning: an empty one, an old one, or what a pull at
+//! another index has left. That is all it takes to resume after a kill, or after the loss of all views.
+//!
+//! | to | see |
+//! |---|---|
+//! | know when ranges are used | `replica/transfer_choice.rs` |
+//! | begin, resume and end a pull | `job.rs`, `views.rs` |
+//! | share the work among the sources | `pull.rs`, `plan.rs` |
+//! | bring one range up to date | `fill.rs`, `rows.rs` |
+//! | answer the calls | `serve.rs` |
+//! | see what people are told | `progress.rs` |
+
+mod fill;
+mod job;
+mod plan;
+mod progress;
+mod pull;
+mod rows;
+mod serve;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+mod views;
+
+pub use job::RangePull;
+pub use serve::answer;
+
+use crate::kv::{KvError, StoreFault};
+use crate::types::Failure;
+
+/// Why an attempt has ended without the whole state.
+enum Stop {
+    /// The next attempt continues.
+    Retry(Failure),
+    /// The node pulls the files of a snapshot instead.
+    GiveUp(Failure),
+}
+
+/// A failure of the staged state.
+impl From<KvError> for Stop {
+    fn from(error: KvError) -> Stop {
+        match error.fault {
+            StoreFault::DiskFull => Stop::Retry(error.into()),
+            _ => Stop::GiveUp(error.into()),
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Which ranges of a view are left, and which source gets the next one. It reads no clock and performs no I/O.
+//!
+//! A source gets a range whenever it has a free stream. So the nearest one serves most, without any labels, and a
+//! dead one costs only the ranges that it has open. At the end, an idle source takes these over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::backoff::Backoff;
+use crate::kv::Family;
+use crate::proto::internal::v1::{OutlinedRange, RangeSummary, RowRange};
+use crate::types::{Failure, NodeId, Retry};
+
+/// The outline runs this far ahead, so that memory does not grow with the state.
+const OPEN_RANGES_MAX: usize = 2_048;
+/// It doubles with each take-over of a range, so that even the slowest link finishes one.
+const TAKE_OVER_MS: u64 = 2_000;
+const PAUSES: Backoff = Backoff::new(100, 1_000);
+
+pub struct Plan {
+    /// The rest of the family that is being outlined. None: the outline is complete.
+    pub unoutlined: Option<RowRange>,
+    /// By their numbers, which ascend with the keys.
+    open: BTreeMap<u64, Work>,
+    outlined_ranges: u64,
+    pub outlined_bytes: u64,
+    /// An estimate of what is not outlined yet.
+    pub rest_bytes: u64,
+    pub done_bytes: u64,
+    sources: BTreeMap<NodeId, Source>,
+    /// Their rows differ from those on which two others agree.
+    pub wrong_sources: BTreeSet<NodeId>,
+}
+
+#[derive(Clone)]
+pub struct Work {
+    number: u64,
+    pub range: RowRange,
+    pub summary: RangeSummary,
+    /// Two sources agree on the summary.
+    pub is_confirmed: bool,
+    /// The difference has not led to the right digest, so all rows are fetched.
+    pub wants_all_rows: bool,
+    take_overs: u32,
+    /// By whom, and since when.
+    taken: Option<(NodeId, u64)>,
+}
+
+struct Source {
+    /// Why its last call has failed.
+    failure: Option<Failure>,
+    pauses: Backoff,
+    paused_until_ms: u64,
+}
+
+impl Source {
+    /// It cannot serve this view, however often it is asked.
+    fn is_out(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.retry == Retry::Never)
+    }
+}
+
+impl Plan {
+    pub fn new() -> Plan {
+        Plan {
+            unoutlined: Some(RowRange::whole(Family::ALL[0])),
+            open: BTreeMap::new(),
+            outlined_ranges: 0,
+            outlined_bytes: 0,
+            rest_bytes: 0,
+            done_bytes: 0,
+            sources: BTreeMap::new(),
+            wrong_sources: BTreeSet::new(),
+        }
+    }
+
+    /// Each attempt gives all nodes another chance, except for the wrong ones.
+    pub fn begin_attempt(&mut self, nodes: &[NodeId]) {
+        self.open.values_mut().for_each(|work| work.taken = None);
+        let source = || Source { failure: None, pauses: PAUSES, paused_until_ms: 0 };
+        let nodes = nodes.iter().filter(|node| !self.wrong_sources.contains(node));
+        self.sources = nodes.map(|node| (*node, source())).collect();
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.unoutlined.is_none() && self.open.is_empty()
+    }
+
+    /// The nodes that may still serve this view; those whose last call has failed come last.
+    pub fn sources(&self) -> Vec<NodeId> {
+        let mut usable: Vec<_> =
+            self.sources.iter().filter(|(_, source)| !source.is_out()).collect();
+        usable.sort_by_key(|(_, source)| source.failure.is_some());
+        usable.into_iter().map(|(node, _)| *node).collect()
+    }
+
+    /// What has gone wrong at each source. None while there is one whose last call has not failed.
+    pub fn outage(&self) -> Option<String> {
+        let failures = self.sources.iter().map(|(node, source)| {
+            source.failure.as_ref().map(|failure| format!("node {node}: {}", failure.message))
+        });
+        let failures = failures.collect::<Option<Vec<_>>>()?;
+        Some(format!("no member can send key ranges ({})", failures.join("; ")))
+    }
+
+    pub fn note_answer(&mut self, node: NodeId) {
+        if let Some(source) = self.sources.get_mut(&node) {
+            source.failure = None;
+            source.pauses.reset();
+        }
+    }
+
+    pub fn note_failure(&mut self, node: NodeId, failure: Failure, now_ms: u64) {
+        if let Some(source) = self.sources.get_mut(&node) {
+            source.failure = Some(failure);
+            source.paused_until_ms = now_ms + source.pauses.next_ms();
+        }
+    }
+
+    pub fn note_wrong(&mut self, node: NodeId) {
+        self.sources.remove(&node);
+        self.wrong_sources.insert(node);
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.open.len() < OPEN_RANGES_MAX
+    }
+
+    /// Adds the next ranges. Returns false if they do not follow each other.
+    pub fn add_outline(&mut self, outline: Vec<OutlinedRange>, is_confirmed: bool) -> bool {
+        for OutlinedRange { end, summary } in outline {
+            let (Some(rest), Some(summary)) = (&self.unoutlined, summary) else { return false };
+            if !end.is_empty() && end <= rest.start {
+                return false;
+            }
+            let range = RowRange { end: end.clone(), ..rest.clone() };
+            self.unoutlined = rest.rest_after(end).or(rest.next_family());
+            self.outlined_bytes += summary.bytes;
+            self.outlined_ranges += 1;
+            let number = self.outlined_ranges;
+            let work = Work {
+                number,
+                range,
+                summary,
+                is_confirmed,
+                wants_all_rows: false,
+                take_overs: 0,
+                taken: None,
+            };
+            self.open.insert(number, work);
+        }
+        true
+    }
+
+    /// The first range that nobody works on.
+    pub fn take(&mut self, node: NodeId, now_ms: u64) -> Option<Work> {
+        self.sources.get(&node).filter(|it| !it.is_out() && it.paused_until_ms <= now_ms)?;
+        let work = self.open.values_mut().find(|work| work.taken.is_none())?;
+        work.taken = Some((node, now_ms));
+        Some(work.clone())
+    }
+
+    /// Returns a range that is not done. It keeps what its worker has learned.
+    pub fn put_back(&mut self, work: Work) {
+        self.open.insert(work.number, Work { taken: None, ..work });
+    }
+
+    pub fn finish(&mut self, work: &Work) {
+        self.open.remove(&work.number);
+        self.done_bytes += work.summary.bytes;
+    }
+
+    /// Its worker must then stop at once, because another one writes to that range.
+    pub fn is_taken_over(&self, work: &Work) -> bool {
+        self.open.get(&work.number).is_none_or(|now| now.take_overs != work.take_overs)
+    }
+
+    /// Frees the overdue ranges if another source has nothing to do. Returns whether there were any.
+    pub fn take_over(&mut self, now_ms: u64) -> bool {
+        let busy: Option<BTreeSet<_>> =
+            self.open.values().map(|work| work.taken.map(|(node, _)| node)).collect();
+        let is_idle = |(node, source): (&NodeId, &Source)| {
+            source.failure.is_none() && busy.as_ref().is_some_and(|busy| !busy.contains(node))
+        };
+        if !self.sources.iter().any(is_idle) {
+            return false;
+        }
+        let mut has_freed = false;
+        for work in self.open.values_mut() {
+            let patience_ms = TAKE_OVER_MS << work.take_overs.min(16);
+            if let Some((node, _)) =
+                work.taken.take_if(|(_, since_ms)| *since_ms + patience_ms <= now_ms)
+            {
+                work.take_overs += 1;
+                has_freed = true;
+                // Otherwise its own streams would take the range again.
+                self.sources
+                    .entry(node)
+                    .and_modify(|it| it.paused_until_ms = now_ms + TAKE_OVER_MS);
+            }
+        }
+        has_freed
+    }
+}

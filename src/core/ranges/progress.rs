@@ -1,0 +1,162 @@
+//! The status of a pull, over all its attempts, views and processes.
+//!
+//! A new view or a new process compares the finished ranges again. That sends hardly anything, so the shown
+//! progress does not fall: it waits until the comparison has caught up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use slog::warn;
+
+use super::plan::Plan;
+use crate::host::Host;
+use crate::proto::internal::v1::{RangePullRecord, SourceView};
+use crate::proto::v1::Transfer;
+use crate::transfer::RateMeter;
+use crate::types::{NodeId, TransferState};
+
+/// A pull has stalled after this time without a received byte or a finished range.
+const STALL_MS: u64 = 3_000;
+
+#[derive(Default)]
+pub struct Progress {
+    pub view: Option<SourceView>,
+    pub transfer: Transfer,
+    fetched_bytes: u64,
+    used_bytes: u64,
+    /// The rows that each source has sent to this process, in bytes.
+    pub by_source: BTreeMap<NodeId, u64>,
+    arrivals: RateMeter,
+    /// Includes the ranges that were equal.
+    completions: RateMeter,
+    active_ms: u64,
+    saved: Option<RangePullRecord>,
+}
+
+impl Progress {
+    pub fn new(transfer: Transfer) -> Progress {
+        Progress { transfer, ..Progress::default() }
+    }
+
+    pub fn resume(record: RangePullRecord) -> Progress {
+        let RangePullRecord { view, transfer, fetched_bytes, used_bytes } = record;
+        let mut progress = Progress {
+            view,
+            fetched_bytes,
+            used_bytes,
+            ..Progress::new(transfer.unwrap_or_default())
+        };
+        progress.note_stall("the node has restarted".to_owned());
+        progress
+    }
+
+    pub fn begin_attempt(&mut self, view: SourceView, now_ms: u64) {
+        self.view = Some(view);
+        self.active_ms = now_ms;
+        self.transfer.snapshot_id = view.snapshot_id().to_string();
+        self.transfer.index = view.index;
+        self.set_state(&TransferState::Pulling);
+        self.count_waste();
+    }
+
+    pub fn set_state(&mut self, state: &TransferState) {
+        state.name().clone_into(&mut self.transfer.state);
+        if let TransferState::Failed(reason) = state {
+            self.transfer.failure.clone_from(reason);
+        }
+    }
+
+    /// All ranges are done, or the pull has ended without them.
+    pub fn come_to_rest(&mut self, state: &TransferState) {
+        self.set_state(state);
+        self.note_stall(String::new());
+        self.count_waste();
+    }
+
+    /// Only while no answer is on its way.
+    fn count_waste(&mut self) {
+        let Transfer { received_bytes, discarded_bytes, resent_bytes, .. } = &mut self.transfer;
+        *resent_bytes = received_bytes.saturating_sub(*discarded_bytes + self.used_bytes);
+    }
+
+    pub fn note_arrival(&mut self, now_ms: u64, bytes: u64) {
+        if bytes > 0 {
+            self.transfer.received_bytes += bytes;
+            self.arrivals.add(now_ms, bytes);
+            self.note_work(now_ms);
+        }
+    }
+
+    pub fn note_answer(&mut self, bytes: u64) {
+        self.used_bytes += bytes;
+    }
+
+    pub fn note_fetched(&mut self, source: NodeId, bytes: u64) {
+        self.fetched_bytes += bytes;
+        *self.by_source.entry(source).or_default() += bytes;
+        let most = self.by_source.iter().max_by_key(|(_, bytes)| **bytes);
+        self.transfer.source = most.map_or(source, |(node, _)| *node).0;
+        if let Err(position) = self.transfer.sources.binary_search(&source.0) {
+            self.transfer.sources.insert(position, source.0);
+        }
+    }
+
+    pub fn note_work(&mut self, now_ms: u64) {
+        self.active_ms = now_ms;
+        let transfer = &mut self.transfer;
+        let had_stalled = !std::mem::take(&mut transfer.stall_reason).is_empty();
+        if had_stalled && transfer.done_bytes > 0 {
+            transfer.resumes += 1;
+            transfer.resumed_from_bytes = transfer.done_bytes;
+        }
+    }
+
+    pub fn note_stall(&mut self, reason: String) {
+        self.transfer.stall_reason = reason;
+        self.transfer.bytes_per_second = 0;
+        self.transfer.eta_ms = 0;
+    }
+
+    pub fn is_stalled(&self, now_ms: u64) -> bool {
+        self.active_ms + STALL_MS <= now_ms
+    }
+
+    pub fn follow(&mut self, plan: &Plan, now_ms: u64) {
+        let transfer = &mut self.transfer;
+        transfer.total_bytes = match plan.unoutlined {
+            Some(_) => transfer.total_bytes.max(plan.outlined_bytes + plan.rest_bytes),
+            None => plan.outlined_bytes,
+        };
+        self.completions.add(now_ms, plan.done_bytes.saturating_sub(transfer.done_bytes));
+        transfer.done_bytes = transfer.done_bytes.max(plan.done_bytes).min(transfer.total_bytes);
+        transfer.reused_bytes = transfer.done_bytes.saturating_sub(self.fetched_bytes);
+        transfer.bytes_per_second = self.arrivals.bytes_per_second(now_ms);
+        let pace = transfer.bytes_per_second.max(self.completions.bytes_per_second(now_ms));
+        let left = transfer.total_bytes - transfer.done_bytes;
+        transfer.eta_ms = left.saturating_mul(1_000).checked_div(pace).unwrap_or(0);
+        if self.is_stalled(now_ms) {
+            self.note_stall(plan.outage().unwrap_or_else(|| "no data arrives".to_owned()));
+        }
+    }
+
+    /// Shows it in the status of the node.
+    pub fn publish(&self, host: &Arc<dyn Host>) {
+        host.live().transfer().notes().ranges = Some(self.transfer.clone());
+    }
+
+    /// Without the record, a new process waits for the next offer, and counts from zero.
+    pub fn save(&mut self, host: &Arc<dyn Host>) {
+        let record = RangePullRecord {
+            view: self.view,
+            transfer: Some(self.transfer.clone()),
+            fetched_bytes: self.fetched_bytes,
+            used_bytes: self.used_bytes,
+        };
+        if self.saved.as_ref() != Some(&record)
+            && let Err(error) = host.disk().range_staging().save_record(&record)
+        {
+            warn!(host.logger(), "the progress of a pull was not saved"; "error" => %error);
+        }
+        self.saved = Some(record);
+    }
+}

@@ -1,0 +1,110 @@
+//! Opens the view that the sources of a pull serve.
+//!
+//! An entry leaves the same view on every member. But it needs a majority, which may lack just this node. Then
+//! the leader alone keeps whichever state it has: a *stale* view.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::Stop;
+use crate::host::{Host, Route};
+use crate::integrity::{self, CallKind, ScrubCall};
+use crate::proto::internal::v1::SourceView;
+use crate::raft::Answer;
+use crate::replica::calls;
+use crate::types::{
+    Code, Command, Digest, Failure, Index, NodeId, RANGE_SNAPSHOTS, Retry, SnapshotId,
+    SnapshotOffer,
+};
+
+/// The time that a member gets to apply the entry.
+const PATIENCE_MS: u64 = 3_000;
+
+impl SourceView {
+    /// How `ScrubCall` names it.
+    pub(super) fn key(self) -> (Index, bool) {
+        if self.stale_name == 0 { (self.index, false) } else { (self.stale_name, true) }
+    }
+
+    pub(super) fn snapshot_id(self) -> SnapshotId {
+        Digest::of(format!("key ranges at index {}", self.index).as_bytes())
+    }
+}
+
+pub fn others(host: &Arc<dyn Host>) -> Vec<NodeId> {
+    host.nodes().into_iter().filter(|node| *node != host.id()).collect()
+}
+
+/// `Host::propose` needs a state, which a new node lacks.
+pub async fn propose(host: &Arc<dyn Host>, command: Command) -> Result<Index, Failure> {
+    match host.request(calls::proposal(&command.into()), Route::AnyLeader).await? {
+        Answer::Applied(index, _) => Ok(index),
+        other => Err(other.unexpected()),
+    }
+}
+
+/// Returns once so many members have the view.
+pub async fn open_shared(host: &Arc<dyn Host>, sources_min: usize) -> Result<SourceView, Stop> {
+    let index = propose(host, Command::COMPUTE_DIGEST).await.map_err(Stop::Retry)?;
+    let view = SourceView { index, stale_name: 0 };
+    confirm(host, view, &others(host), sources_min).await.map(|()| view)
+}
+
+/// Opens a stale view at the node that has made an offer.
+pub async fn open_stale(host: &Arc<dyn Host>, offer: &SnapshotOffer) -> Result<SourceView, Stop> {
+    let unavailable = |message| Stop::Retry(Failure::new(Code::Unavailable, message));
+    let source =
+        offer.reference.sources.first().ok_or_else(|| unavailable("the offer has no source"))?;
+    let unopened = SourceView { index: 0, stale_name: host.local_time().unix_ms.max(1) };
+    match touch(host, source.node, unopened).await? {
+        index if index >= offer.index => Ok(SourceView { index, ..unopened }),
+        _ => Err(unavailable("the source has not applied the entries of its snapshot again")),
+    }
+}
+
+/// Succeeds once so many of the nodes have the view. If one will never have it, the failure is not retryable.
+pub async fn confirm(
+    host: &Arc<dyn Host>,
+    view: SourceView,
+    nodes: &[NodeId],
+    sources_min: usize,
+) -> Result<(), Stop> {
+    let mut calls: FuturesUnordered<_> =
+        nodes.iter().map(|node| touch(host, *node, view)).collect();
+    let mut sources = 0;
+    let mut failures = Vec::new();
+    while let Some(result) = calls.next().await {
+        match result {
+            Ok(index) if index == view.index => sources += 1,
+            Ok(_) => failures.push(lost()),
+            Err(Stop::Retry(failure)) => failures.push(failure),
+            Err(stop) => return Err(stop),
+        }
+        if sources == sources_min {
+            return Ok(());
+        }
+    }
+    let worst = failures.into_iter().max_by_key(|failure| failure.retry == Retry::Never);
+    Err(Stop::Retry(worst.unwrap_or_else(lost)))
+}
+
+/// Keeps a node from dropping the view as idle. Returns the index of the view.
+pub async fn touch(host: &Arc<dyn Host>, node: NodeId, view: SourceView) -> Result<Index, Stop> {
+    let (index, is_stale) = view.key();
+    let call = ScrubCall { index, is_stale, kind: Some(CallKind::Open(false)) };
+    let answer = integrity::ask(host, node, &call, PATIENCE_MS).await.map_err(Stop::Retry)?;
+    let Some(opened) = answer.opened.filter(|_| !answer.is_damaged) else {
+        return Err(Stop::Retry(Failure::new(Code::Corrupt, format!("node {node} is damaged"))));
+    };
+    if answer.feature_level < RANGE_SNAPSHOTS {
+        let message = format!("key ranges need feature level {RANGE_SNAPSHOTS}");
+        return Err(Stop::GiveUp(Failure::new(Code::Incompatible, message)));
+    }
+    Ok(opened.index)
+}
+
+fn lost() -> Failure {
+    Failure::new(Code::ConditionFailed, "too few members have the state that is being pulled")
+}

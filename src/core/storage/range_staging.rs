@@ -1,0 +1,29 @@
+//! Where a pull of key ranges builds the next state.
+
+use std::sync::Arc;
+
+use super::StorageError;
+use crate::kv::{Batch, KvError, View};
+use crate::proto::internal::v1::RangePullRecord;
+
+/// All calls block.
+pub trait RangeStaging: Send + Sync {
+    /// Opens the staged state. A new one begins as a copy of the live state, if the node has one.
+    fn open_state(&self) -> Result<Arc<dyn StagedState>, StorageError>;
+    /// Call it after the state was dropped.
+    fn remove_state(&self) -> Result<(), StorageError>;
+    /// None if it is missing or damaged.
+    fn record(&self) -> Option<RangePullRecord>;
+    fn save_record(&self, record: &RangePullRecord) -> Result<(), StorageError>;
+}
+
+/// A mixture of old and new ranges, until the pull has replaced all of them.
+pub trait StagedState: Send + Sync {
+    fn view(&self) -> Arc<dyn View>;
+    /// Fails with `StoreFault::DiskFull` before it would use the disk reserve.
+    fn write(&self, batch: &Batch) -> Result<(), KvError>;
+    /// Makes all earlier writes durable.
+    fn flush(&self) -> Result<(), KvError>;
+    /// Creates a generation with this content. It stays staged, too, so that a crash before the install loses nothing.
+    fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError>;
+}

@@ -1,0 +1,88 @@
+//! The database in which a pull of key ranges builds the next state.
+
+use std::sync::Arc;
+use std::{fs, io};
+
+use ratoon_core::kv::{Batch, KvError, StoreFault, View};
+use ratoon_core::proto::internal::v1::RangePullRecord;
+use ratoon_core::storage::{RangeStaging, StagedState, StateStorage, StorageError};
+use ratoon_storage::snapshot_store::Staging;
+use ratoon_storage::{DataDir, StateDb};
+
+use super::Handle;
+
+struct Staged {
+    db: StateDb,
+    staging: Staging,
+    data: Arc<DataDir>,
+}
+
+impl Handle {
+    /// It shares the table files of the live state, so it takes neither time nor space.
+    fn create_staged(&self, directory: &std::path::Path) -> Result<StateDb, StorageError> {
+        let shared = &self.shared;
+        self.remove_state()?;
+        let parent = shared.snapshots.staging.ranges_directory();
+        fs::create_dir_all(&parent).map_err(StorageError::io_at("creating", &parent))?;
+        let Some((_, live)) = shared.live.current() else {
+            return StateDb::create(directory, &shared.databases, &shared.options.storage);
+        };
+        live.checkpoint(directory)?;
+        StateDb::open(directory, &shared.databases, &shared.options.storage)
+    }
+}
+
+impl RangeStaging for Handle {
+    fn open_state(&self) -> Result<Arc<dyn StagedState>, StorageError> {
+        let shared = &self.shared;
+        let staging = shared.snapshots.staging.clone();
+        let directory = staging.ranges_directory().join("state");
+        let db = match StateDb::open(&directory, &shared.databases, &shared.options.storage) {
+            Err(error) if error.is_damage() || matches!(error, StorageError::Missing { .. }) => {
+                self.create_staged(&directory)?
+            }
+            opened => opened?,
+        };
+        Ok(Arc::new(Staged { db, staging, data: shared.storage.data.clone() }))
+    }
+
+    fn remove_state(&self) -> Result<(), StorageError> {
+        let directory = self.shared.snapshots.staging.ranges_directory();
+        match fs::remove_dir_all(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(StorageError::io_at("deleting", &directory)),
+        }
+    }
+
+    fn record(&self) -> Option<RangePullRecord> {
+        self.shared.snapshots.staging.range_pull()
+    }
+
+    fn save_record(&self, record: &RangePullRecord) -> Result<(), StorageError> {
+        let saved = self.shared.snapshots.staging.save_range_pull(record);
+        saved.map_err(|error| StorageError::io("saving a pull", io::Error::other(error)))
+    }
+}
+
+impl StagedState for Staged {
+    fn view(&self) -> Arc<dyn View> {
+        self.db.view_for_sweep()
+    }
+
+    fn write(&self, batch: &Batch) -> Result<(), KvError> {
+        self.staging.check_space(batch.bytes() as u64).map_err(|error| KvError {
+            attempted: "staging key ranges".to_owned(),
+            cause: error.to_string(),
+            fault: StoreFault::DiskFull,
+        })?;
+        self.db.write(batch)
+    }
+
+    fn flush(&self) -> Result<(), KvError> {
+        self.db.flush()
+    }
+
+    fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError> {
+        self.db.checkpoint(&self.data.generation(generation))
+    }
+}
