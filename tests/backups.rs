@@ -193,3 +193,33 @@ fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
         assert_eq!(cluster.ok(&["file", "damaged"])["files"], expected);
     }
 }
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_join_from_a_backup_is_a_transfer_that_keeps_what_is_right_of_an_earlier_download() {
+    let mut cluster = Cluster::of_one(&[]);
+    run(
+        &cluster,
+        "mkdir in; head -c 12M /dev/urandom | split -a 3 -b 16K - in/; ratoon import in rows --create",
+    );
+    back_up(&cluster, "schedule");
+    // As after a kill: the table files have arrived, but one has a wrong bit.
+    let node = cluster.add();
+    let staged = cluster.node(node).data.join("incoming/ranges/state");
+    std::fs::create_dir_all(&staged).unwrap();
+    let mut tables = files_ending(&cluster.node(1).data.join("state"), ".sst");
+    tables.sort_by_key(|path| path.metadata().unwrap().len());
+    for table in &tables {
+        std::fs::copy(table, staged.join(table.file_name().unwrap())).unwrap();
+    }
+    flip_bit(&staged.join(tables[0].file_name().unwrap()), 100).unwrap();
+    cluster.node_mut(node).start_flags =
+        ["--from", &path(&cluster, "store"), "--key-file", "key"].map(String::from).into();
+    cluster.join_node(node);
+
+    let done = cluster.wait_until_installed(node);
+    assert_eq!(done.text("method"), "backup");
+    assert_eq!(done.number("done_bytes"), done.number("total_bytes"));
+    assert!(done.number("received_bytes") + (11 << 20) < done.number("total_bytes"), "{done:?}");
+    cluster.wait_until_equal();
+}

@@ -15,7 +15,7 @@ fn with_absent_node() -> Cluster {
         for key in aab akk bcd; do ratoon put cold $key new; done
         ratoon delete cold amm; ratoon clone cold copy; ratoon put copy own 1";
     crate::merges::script(&cluster, steps);
-    (1..=2).for_each(|number| cluster.compact_log(number));
+    (1..=2).for_each(|number| _ = cluster.drop_log(number));
     cluster
 }
 
@@ -55,7 +55,7 @@ fn a_join_over_a_slow_link_survives_a_kill_and_the_loss_of_the_leader() {
     cluster.kill(fourth);
     cluster.start(fourth);
     let resumed = cluster.wait_for_pull(fourth, "resumed", |pull| pull.number("resumes") > 0);
-    assert!(resumed.number("done_bytes") + 4 * MIB >= before.number("done_bytes"), "{resumed:?}");
+    assert!(resumed.number("done_bytes") >= before.number("done_bytes"), "{resumed:?}");
     cluster.wait_until_pulling(fourth, 28 * MIB);
     let leader = cluster.leader();
     cluster.kill(leader);

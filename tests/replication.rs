@@ -37,13 +37,7 @@ fn a_follower_that_missed_compacted_entries_receives_a_snapshot() {
     let input = tree::create_random(cluster.directory(), 6 << 20, "stopped");
     cluster.import(&input, "lab/files");
     let leader = cluster.leader();
-    let before = cluster.status_of(leader)["last_index"].as_u64().expect("it is a number");
-    // The leader keeps entries for a follower for some time after it stopped responding.
-    let first = cluster.wait_for("the compaction of the log", |cluster| {
-        cluster.compact_log(leader);
-        let first = cluster.status_of(leader)["first_index"].as_u64().expect("it is a number");
-        (first >= before).then_some(first)
-    });
+    let first = cluster.drop_log(leader);
 
     cluster.start(stopped);
     // Before the new transfer begins, the newest one is that of the node's join.

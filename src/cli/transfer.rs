@@ -97,6 +97,10 @@ pub fn transfers_text(transfers: &[&v1::Transfer]) -> String {
 
 fn transfer_text(transfer: &v1::Transfer) -> String {
     let id: String = transfer.snapshot_id.chars().take(12).collect();
+    let (source, snapshot) = match transfer.method.as_str() {
+        "backup" => ("backup".to_owned(), String::new()),
+        _ => (format!("node {}", transfer.source), format!("snapshot {id} ")),
+    };
     let mut moving = vec![format!(
         "{} of {} ({})",
         text::size(transfer.done_bytes),
@@ -125,8 +129,8 @@ fn transfer_text(transfer: &v1::Transfer) -> String {
     );
     let mut lines = vec![
         format!(
-            "transfer  node {} -> node {}  {}  snapshot {id} at index {}",
-            transfer.source, transfer.receiver, transfer.state, transfer.index
+            "transfer  {source} -> node {}  {}  {snapshot}at index {}",
+            transfer.receiver, transfer.state, transfer.index
         ),
         format!("          {}", moving.join(", ")),
         format!("          {waste}"),

@@ -1,5 +1,6 @@
 //! The database in which a pull of key ranges builds the next state.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -18,11 +19,16 @@ struct Staged {
 }
 
 impl Handle {
+    /// A checkpoint leaves temporary files there.
+    fn staged_parent(&self) -> PathBuf {
+        self.shared.storage.data.staged_state().with_file_name("")
+    }
+
     /// It shares the table files of the live state, so it takes neither time nor space.
-    fn create_staged(&self, directory: &std::path::Path) -> Result<StateDb, StorageError> {
+    fn create_staged(&self, directory: &Path) -> Result<StateDb, StorageError> {
         let shared = &self.shared;
         self.remove_state()?;
-        let parent = shared.snapshots.staging.ranges_directory();
+        let parent = self.staged_parent();
         fs::create_dir_all(&parent).map_err(StorageError::io_at("creating", &parent))?;
         let Some((_, live)) = shared.live.current() else {
             return StateDb::create(directory, &shared.databases, &shared.options.storage);
@@ -36,7 +42,7 @@ impl RangeStaging for Handle {
     fn open_state(&self) -> Result<Arc<dyn StagedState>, StorageError> {
         let shared = &self.shared;
         let staging = shared.snapshots.staging.clone();
-        let directory = staging.ranges_directory().join("state");
+        let directory = shared.storage.data.staged_state();
         let db = match StateDb::open(&directory, &shared.databases, &shared.options.storage) {
             Err(error) if error.is_damage() || matches!(error, StorageError::Missing { .. }) => {
                 self.create_staged(&directory)?
@@ -47,7 +53,7 @@ impl RangeStaging for Handle {
     }
 
     fn remove_state(&self) -> Result<(), StorageError> {
-        let directory = self.shared.snapshots.staging.ranges_directory();
+        let directory = self.staged_parent();
         match fs::remove_dir_all(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(StorageError::io_at("deleting", &directory)),

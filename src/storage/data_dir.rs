@@ -191,6 +191,18 @@ impl DataDir {
         self.path.join("incoming")
     }
 
+    /// The database that a pull of key ranges or of a backup builds. It is the only entry of its parent.
+    pub fn staged_state(&self) -> PathBuf {
+        self.incoming().join("ranges/state")
+    }
+
+    /// Makes it the next generation, and returns the number of that.
+    pub fn take_staged_state(&self) -> Result<u64, StorageError> {
+        let generation = self.next_generation()?;
+        durable_file::rename(&self.staged_state(), &self.generation(generation))?;
+        Ok(generation)
+    }
+
     /// Directory of one generation of the state.
     pub fn generation(&self, generation: u64) -> PathBuf {
         self.state().join(generation.to_string())

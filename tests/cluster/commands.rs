@@ -84,6 +84,17 @@ impl Cluster {
         });
     }
 
+    /// Compacts the log of a node until a member that has missed its last entry needs a snapshot. A leader keeps
+    /// entries for a follower for some time after it stopped responding. Returns the first index of the log.
+    pub fn drop_log(&mut self, number: usize) -> u64 {
+        let index = |it: &mut Cluster, name| it.status_of(number)[name].as_u64().expect("a number");
+        let last = index(self, "last_index");
+        self.wait_for("the compaction of the log", |cluster| {
+            cluster.compact_log(number);
+            Some(index(cluster, "first_index")).filter(|first| *first >= last)
+        })
+    }
+
     /// A client that sends requests to one node only. Must be called inside a tokio runtime.
     pub fn client(&self, number: usize) -> Client {
         let profile = self.launcher.profile();

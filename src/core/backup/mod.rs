@@ -36,7 +36,7 @@ use crate::state::{RequestError, StateError};
 use crate::types::{Code, Failure};
 
 pub use job::BackupJob;
-pub use restore::{Restore, RestoredChunks, RestoredPacks};
+pub use restore::{Download, Restore, RestoredChunks, RestoredPacks};
 pub use retention::LogRetention;
 pub use store::{Manifests, ObjectSnapshotStore};
 pub use timeline::{points_before_losses, restore_points};

@@ -34,7 +34,7 @@ use crate::proto::internal::v1::{
 };
 use crate::state::{State, StateError, backups, files};
 use crate::storage::StateStorage;
-use crate::types::{Code, Failure, Moment, Release};
+use crate::types::{Code, Failure, Index, Moment, Release};
 
 /// Concurrent reads of large objects.
 const READS: usize = 4;
@@ -51,6 +51,33 @@ pub struct Restore {
     timeline: Timeline,
     /// The objects that reads have found missing or damaged.
     lost: parking_lot::Mutex<Vec<ObjectRef>>,
+}
+
+/// A step in the download of a restore point. Sizes are without compression.
+#[derive(Clone, Copy, Debug)]
+pub enum Download {
+    /// The files of the snapshot come next. It is repeated if the plan changes.
+    State {
+        index: Index,
+        bytes: u64,
+    },
+    /// The packs come next.
+    Packs {
+        bytes: u64,
+    },
+    /// So many bytes are on the disk already, or do not belong there.
+    Skipped(u64),
+    Received(u64),
+}
+
+impl Download {
+    /// By how much this step advances it.
+    pub fn done_bytes(self) -> u64 {
+        match self {
+            Download::Skipped(bytes) | Download::Received(bytes) => bytes,
+            Download::State { .. } | Download::Packs { .. } => 0,
+        }
+    }
 }
 
 /// The packs that a restored state needs.

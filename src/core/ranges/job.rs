@@ -20,7 +20,7 @@ use slog::{info, warn};
 use super::plan::Plan;
 use super::progress::Progress;
 use super::pull::Pull;
-use super::{Stop, views};
+use super::{Stop, from_backup, views};
 use crate::backoff::Backoff;
 use crate::host::{Host, Job, JobStep};
 use crate::kv::KvError;
@@ -43,9 +43,9 @@ pub struct RangePull {
     running: Option<Running>,
 }
 
-struct Running {
-    host: Arc<dyn Host>,
-    progress: Mutex<Progress>,
+pub(super) struct Running {
+    pub host: Arc<dyn Host>,
+    pub progress: Mutex<Progress>,
     /// That of `Progress::view`.
     plan: Mutex<Plan>,
     staged: Option<Arc<dyn StagedState>>,
@@ -64,11 +64,13 @@ impl Job for RangePull {
             Either::Left((state, _)) => Ok(state),
             Either::Right((outcome, _)) => outcome,
         };
-        if let Err(Stop::Retry(failure)) = outcome {
+        if let Err(Stop::Retry(failure)) = &outcome
+            && knows_source_of_offer(&self.host)
+        {
             let mut progress = running.progress.lock();
             progress.note_stall(failure.message.clone());
             progress.publish(&self.host);
-            return Err(Failure { code: Code::Unavailable, ..failure });
+            return Err(Failure { code: Code::Unavailable, ..failure.clone() });
         }
         let running = self.running.take().expect("it has just run");
         match outcome {
@@ -90,6 +92,10 @@ impl RangePull {
 
     /// Waits a moment for a reason to pull.
     async fn next_pull(&mut self) -> Option<Progress> {
+        if self.host.live().transfer().notes().awaits_backup(&self.host.options().ranges) {
+            self.host.sleep(IDLE_MS).await;
+            return None;
+        }
         if std::mem::take(&mut self.is_starting)
             && let Some(resumed) = self.resume()
         {
@@ -116,13 +122,16 @@ impl RangePull {
     fn resume(&self) -> Option<Progress> {
         let record = self.host.disk().range_staging().record().unwrap_or_default();
         match &record.transfer {
-            Some(transfer) if transfer.finished_unix_ms == 0 => Some(Progress::resume(record)),
-            last => {
-                self.host.live().transfer().notes().ranges.clone_from(last);
-                remove_staged(&self.host);
-                None
+            // The download of a backup needs its key. It has a view once it is complete.
+            Some(transfer) if transfer.finished_unix_ms == 0 => {
+                if transfer.method != from_backup::METHOD || record.view.is_some() {
+                    return Some(Progress::resume(record));
+                }
             }
+            last => self.host.live().transfer().notes().ranges.clone_from(last),
         }
+        remove_staged(&self.host);
+        None
     }
 
     /// The files keep arriving until it is certain that several members can send ranges.
@@ -177,6 +186,10 @@ impl Running {
         host.live().transfer().notes().choose(Choice::Ranges, reason);
         progress.publish(host);
         host.tell_receiver(receiver::Input::GiveWay);
+        Running::new(host, progress)
+    }
+
+    pub fn new(host: &Arc<dyn Host>, progress: Progress) -> Running {
         let plan = Mutex::new(Plan::new());
         Running { host: host.clone(), progress: Mutex::new(progress), plan, staged: None }
     }
@@ -238,7 +251,7 @@ impl Running {
     }
 
     /// Gives the complete state to the raft core.
-    fn hand_over(&self, view: SourceView, staged: Arc<dyn StagedState>) -> Result<(), Stop> {
+    pub fn hand_over(&self, view: SourceView, staged: Arc<dyn StagedState>) -> Result<(), Stop> {
         let state = State::load(&*staged.view()).map_err(|error| Stop::GiveUp(error.into()))?;
         let meta = SnapshotMeta {
             id: view.snapshot_id(),
@@ -288,7 +301,7 @@ impl Running {
             .for_each(|offer| host.tell_receiver(receiver::Input::Offer(offer)));
     }
 
-    fn close(self, state: &TransferState) {
+    pub fn close(self, state: &TransferState) {
         let Running { host, progress, staged, .. } = self;
         let mut progress = progress.into_inner();
         progress.come_to_rest(state);
@@ -303,6 +316,14 @@ impl Running {
         progress.save(&host);
         remove_staged(&host);
     }
+}
+
+/// A node without a state may know only members that have left. An offer has the address of its source, so its files
+/// can be pulled even then.
+fn knows_source_of_offer(host: &Arc<dyn Host>) -> bool {
+    let offer = host.live().transfer().notes().offer.clone();
+    let source = offer.and_then(|offer| Some(offer.reference.sources.first()?.node));
+    source.is_none_or(|source| host.nodes().contains(&source))
 }
 
 /// What remains is the beginning of the next pull, or is removed at the next start.

@@ -20,12 +20,14 @@
 //! |---|---|
 //! | know when ranges are used | `replica/transfer_choice.rs` |
 //! | begin, resume and end a pull | `job.rs`, `views.rs` |
+//! | begin with a backup instead | `from_backup.rs` |
 //! | share the work among the sources | `pull.rs`, `plan.rs` |
 //! | bring one range up to date | `fill.rs`, `rows.rs` |
 //! | answer the calls | `serve.rs` |
 //! | see what people are told | `progress.rs` |
 
 mod fill;
+mod from_backup;
 mod job;
 mod plan;
 mod progress;
@@ -37,6 +39,7 @@ mod serve;
 mod tests;
 mod views;
 
+pub use from_backup::BackupPull;
 pub use job::RangePull;
 pub use serve::answer;
 

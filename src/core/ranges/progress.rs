@@ -9,6 +9,7 @@ use std::sync::Arc;
 use slog::warn;
 
 use super::plan::Plan;
+use crate::backup::Download;
 use crate::host::Host;
 use crate::proto::internal::v1::{RangePullRecord, SourceView};
 use crate::proto::v1::Transfer;
@@ -17,6 +18,8 @@ use crate::types::{NodeId, TransferState};
 
 /// A pull has stalled after this time without a received byte or a finished range.
 const STALL_MS: u64 = 3_000;
+/// The same for a backup, whose objects have several mebibytes.
+const DOWNLOAD_STALL_MS: u64 = 30_000;
 
 #[derive(Default)]
 pub struct Progress {
@@ -30,6 +33,8 @@ pub struct Progress {
     /// Includes the ranges that were equal.
     completions: RateMeter,
     active_ms: u64,
+    /// What this process has downloaded of a backup, or found on its disk.
+    downloaded_bytes: u64,
     saved: Option<RangePullRecord>,
 }
 
@@ -57,6 +62,49 @@ impl Progress {
         self.transfer.index = view.index;
         self.set_state(&TransferState::Pulling);
         self.count_waste();
+    }
+
+    pub fn begin_download(&mut self, now_ms: u64) {
+        self.active_ms = now_ms;
+        self.set_state(&TransferState::Pulling);
+    }
+
+    /// An object counts when all of it has arrived.
+    pub fn note_download(&mut self, step: Download, now_ms: u64) {
+        let transfer = &mut self.transfer;
+        match step {
+            Download::State { index, bytes } => {
+                transfer.index = index;
+                transfer.total_bytes = bytes + transfer.pack_bytes;
+                self.downloaded_bytes = 0;
+            }
+            Download::Packs { bytes } => {
+                transfer.total_bytes = transfer.total_bytes - transfer.pack_bytes + bytes;
+                transfer.pack_bytes = bytes;
+            }
+            Download::Skipped(bytes) => self.downloaded_bytes += bytes,
+            Download::Received(bytes) => {
+                self.downloaded_bytes += bytes;
+                self.note_arrival(now_ms, bytes);
+            }
+        }
+        self.note_work(now_ms);
+        let transfer = &mut self.transfer;
+        transfer.done_bytes =
+            transfer.done_bytes.max(self.downloaded_bytes).min(transfer.total_bytes);
+        self.used_bytes = transfer.done_bytes;
+        self.count_waste();
+    }
+
+    pub fn follow_download(&mut self, now_ms: u64) {
+        let transfer = &mut self.transfer;
+        transfer.bytes_per_second = self.arrivals.bytes_per_second(now_ms);
+        let left = transfer.total_bytes - transfer.done_bytes;
+        transfer.eta_ms =
+            left.saturating_mul(1_000).checked_div(transfer.bytes_per_second).unwrap_or(0);
+        if self.active_ms + DOWNLOAD_STALL_MS <= now_ms {
+            self.note_stall("no object of the backup arrives".to_owned());
+        }
     }
 
     pub fn set_state(&mut self, state: &TransferState) {
@@ -121,15 +169,23 @@ impl Progress {
         self.active_ms + STALL_MS <= now_ms
     }
 
+    /// A range counts as done only when no kill can lose it.
+    pub fn note_durable(&mut self, plan: &Plan, now_ms: u64) {
+        let transfer = &mut self.transfer;
+        self.completions.add(now_ms, plan.done_bytes.saturating_sub(transfer.done_bytes));
+        transfer.done_bytes = transfer.done_bytes.max(plan.done_bytes);
+        self.follow(plan, now_ms);
+        let transfer = &mut self.transfer;
+        transfer.reused_bytes = transfer.done_bytes.saturating_sub(self.fetched_bytes);
+    }
+
     pub fn follow(&mut self, plan: &Plan, now_ms: u64) {
         let transfer = &mut self.transfer;
         transfer.total_bytes = match plan.unoutlined {
             Some(_) => transfer.total_bytes.max(plan.outlined_bytes + plan.rest_bytes),
             None => plan.outlined_bytes,
         };
-        self.completions.add(now_ms, plan.done_bytes.saturating_sub(transfer.done_bytes));
-        transfer.done_bytes = transfer.done_bytes.max(plan.done_bytes).min(transfer.total_bytes);
-        transfer.reused_bytes = transfer.done_bytes.saturating_sub(self.fetched_bytes);
+        transfer.done_bytes = transfer.done_bytes.min(transfer.total_bytes);
         transfer.bytes_per_second = self.arrivals.bytes_per_second(now_ms);
         let pace = transfer.bytes_per_second.max(self.completions.bytes_per_second(now_ms));
         let left = transfer.total_bytes - transfer.done_bytes;

@@ -58,12 +58,23 @@ impl Pull<'_> {
                 .into_iter()
                 .collect();
         let sources = self.plan.lock().sources();
-        for _ in 0..PULL_STREAMS_DEFAULT {
+        for _ in 0..self.streams_of_each(sources.len()) {
             parts.extend(sources.iter().map(|source| self.work(*source).boxed()));
         }
         let result = parts.next().await.expect("there are parts");
         self.flush()?;
         result
+    }
+
+    /// Streams take turns under the rate limit of this node, so many would all finish late, and a kill would lose
+    /// all of them. Together they ask for what arrives in a second.
+    fn streams_of_each(&self, sources: usize) -> u64 {
+        let streams_max = PULL_STREAMS_DEFAULT as u64;
+        let round_bytes = self.host.options().ranges.range_bytes * sources.max(1) as u64;
+        match self.host.bulk_rate() {
+            0 => streams_max,
+            rate => (rate / round_bytes).clamp(1, streams_max),
+        }
     }
 
     async fn supervise(&self) -> Result<(), Stop> {
@@ -116,7 +127,9 @@ impl Pull<'_> {
         if self.has_unflushed_rows.swap(false, Ordering::Relaxed) {
             self.staged.flush()?;
         }
-        self.progress.lock().save(self.host);
+        let mut progress = self.progress.lock();
+        progress.note_durable(&self.plan.lock(), self.host.elapsed_ms());
+        progress.save(self.host);
         Ok(())
     }
 

@@ -65,13 +65,17 @@ impl Return {
     }
 
     fn offer(&self, own_bytes: u64, total_bytes: u64) -> Method {
+        self.offer_of(NodeId(1), own_bytes, total_bytes)
+    }
+
+    fn offer_of(&self, source: NodeId, own_bytes: u64, total_bytes: u64) -> Method {
         let reference = SnapshotReference {
             id: Digest::of(b"files"),
             cluster: ClusterId([1; 16]),
             total_bytes,
             parts: 1,
             manifest_bytes: 1,
-            sources: vec![SnapshotSource { node: NodeId(1), bulk_address: String::new() }],
+            sources: vec![SnapshotSource { node: source, bulk_address: String::new() }],
         };
         let index = read::applied(&*self.cluster.view()).unwrap();
         let offer = SnapshotOffer { reference, index, message_bytes: 0, embedded: None };
@@ -148,10 +152,11 @@ fn scattered_changes_deletions_clones_and_garbage_collection_cost_little() {
     write_records(&test.cluster, 1, (0..RECORDS).step_by(200));
     (100..RECORDS).step_by(200).for_each(|number| test.cluster.edit(&format!("{}-", key(number))));
     let versions = || rows_of(&*test.cluster.view(), Family::Records).len();
-    let collector = test.cluster.host();
-    let _jobs =
-        collector.spawn(Priority::Normal, crate::jobs::supervise(collector.clone()).map(Ok));
-    test.cluster.until(|| versions() == RECORDS - 10);
+    let layer = layer_in(&*test.cluster.view(), "c");
+    let began_ms = test.receiver.host().elapsed_ms();
+    test.cluster.until(|| test.receiver.host().elapsed_ms() > began_ms + 10_000);
+    test.cluster.run(purge(layer, "", "")).unwrap();
+    assert_eq!(versions(), RECORDS - 10);
     test.cluster.run(clone_now("c", "clone")).unwrap();
     test.begin();
     let transfer = test.finish();
@@ -348,4 +353,13 @@ fn a_small_snapshot_and_one_that_dwarfs_the_own_state_begin_as_files() {
     assert_eq!(method(1 << 20, 1 << 20), Method::Files);
     assert_eq!(method(10 << 20, 50 << 20), Method::Files);
     assert_eq!(method(10 << 20, 30 << 20), Method::Ranges);
+}
+
+#[test]
+fn a_node_that_knows_only_former_members_pulls_the_files_of_its_offer() {
+    let mut test = Return::of_empty_node(3, 0);
+    (0..2).for_each(|position| test.cluster.cut_off(position, true));
+    assert_eq!(test.offer_of(NodeId(9), 10 << 20, 10 << 20), Method::Ranges);
+    test.start_job();
+    test.until_files_are_pulled();
 }

@@ -112,6 +112,10 @@ impl PackProgress {
 
     /// Adds the packs to the transfer of the snapshot that came before them.
     pub fn add_to(&self, now: Now, transfer: &mut Transfer) {
+        // The download of a backup has counted them itself.
+        if transfer.pack_bytes > 0 {
+            return;
+        }
         if self.total_bytes == 0 || transfer.state != TransferState::Installed.name() {
             return;
         }

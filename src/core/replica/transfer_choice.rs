@@ -52,6 +52,8 @@ impl Method {
 pub struct RangeOptions {
     /// None: the node chooses.
     pub method: Option<Method>,
+    /// The node has no state, and runs a `BackupPull` first.
+    pub has_backup: bool,
     /// A smaller snapshot is pulled as files.
     pub snapshot_bytes_min: u64,
     /// A link below this rate is slow.
@@ -64,6 +66,7 @@ impl Default for RangeOptions {
     fn default() -> Self {
         RangeOptions {
             method: None,
+            has_backup: false,
             snapshot_bytes_min: 8 * MIB as u64,
             slow_bytes_per_second: 100_000_000 / 8,
             range_bytes: MIB as u64,
@@ -93,6 +96,7 @@ pub(crate) enum Choice {
 pub(crate) struct ChoiceNotes {
     pub choice: Choice,
     pub reason: String,
+    pub has_tried_backup: bool,
     /// The newest one.
     pub offer: Option<SnapshotOffer>,
     /// The last report of the pull of files, and the number of reports since its first byte.
@@ -109,6 +113,10 @@ impl ChoiceNotes {
     pub fn choose(&mut self, choice: Choice, reason: impl Into<String>) {
         self.choice = choice;
         self.reason = reason.into();
+    }
+
+    pub fn awaits_backup(&self, options: &RangeOptions) -> bool {
+        options.has_backup && !self.has_tried_backup
     }
 
     /// The next offer begins a new transfer.
@@ -156,7 +164,7 @@ fn choose(offer: &SnapshotOffer, own_bytes: u64, options: &RangeOptions) -> (Cho
 }
 
 impl TransferChoice {
-    /// Returns who takes the offer. The job finds it here.
+    /// Returns who takes the offer. The job finds it here, and so does a `BackupPull` that fails.
     pub(crate) fn take_offer(
         &self,
         offer: &SnapshotOffer,
@@ -165,6 +173,9 @@ impl TransferChoice {
     ) -> Method {
         self.update(|notes| {
             notes.offer = Some(offer.clone());
+            if notes.awaits_backup(options) {
+                return Method::Ranges;
+            }
             if !matches!(notes.choice, Choice::Ranges | Choice::FilesAfterRanges) {
                 let (choice, reason) = choose(offer, own_bytes, options);
                 notes.choose(choice, reason);
@@ -248,7 +259,7 @@ impl TransferChoice {
         self.notes.lock()
     }
 
-    /// Only for the task of the job.
+    /// Only for one task: that of the job, or of a `BackupPull` before it.
     pub(crate) async fn until<T>(&self, find: impl Fn(&ChoiceNotes) -> Option<T>) -> T {
         poll_fn(move |context| {
             self.job.register(context.waker());

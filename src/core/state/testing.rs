@@ -276,7 +276,7 @@ impl Replica {
     }
 
     pub fn layer_of(&self, name: &str) -> LayerId {
-        catalog::collection(&self.view(), &collection(name)).unwrap().layer
+        layer_in(&self.view(), name)
     }
 
     /// Runs a whole pass of garbage collection in one step; returns the number of deleted rows.
@@ -569,6 +569,10 @@ pub fn open_lease(of: &str, moment: Moment, ttl_ms: u64, bytes_max: u64) -> Comm
 }
 
 /// One step of a pass over a range of keys; empty bounds mean the first and last key.
+pub fn layer_in(view: &dyn View, name: &str) -> LayerId {
+    catalog::collection(view, &collection(name)).unwrap().layer
+}
+
 pub fn purge(layer: LayerId, from: &'static str, to: &'static str) -> Command {
     let from = from.into();
     let to = to.into();

@@ -59,10 +59,7 @@ pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliE
     })?;
     let cluster = token.cluster;
     let node = enrol(context, &config, token).await?;
-    let report = |news: &str| context.output.note(news);
-    if let Some(news) =
-        super::restore::bootstrap(context, &arguments.backup, &config, &report).await
-    {
+    if let Some(news) = super::restore::bootstrap(context, &arguments.backup, &config).await {
         context.output.note(&news);
     }
     let data = config.data.display().to_string();

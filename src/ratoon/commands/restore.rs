@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::losses::{losses_json, losses_text};
 use crate::config::Config;
-use crate::service::{BackupReader, InitOptions, Losses, Succession};
+use crate::service::{BackupReader, FirstBackup, InitOptions, Losses, Succession};
 use ratoon_cli::address::Scoped;
 use ratoon_cli::backup::{command, read_key};
 use ratoon_cli::context::Context;
@@ -20,7 +20,7 @@ use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, InitArguments, Res
 use ratoon_cli::progress::Progress;
 use ratoon_cli::{describe, parse, text};
 use ratoon_client::Client;
-use ratoon_core::backup::{Restore, RestoredChunks, restore_points};
+use ratoon_core::backup::{Download, Restore, RestoredChunks, restore_points};
 use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
@@ -40,42 +40,30 @@ use ratoon_node::ClientRemote;
 const FAILURES_MAX: u32 = 30;
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// Between two reports of a node that downloads a backup.
-const REPORT_PAUSE: Duration = Duration::from_secs(10);
+/// The backup that the flags name. Fails, with its URL, if the key cannot be read.
+pub fn first_backup(flags: &BootstrapFlags) -> Result<Option<FirstBackup>, (&str, CliError)> {
+    let Some((url, key_file)) = flags.from.as_ref().zip(flags.key_file.as_ref()) else {
+        return Ok(None);
+    };
+    let key = read_key(key_file).map_err(|error| (url.as_str(), error))?;
+    Ok(Some(FirstBackup { url: url.clone(), key: key.into() }))
+}
 
-/// Gives a new node its data from a backup, if the flags name one. Returns what has happened, for people.
-/// Meanwhile, `report` gets the progress, unless a terminal shows it.
+/// Gives a node that does not run yet its data from a backup, if the flags name one. Returns what has happened,
+/// for people.
 pub async fn bootstrap(
     context: &Context,
     flags: &BootstrapFlags,
     config: &Config,
-    report: &dyn Fn(&str),
 ) -> Option<String> {
-    let (url, key_file) = flags.from.as_ref().zip(flags.key_file.as_ref())?;
+    let FirstBackup { url, key } = match first_backup(flags) {
+        Ok(backup) => backup?,
+        Err((url, error)) => return Some(FirstBackup::news(url, Err(error))),
+    };
     let bar = Progress::unbounded(context.output, "downloading");
-    let progress = |bytes| bar.add(bytes);
-    let loading = async {
-        let reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
-        Ok::<_, CliError>(reader.bootstrap(config).await?)
-    };
-    let mut loading = std::pin::pin!(loading);
-    let loaded = loop {
-        if let Ok(loaded) = tokio::time::timeout(REPORT_PAUSE, &mut loading).await {
-            break loaded;
-        }
-        if !context.output.is_watched() {
-            let size = text::size(bar.position());
-            report(&format!(
-                "downloaded {size} from {url} so far; the node is unreachable until it has all"
-            ));
-        }
-    };
-    Some(match loaded {
-        Ok(index) => format!("took the state at index {} and its files from {url}", index?),
-        Err(error) => {
-            format!("the node gets its data from the other nodes instead of the backup: {error}")
-        }
-    })
+    let progress = |step: Download| bar.add(step.done_bytes());
+    let loaded = async { BackupReader::open(&url, &key, &progress)?.bootstrap(config).await };
+    Some(FirstBackup::news(&url, loaded.await.transpose()?))
 }
 
 /// There may be no cluster whose clock could be asked.
@@ -104,7 +92,7 @@ pub async fn restore_cluster(
         return Ok(None);
     };
     let bar = Progress::unbounded(context.output, "restoring");
-    let progress = |bytes| bar.add(bytes);
+    let progress = |step: Download| bar.add(step.done_bytes());
     let mut reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
     reader.allows_missing = arguments.allow_missing;
     let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
@@ -130,7 +118,7 @@ pub(super) async fn with_state(
         tempfile::Builder::new().prefix("ratoon-restore-").permissions(private).tempdir();
     let directory = directory.map_err(CliError::temporary)?;
     let working = async {
-        let progress = |bytes| bar.add(bytes);
+        let progress = |step: Download| bar.add(step.done_bytes());
         let mut reader = BackupReader::open(&source.url, &key, &progress)?;
         reader.allows_missing = allows_missing;
         let at = absolute(source.at.clone());

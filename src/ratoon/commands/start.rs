@@ -8,7 +8,7 @@ use super::join::{enrol, read_token};
 use super::settings;
 use super::{logging, restore};
 use crate::config::{self, Config};
-use crate::service::{self, Ended, InitOptions, Place};
+use crate::service::{self, Ended, FirstBackup, InitOptions, Place};
 use ratoon_cli::context::Context;
 use ratoon_cli::end::{end_soon, exec, first_signal};
 use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
@@ -52,15 +52,12 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
             Some(placed) => placed?,
             None => return Ok(Ended::Stopped),
         }
-        let report = |news: &str| info!(logger, "{news}");
-        let Some(news) = shutdown
-            .run_until_cancelled(restore::bootstrap(context, &arguments.backup, &config, &report))
-            .await
-        else {
-            return Ok(Ended::Stopped);
-        };
-        news.iter().for_each(|news| info!(logger, "{news}"));
-        Ok::<_, CliError>(service::start(config, arguments.peers, logger, shutdown.clone()).await?)
+        let backup = restore::first_backup(&arguments.backup).unwrap_or_else(|(url, error)| {
+            warn!(logger, "{}", FirstBackup::news(url, Err(error)));
+            None
+        });
+        let ended = service::start(config, arguments.peers, backup, logger, shutdown.clone());
+        Ok::<_, CliError>(ended.await?)
     };
     if run.await? == Ended::Rebuilt && !shutdown.is_cancelled() {
         drop(guard);

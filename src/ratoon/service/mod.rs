@@ -22,6 +22,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{OptionFuture, pending};
 use slog::{Discard, Logger, info, o, warn};
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +33,7 @@ pub use self::owner::require_owner;
 pub use self::profile::{LocalProfile, create_profile};
 pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
 pub use self::replace::{Replaced, replace};
-pub use self::restore::{BackupReader, Losses};
+pub use self::restore::{BackupReader, FirstBackup, Losses};
 pub use self::succession::{Succession, administrators, adopt_profile, lost_time};
 use crate::config::{Config, FILE_NAME, SnapshotMethod, SnapshotMode};
 use ratoon_client::{Client, ClientOptions, Profile};
@@ -323,10 +325,11 @@ pub enum Ended {
 }
 
 /// Runs the node in `config.data` until `shutdown`, or until it cannot continue. `peers`: more
-/// addresses where nodes of the cluster may be.
+/// addresses where nodes of the cluster may be. A node that has a state ignores `backup`.
 pub async fn start(
     config: Config,
     peers: Vec<String>,
+    backup: Option<FirstBackup>,
     logger: Logger,
     shutdown: CancellationToken,
 ) -> Result<Ended, Failure> {
@@ -351,13 +354,19 @@ pub async fn start(
              hard limit (`ulimit -Hn`, or LimitNOFILE of systemd)";
             "limit" => open_files_max, "advised" => OPEN_FILES_ADVISED);
     }
-    let options = Options { peers, ..node_options(&config, &data)? };
+    let backup = backup.filter(|_| restore::lacks_state(&data));
+    let mut options = Options { peers, ..node_options(&config, &data)? };
+    options.jobs.ranges.has_backup = backup.is_some();
     if options.memory.is_tight() {
         allocators::return_freed_memory();
     }
     let runtimes = ChannelRuntimes::start()?;
-    let result = match Node::start(options, data, identity, &runtimes, logger.clone()).await {
-        Ok(node) => serve(node, &config, &logger, shutdown).await,
+    let result = match Node::start(options, data.clone(), identity, &runtimes, logger.clone()).await
+    {
+        Ok(node) => {
+            let pull = backup.as_ref().map(|it| it.pull(node.handle().host(), &config, &data));
+            serve(node, OptionFuture::from(pull).map(drop), &config, &logger, shutdown).await
+        }
         Err(error) => Err(of_node(error)),
     };
     runtimes.stop();
@@ -368,8 +377,10 @@ fn has_state(data: &DataDir) -> bool {
     !data.is_unfinished() && data.generations().is_ok_and(|found| !found.is_empty())
 }
 
+/// `beside` runs until it ends, or until the node does.
 async fn serve(
     mut node: Node,
+    beside: impl Future<Output = ()>,
     config: &Config,
     logger: &Logger,
     shutdown: CancellationToken,
@@ -379,7 +390,10 @@ async fn serve(
     let serving = ratoon_frontend::serve(options, node.handle(), logger.clone(), listeners.clone());
     let Listeners { grpc, http, task } = serving.await.map_err(of_listener)?;
     info!(logger, "serving"; "api" => %grpc, "http" => %http);
-    let failed = shutdown.run_until_cancelled(node.failed()).await;
+    let failed = tokio::select! {
+        failed = shutdown.run_until_cancelled(node.failed()) => failed,
+        never = beside.then(|()| pending()) => never,
+    };
     listeners.cancel();
     match failed {
         Some(NodeError::Rebuilt) => {

@@ -3,32 +3,39 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::ffi::OsStr;
+use std::fmt::Display;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use slog::{Discard, Logger, o};
+use slog::{Discard, Logger, info, o};
 
 use super::failure::{of_net, of_storage};
 use super::succession::{Inherited, Predecessor, Succession};
 use super::{InitOptions, open_data, storage_options};
 use crate::config::Config;
-use ratoon_core::backup::{Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
+use ratoon_core::backup::{Download, Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
 use ratoon_core::fault::{self, Point};
 use ratoon_core::files::{PackId, digest_of};
+use ratoon_core::host::Host;
 use ratoon_core::kv::View;
 use ratoon_core::manifest::is_part_name;
 use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef, PackRow};
+use ratoon_core::proto::internal::v1::{
+    BackupManifest, BackupPoint, ObjectRef, PackRow, StoredPart,
+};
 use ratoon_core::raft::{HardState, InstallPlan, LogStart};
+use ratoon_core::ranges::BackupPull;
 use ratoon_core::state::epochs::Tail;
 use ratoon_core::state::lost_time::LostTime;
 use ratoon_core::state::{State, StateError, files};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
-use ratoon_core::types::{ClusterId, Code, CollectionName, Digest, Failure, Index, Moment};
+use ratoon_core::types::{ClusterId, Code, CollectionName, Digest, Failure, Index, Moment, NodeId};
 use ratoon_net::Identity;
 use ratoon_node::create_joiner;
 use ratoon_storage::objects::{Encrypted, PackDirectory, Store};
@@ -40,11 +47,11 @@ const DOWNLOADS: usize = 4;
 const ENROLLMENT_WAIT: Duration = Duration::from_secs(120);
 const ENROLLMENT_POLL: Duration = Duration::from_secs(1);
 
-/// The backups at one URL. `progress` gets the size of each downloaded object.
+/// The backups at one URL. `progress` follows the downloads.
 pub struct BackupReader<'a> {
     url: String,
     store: ObjectSnapshotStore,
-    progress: &'a dyn Fn(u64),
+    progress: &'a dyn Fn(Download),
     /// Restore what is intact, instead of failing for a lost object.
     pub allows_missing: bool,
     /// Those after the newest intact one, as of the last `manifest`.
@@ -89,8 +96,21 @@ fn unwritable(path: &Path) -> impl Fn(std::io::Error) -> Failure {
     move |error| of_storage(StorageError::io_at("writing", path)(error))
 }
 
+/// Also creates the directory. A database that was opened there has added files.
+fn remove_other_files(directory: &Path, parts: &[StoredPart]) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    let names: BTreeSet<_> = parts.iter().map(|part| OsStr::new(&part.name)).collect();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if !names.contains(&*entry.file_name()) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
 impl<'a> BackupReader<'a> {
-    pub fn open(url: &str, key: &[u8], progress: &'a dyn Fn(u64)) -> Result<Self, Failure> {
+    pub fn open(url: &str, key: &[u8], progress: &'a dyn Fn(Download)) -> Result<Self, Failure> {
         let store = ObjectSnapshotStore(Arc::new(Encrypted::open(url, key, Arc::default())?));
         let url = url.to_owned();
         Ok(BackupReader {
@@ -135,7 +155,8 @@ impl<'a> BackupReader<'a> {
         Restore::plan(&self.store, manifest, moment).await
     }
 
-    /// Builds the state of a restore point in a new directory. The plan changes if it needs a lost object.
+    /// Builds the state of a restore point in a directory, from which it keeps only what is right. The plan changes
+    /// if it needs a lost object.
     pub async fn state(
         &self,
         plan: &mut Restore,
@@ -147,9 +168,7 @@ impl<'a> BackupReader<'a> {
                 plan.require_wanted()?;
             }
             match self.build_state(plan, directory, options).await {
-                Err(Failure { code: Code::Corrupt, .. }) if plan.avoid_losses()? => {
-                    std::fs::remove_dir_all(directory).map_err(unwritable(directory))?;
-                }
+                Err(Failure { code: Code::Corrupt, .. }) if plan.avoid_losses()? => {}
                 built => return built,
             }
         }
@@ -161,33 +180,69 @@ impl<'a> BackupReader<'a> {
         directory: &Path,
         options: &ratoon_storage::Options,
     ) -> Result<StateDb, Failure> {
-        let failed = unwritable(directory);
-        std::fs::create_dir(directory).map_err(&failed)?;
-        let mut pieces =
-            plan.read(plan.parts().iter().flat_map(|part| part.pieces.clone()).collect());
-        for part in plan.parts() {
-            if !is_part_name(&part.name) {
-                return Err(Failure::new(
-                    Code::Corrupt,
-                    "the backup has a file with an invalid name",
-                ));
-            }
-            let mut file =
-                std::fs::File::create_new(directory.join(&part.name)).map_err(&failed)?;
-            let mut own = pieces.by_ref().take(part.pieces.len());
-            while let Some(piece) = own.try_next().await? {
-                file.write_all(&piece).map_err(&failed)?;
-                (self.progress)(piece.len() as u64);
-            }
-            file.sync_all().map_err(&failed)?;
-            fault::point(Point::RestorePartWritten);
-        }
-        std::fs::File::open(directory).and_then(|it| it.sync_all()).map_err(&failed)?;
+        self.download_parts(plan, directory).await?;
         let databases = ratoon_storage::Shared::new(options, silent());
         databases.stop_waiting();
         ratoon_storage::raise_open_files_max();
         let db = StateDb::open(directory, &databases, options).map_err(of_storage)?;
         plan.replay(&db).await.map(|()| db)
+    }
+
+    async fn download_parts(&self, plan: &Restore, directory: &Path) -> Result<(), Failure> {
+        let failed = unwritable(directory);
+        let parts = plan.parts();
+        if !parts.iter().all(|part| is_part_name(&part.name)) {
+            return Err(Failure::new(Code::Corrupt, "the backup has a file with an invalid name"));
+        }
+        let bytes = parts.iter().flat_map(|part| &part.pieces).map(|piece| piece.bytes).sum();
+        (self.progress)(Download::State { index: plan.point.index, bytes });
+        remove_other_files(directory, parts).map_err(&failed)?;
+        let mut lacking = Vec::new();
+        for part in parts {
+            lacking.push(self.lacking_pieces(part, directory).await);
+        }
+        let mut pieces =
+            plan.read(lacking.iter().flatten().map(|(_, piece)| (*piece).clone()).collect());
+        for (part, lacking) in parts.iter().zip(lacking) {
+            let path = directory.join(&part.name);
+            let file = File::options().write(true).create(true).truncate(false).open(path);
+            let file = file.map_err(&failed)?;
+            for (offset, _) in lacking {
+                let piece = pieces.try_next().await?.expect("each piece is read");
+                file.write_all_at(&piece, offset).map_err(&failed)?;
+                (self.progress)(Download::Received(piece.len() as u64));
+            }
+            let length = part.pieces.iter().map(|piece| piece.bytes).sum();
+            file.set_len(length).and_then(|()| file.sync_all()).map_err(&failed)?;
+            fault::point(Point::RestorePartWritten);
+        }
+        File::open(directory).and_then(|it| it.sync_all()).map_err(&failed)
+    }
+
+    /// The pieces that the file of a part does not have, with their offsets.
+    async fn lacking_pieces<'p>(
+        &self,
+        part: &'p StoredPart,
+        directory: &Path,
+    ) -> Vec<(u64, &'p ObjectRef)> {
+        let file = File::open(directory.join(&part.name)).ok();
+        let mut lacking = Vec::new();
+        let mut offset = 0;
+        for piece in &part.pieces {
+            let is_there = file.as_ref().is_some_and(|file| {
+                let mut stored = vec![0; piece.bytes as usize];
+                file.read_exact_at(&mut stored, offset).is_ok()
+                    && digest_of(&stored) == piece.digest
+            });
+            match is_there {
+                true => (self.progress)(Download::Skipped(piece.bytes)),
+                false => lacking.push((offset, piece)),
+            }
+            offset += piece.bytes;
+            // The same task shows the progress, and waits for signals.
+            tokio::task::yield_now().await;
+        }
+        lacking
     }
 
     /// Keeps what an interrupted attempt has downloaded. Returns the packs that it could not get.
@@ -211,9 +266,11 @@ impl<'a> BackupReader<'a> {
         }
         let download = async |id: PackId, row: PackRow, object: ObjectRef| {
             let name = id.to_string();
-            let Some(place) = places.get(&row.store) else {
-                return Ok(true);
+            let skip = || {
+                (self.progress)(Download::Skipped(object.bytes));
+                Ok(true)
             };
+            let Some(place) = places.get(&row.store) else { return skip() };
             let is_there = match Arc::ptr_eq(place, &disk) {
                 true => disk
                     .get(&name, None)
@@ -221,11 +278,12 @@ impl<'a> BackupReader<'a> {
                     .is_some_and(|pack| digest_of(&pack) == object.digest),
                 false => place.contains(&name).await?,
             };
-            if !is_there {
-                let Some(pack) = self.read_pack(plan, &object).await? else { return Ok(false) };
-                place.put(&name, vec![pack], PutMode::Overwrite).await?;
-                fault::point(Point::RestorePackWritten);
+            if is_there {
+                return skip();
             }
+            let Some(pack) = self.read_pack(plan, &object).await? else { return Ok(false) };
+            place.put(&name, vec![pack], PutMode::Overwrite).await?;
+            fault::point(Point::RestorePackWritten);
             Ok(true)
         };
         self.for_each_pack(plan, &*db.view(), download).await
@@ -253,10 +311,10 @@ impl<'a> BackupReader<'a> {
             packs.require_complete()?;
         }
         let RestoredPacks { stored, lacking, damaged } = packs;
+        let bytes = stored.iter().map(|(_, _, object)| object.bytes).sum();
+        (self.progress)(Download::Packs { bytes });
         let results = stream::iter(stored).map(async |(id, row, object)| {
-            let bytes = object.bytes;
             let is_had = get(id, row, object).await?;
-            (self.progress)(bytes);
             Ok::<_, Failure>((!is_had).then_some(id))
         });
         let lost: Vec<_> = results.buffer_unordered(DOWNLOADS).try_collect().await?;
@@ -269,10 +327,12 @@ impl<'a> BackupReader<'a> {
         plan: &Restore,
         object: &ObjectRef,
     ) -> Result<Option<Bytes>, Failure> {
-        match self.allows_missing {
-            true => plan.read_if_intact(object).await,
-            false => plan.store.read(object).await.map(Some),
-        }
+        let pack = match self.allows_missing {
+            true => plan.read_if_intact(object).await?,
+            false => Some(plan.store.read(object).await?),
+        };
+        (self.progress)(Download::Received(object.bytes));
+        Ok(pack)
     }
 
     pub fn losses(
@@ -319,15 +379,14 @@ impl<'a> BackupReader<'a> {
         Ok((losses, lost_time))
     }
 
-    /// Gives an enrolled node its first state and its packs. Returns their index; None: the node has run
-    /// before. After a failure, the node can still get everything from the other nodes.
-    pub async fn bootstrap(&self, config: &Config) -> Result<Option<Index>, Failure> {
-        let data = open_data(config)?;
-        let options = storage_options(config);
-        let is_new = data.raft().exists() && data.install_plan().map_err(of_storage)?.is_none();
-        if !is_new || create_joiner(&data, &options, &silent()).is_err() {
-            return Ok(None);
-        }
+    /// Downloads the first state of an enrolled node into `DataDir::staged_state`, and its packs. After a failure,
+    /// the node can still get everything from the other nodes. It waits for a backup whose state `has_node`.
+    async fn stage(
+        &self,
+        config: &Config,
+        data: &DataDir,
+        has_node: fn(&State, NodeId) -> bool,
+    ) -> Result<State, Failure> {
         let identity = Identity::load(&data.identity()).map_err(of_net)?;
         let manifest = self.manifest().await?;
         if manifest.cluster != identity.cluster().0[..] || !manifest.is_scheduled {
@@ -337,14 +396,13 @@ impl<'a> BackupReader<'a> {
             ));
         }
         let mut plan = self.plan(&Moment::Now).await?;
-        let generation = data.next_generation().map_err(of_storage)?;
-        let db = self.state(&mut plan, &data.generation(generation), &options).await?;
-        self.packs(&plan, &db, &data, StorePacks::Skip).await?;
+        let db = self.state(&mut plan, &data.staged_state(), &storage_options(config)).await?;
+        self.packs(&plan, &db, data, StorePacks::Skip).await?;
         let began = Instant::now();
         let state = loop {
             self.plan(&Moment::Now).await?.replay(&db).await?;
             match State::load(&*db.view())? {
-                state if state.register().keyring.node(identity.node()).is_some() => break state,
+                state if has_node(&state, identity.node()) => break state,
                 _ if began.elapsed() > ENROLLMENT_WAIT => {
                     return Err(Failure::new(
                         Code::BackupNotFound,
@@ -355,15 +413,69 @@ impl<'a> BackupReader<'a> {
             }
         };
         db.flush().and_then(|()| db.close()).map_err(StateError::from)?;
+        Ok(state)
+    }
+
+    /// Gives an enrolled node its first state and its packs before it runs. Returns their index; None: the node
+    /// has run before.
+    pub async fn bootstrap(&self, config: &Config) -> Result<Option<Index>, Failure> {
+        let data = open_data(config)?;
+        if !lacks_state(&data) || create_joiner(&data, &storage_options(config), &silent()).is_err()
+        {
+            return Ok(None);
+        }
+        let is_enrolled = |state: &State, node| state.register().keyring.node(node).is_some();
+        let state = self.stage(config, &data, is_enrolled).await?;
+        let generation = data.take_staged_state().map_err(of_storage)?;
         let index = state.applied();
         let term = state.applied_term();
         let start = LogStart { index, term };
         let hard_state = HardState { term, vote: 0, commit: index };
         data.raise_feature_level(state.feature_level()).map_err(of_storage)?;
         // The start of the node completes the install.
-        let id = Digest::of(&plan.point.fingerprint);
+        let id = Digest::of(format!("backup at index {index}").as_bytes());
         data.begin_install(&InstallPlan { id, start, hard_state, generation })
             .map_err(of_storage)?;
         Ok(Some(index))
+    }
+}
+
+/// A backup from which a new node takes its first state.
+pub struct FirstBackup {
+    pub url: String,
+    pub key: Vec<u8>,
+}
+
+pub(super) fn lacks_state(data: &DataDir) -> bool {
+    let has_none = matches!((data.install_plan(), data.current_generation()), (Ok(None), Ok(None)));
+    has_none && data.raft().exists()
+}
+
+impl FirstBackup {
+    /// Like `BackupReader::bootstrap`, for a node that runs. It logs the result.
+    pub(super) async fn pull(&self, host: Arc<dyn Host>, config: &Config, data: &DataDir) {
+        let Some(pull) = BackupPull::begin(&host, &self.url) else { return };
+        let download = async {
+            let progress = |step| pull.note(step);
+            let reader = BackupReader::open(&self.url, &self.key, &progress)?;
+            // raft-rs refuses a snapshot without its receiver.
+            let is_member = |state: &State, node| state.conf_state().contains(node);
+            reader.stage(config, data, is_member).await.map(drop)
+        };
+        let result = pull.run(download).await;
+        pull.end(&result);
+        info!(host.logger(), "{}", FirstBackup::news(&self.url, result));
+    }
+
+    /// What has happened, for people.
+    pub fn news(url: &str, result: Result<Index, impl Display>) -> String {
+        match result {
+            Ok(index) => format!("took the state at index {index} and its files from {url}"),
+            Err(error) => {
+                format!(
+                    "the node gets its data from the other nodes instead of the backup: {error}"
+                )
+            }
+        }
     }
 }

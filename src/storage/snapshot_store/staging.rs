@@ -44,7 +44,6 @@ use ratoon_core::types::{Digest, PullCounters, PullRecord, SnapshotId, TransferS
 pub(super) const PARTIAL_DIRECTORY: &str = "partial";
 const RECORD_FILE: &str = "record";
 const STATUS_FILE: &str = "last-status";
-const RANGES_DIRECTORY: &str = "ranges";
 const RANGE_PULL_FILE: &str = "range-pull";
 const PACK_COUNTERS_FILE: &str = "pack-counters";
 /// Free space is checked again after this many written bytes.
@@ -158,11 +157,6 @@ impl Staging {
     pub fn save_pack_counters(&self, counters: &PullCounters) -> Result<(), StoreError> {
         let path = self.root.join(PACK_COUNTERS_FILE);
         write_atomically(&path, &encode_counters(counters), Point::StagingStatusStaged)
-    }
-
-    /// Where a pull of key ranges keeps its database. It may not exist.
-    pub fn ranges_directory(&self) -> PathBuf {
-        self.root.join(RANGES_DIRECTORY)
     }
 
     /// None if it is missing or damaged.

@@ -54,6 +54,9 @@ const fn at_least(faults: usize, installed: usize, resumes_of_one: u64) -> Minim
     Minimum { writes: 0, faults, installed, resumes_of_one }
 }
 
+const FILES: &str = "snapshot.method=files";
+const RANGES: &str = "snapshot.method=ranges";
+
 /// Nodes join, and faults interrupt their transfers.
 const TRANSFER: Scenario = Scenario {
     name: "",
@@ -61,7 +64,7 @@ const TRANSFER: Scenario = Scenario {
     duration: Duration::from_secs(600),
     dataset_bytes: 64 * MIB as u64,
     bulk_rate: 4 * MIB as u64,
-    settings: &[],
+    settings: &[FILES],
     writes_per_minute_min: 300,
     minimum: at_least(3, 1, 1),
     loses_power: false,
@@ -74,6 +77,7 @@ const CLUSTER: Scenario = Scenario {
     duration: Duration::from_secs(180),
     dataset_bytes: 8 * MIB as u64,
     bulk_rate: 0,
+    settings: &[],
     writes_per_minute_min: 200,
     minimum: at_least(2, 0, 0),
     ..TRANSFER
@@ -83,10 +87,11 @@ const CLUSTER: Scenario = Scenario {
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: super::demo::NAME,
-        about: "a node joins over a long, lossy link that is cut, while it and the leader are killed",
+        about: "a node joins over a long, lossy link that is cut, while it is killed and the leader dies",
         duration: Duration::from_secs(1),
         dataset_bytes: 128 * MIB as u64,
         bulk_rate: 0,
+        settings: &[],
         minimum: Minimum { writes: 1_000, ..at_least(5, 1, 4) },
         run: |cluster| Box::pin(transfer::demo(cluster)),
         ..TRANSFER
@@ -134,6 +139,13 @@ pub const SCENARIOS: &[Scenario] = &[
         ..TRANSFER
     },
     Scenario {
+        name: "ranges",
+        about: "nodes pull key ranges; their links are cut, they are killed, and a source stays dead",
+        settings: &[RANGES],
+        run: |cluster| Box::pin(transfer::run(cluster, FaultPlan::LostSource)),
+        ..TRANSFER
+    },
+    Scenario {
         name: "leader-changes",
         about: "leaders are replaced, killed and paused during a transfer",
         minimum: at_least(3, 1, 0),
@@ -162,7 +174,7 @@ pub const SCENARIOS: &[Scenario] = &[
         dataset_bytes: 24 * MIB as u64,
         // Fast, but slow enough that little data is in flight when a node crashes.
         bulk_rate: 32 * MIB as u64,
-        settings: &["raft.log_bytes_kept=4194304"],
+        settings: &[FILES, "raft.log_bytes_kept=4194304"],
         minimum: at_least(15, 15, 0),
         run: |cluster| Box::pin(failpoints::run(cluster)),
         ..TRANSFER

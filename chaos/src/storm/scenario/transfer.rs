@@ -23,6 +23,7 @@ pub enum FaultPlan {
     KillReceiver,
     KillSource,
     LeaderChanges,
+    LostSource,
 }
 
 /// Longer than the idle timeout of connections.
@@ -89,16 +90,25 @@ async fn inject_faults(
             }
             Ok(())
         }
+        FaultPlan::LostSource => cut_kill_and_lose_source(cluster, number).await,
         FaultPlan::LeaderChanges => leader_changes(cluster, number, total).await,
     }
 }
 
-/// One node joins over a link with delay and loss. The link is cut three times; between the cuts, the
-/// node itself and the leader, which is the source, are killed.
+/// One node joins over a link with delay and loss.
 pub async fn demo(cluster: &mut ChaosCluster) -> Result<()> {
     let number = cluster.add().await?;
     cluster.net.change_node(number, &Channel::BOTH, |link| *link = demo::link());
     cluster.start_joining(number).await?;
+    cut_kill_and_lose_source(cluster, number).await?;
+    cluster.wait_until_joined(number).await?;
+    cluster.compare_digests().await
+}
+
+/// The link of the receiver is cut three times. Between the cuts, it is killed, and then the leader, which has
+/// sent most. That one stays dead until all has arrived.
+async fn cut_kill_and_lose_source(cluster: &mut ChaosCluster, number: NodeNumber) -> Result<()> {
+    let mut loss = None;
     for percent in [10, 30, 50, 70, 90] {
         let has_percent = |pull: &PullProgress| {
             pull.is_pulling() && 100 * pull.newest.done_bytes >= percent * pull.newest.total_bytes
@@ -107,10 +117,11 @@ pub async fn demo(cluster: &mut ChaosCluster) -> Result<()> {
         match percent {
             30 => kill_receiver(cluster, number, &at(&pull)).await?,
             70 => {
-                if let Some(source) = cluster.number_of(pull.newest.source) {
-                    cluster.make_leader(source).await?;
-                }
-                kill_source(cluster, number, &pull).await?;
+                let Some(source) = cluster.number_of(pull.newest.source) else { continue };
+                cluster.make_leader(source).await?;
+                let what = format!("node {source} {}, for the rest of the pull", at(&pull));
+                loss = Some(cluster.begin_fault(kind::KILL_SOURCE, &[source], what));
+                cluster.kill(source)?;
             }
             _ => {
                 let what = format!("node {number} {}", at(&pull));
@@ -119,8 +130,9 @@ pub async fn demo(cluster: &mut ChaosCluster) -> Result<()> {
             }
         }
     }
-    cluster.wait_until_joined(number).await?;
-    cluster.compare_digests().await
+    let Some(loss) = loss else { return Ok(()) };
+    cluster.wait_for_pull(number, |_| false).await?;
+    cluster.end_and_recover(loss).await
 }
 
 fn at(pull: &PullProgress) -> String {
