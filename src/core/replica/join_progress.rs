@@ -18,6 +18,7 @@ pub struct PackProgress {
     phase: Phase,
     total_bytes: u64,
     done_bytes: u64,
+    done_packs: u64,
     /// Only `received`, `resent`, `resumes` and `resumed_from`; over all starts of the node.
     counters: PullCounters,
     rate: RateMeter,
@@ -50,16 +51,17 @@ impl PackProgress {
     /// Follows the state of this node.
     pub fn update(&mut self, view: &dyn View, node: NodeId, now: Now) -> Result<(), StateError> {
         let is_joining = read::nodes(view)?.iter().any(|own| own.id == node && own.lacks_packs);
+        let storage = files::storage(view)?;
         if is_joining && !self.has_begun() {
-            let storage = files::storage(view)?;
-            // Only a node that restarts during its join has to read the rows.
-            let held = match storage.lacking(node) == storage.packs {
-                true => Vec::new(),
-                false => files::packs(view, |_, row| row.holders.contains(&node.0))?,
-            };
-            self.begin(held.iter().map(|(_, row)| row.bytes).sum());
+            self.begin();
         }
-        self.handle_state(now, files::storage(view)?.bytes, is_joining);
+        // Only after a restart does the state know of more, and it may learn of them late, from its log.
+        if is_joining && storage.packs - storage.lacking(node) > self.done_packs {
+            let held = files::packs(view, |_, row| row.holders.contains(&node.0))?;
+            self.handle_held(held.iter().map(|(_, row)| row.bytes).sum());
+            self.done_packs = storage.packs - storage.lacking(node);
+        }
+        self.handle_state(now, storage.bytes, is_joining);
         Ok(())
     }
 
@@ -67,18 +69,25 @@ impl PackProgress {
         self.phase != Phase::NotBegun
     }
 
-    /// `held_bytes`: what the node has fetched before it started.
-    fn begin(&mut self, held_bytes: u64) {
+    /// What earlier starts have received counts as re-sent, except for what `handle_held` finds of it.
+    fn begin(&mut self) {
         self.phase = Phase::Fetching;
-        self.done_bytes = held_bytes;
         let counters = &mut self.counters;
+        counters.resumes += u64::from(counters.received > 0);
+        counters.resumed_from = 0;
+        counters.resent = counters.received;
+    }
+
+    /// `held_bytes`: all that the node has fetched, also before it started.
+    fn handle_held(&mut self, held_bytes: u64) {
+        let found_bytes = held_bytes.saturating_sub(self.done_bytes);
+        self.done_bytes += found_bytes;
+        let counters = &mut self.counters;
+        counters.resumed_from += found_bytes;
         // The counters are saved only now and then.
-        counters.received = counters.received.max(held_bytes + counters.resent);
-        if counters.received > 0 {
-            counters.resumes += 1;
-            counters.resumed_from = held_bytes;
-            counters.resent = counters.received - held_bytes;
-        }
+        counters.received += found_bytes.saturating_sub(counters.resent);
+        counters.resent = counters.resent.saturating_sub(found_bytes);
+        counters.resumes = counters.resumes.max(u64::from(found_bytes > 0));
     }
 
     /// Takes what the state says: the size of all packs, and whether this node has yet to fetch some.
@@ -103,6 +112,7 @@ impl PackProgress {
     pub fn handle_stored(&mut self, pack_bytes: u64) {
         if self.phase == Phase::Fetching {
             self.done_bytes += pack_bytes;
+            self.done_packs += 1;
         }
     }
 
@@ -219,7 +229,8 @@ mod tests {
 
     fn fetching() -> PackProgress {
         let mut progress = PackProgress::default();
-        progress.begin(1_000);
+        progress.begin();
+        progress.handle_held(1_000);
         progress.handle_state(at(1_000), 9_000, true);
         progress.handle_received(at(1_000), 2_000);
         progress.handle_stored(2_000);
@@ -243,7 +254,7 @@ mod tests {
     #[test]
     fn a_kill_does_not_lower_the_progress_and_what_it_has_wasted_is_counted() {
         let mut progress = PackProgress::default();
-        progress.begin(0);
+        progress.begin();
         let mut held_bytes = 0;
         for kills in 1..=2 {
             progress.handle_state(at(1_000), 9_000, true);
@@ -254,7 +265,10 @@ mod tests {
             let saved = progress.counters().expect("it is fetching");
             progress = PackProgress::default();
             progress.restore(saved);
-            progress.begin(held_bytes);
+            progress.begin();
+            // The replay of the log reveals the last pack.
+            progress.handle_held(held_bytes - 2_000);
+            progress.handle_held(held_bytes);
             progress.handle_state(at(1_000), 9_000, true);
             let after = shown(&progress, 1);
             assert_eq!(after.done_bytes, before.done_bytes);
