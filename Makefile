@@ -191,6 +191,11 @@ bench-peers: prepare ## Compare joins over bad links with etcd, NATS and Vault. 
 	$(BUILD) --bin ratoon
 	python3 -B benches/python/peers --ratoon "$(BIN)/ratoon" $(ARGS)
 
+.PHONY: bench-ranges
+bench-ranges: prepare ## Measure what a returning node receives, and joins from several sources. Needs root or user namespaces. Arguments: ARGS='--cases large'.
+	$(BUILD) --bin ratoon
+	python3 -B benches/python/peers/ranges.py --ratoon "$(BIN)/ratoon" $(ARGS)
+
 .PHONY: bad-links
 bad-links: prepare ## Measure transfers over all emulated links, in 25 minutes. Needs root or user namespaces.
 	$(CARGO) bench --locked --package ratoon --bench bad_links -- --links all --runs 1 $(ARGS)

@@ -58,6 +58,7 @@ pub fn all() -> Vec<BadLink> {
         link("satellite", "10 Mbit/s, 600 ms, 1 %", Link { loss: 0.01, ..Link::new(10.0, 600) }),
         link("narrow", "2 Mbit/s, 200 ms, 5 %", Link { loss: 0.05, ..Link::new(2.0, 200) }),
         link("long", "400 Mbit/s, 100 ms", Link::new(400.0, 100)),
+        link("gigabit", "1 Gbit/s, 10 ms, 0.1 %", Link { loss: 0.001, ..Link::new(1_000.0, 10) }),
         link(
             "shallow",
             "a queue of 5 ms",

@@ -47,6 +47,11 @@ class Machine:
     def has_exited(self) -> bool:
         return self._process is not None and self._process.poll() is not None
 
+    def peak_memory_bytes(self) -> int:
+        assert self._process, "the server runs"
+        status = Path(f"/proc/{self._process.pid}/status").read_text().split()
+        return 1024 * int(status[status.index("VmHWM:") + 1])
+
     def stop(self) -> None:
         if self._process:
             self._process.terminate()
@@ -115,6 +120,9 @@ class Network:
 
     def bytes_from(self, member: Machine) -> int:
         return counter(member.name, "rx_bytes")
+
+    def bytes_to(self, member: Machine) -> int:
+        return counter(member.name, "tx_bytes")
 
     def power_off(self, member: Machine) -> None:
         """After a mere kill, the kernel would still send what the sockets hold: up to megabytes."""

@@ -31,12 +31,12 @@ class Ratoon(System):
         run(*self.command, "init", *self._flags(first))
         first.start(self.program, "start", *self._flags(first))
         for member in others:
-            token = self._call("token create")["token"]
+            token = self.call("token create")["token"]
             member.start(self.program, "start", *self._flags(member), "--join", token)
         wait_until("all members are voters", lambda: self._voters() == len(self.members))
-        self._call("collection create default/bench")
-        self._call("client create bench --grant default=write")
-        self.http.token = self._call("client token create bench")["token"]
+        self.call("collection create default/bench")
+        self.call("client create bench --grant default=write --grant operate")
+        self.http.token = self.call("client token create bench")["token"]
 
     def put(self, key: str, value: bytes) -> None:
         self.http.request(self.members[0].address, "PUT", f"{RECORDS}/{key}", value)
@@ -54,7 +54,7 @@ class Ratoon(System):
         wait_until("the logs are compacted", compact)
 
     def admit_receiver(self) -> None:
-        self.join_token = self._call("token create --learner")["token"]
+        self.join_token = self.call("token create --learner")["token"]
 
     def start_receiver(self) -> None:
         flags = self._flags(self.receiver)
@@ -74,16 +74,15 @@ class Ratoon(System):
             "--set=http.behind_tls_proxy=true",
         ]
 
-    def _call(self, arguments: str) -> Any:
+    def call(self, arguments: str) -> Any:
         return json.loads(run(*self.command, "--json", *arguments.split()))
 
     def _status_of_members(self) -> list[Any]:
         """Members enrol before the receiver, so they have the lowest ids."""
-        return [node for node in self._call("status")["nodes"] if node["id"] <= len(self.members)]
+        return [node for node in self.call("status")["nodes"] if node["id"] <= len(self.members)]
 
     def _voters(self) -> int:
-        words = run(*self.command, "status").split()
-        return words.count("leader") + words.count("follower")
+        return sum(node["role"] in ("leader", "follower") for node in self.call("status")["nodes"])
 
     def _request_compaction(self, member: Machine) -> None:
         """No command does this, so curl makes the gRPC call."""

@@ -17,9 +17,9 @@ class Failure(Exception):
     """A step has failed. Unless a retry succeeds, the cell has no result."""
 
 
-def run(*command: object) -> str:
+def run(*command: object, check: bool = True) -> str:
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
-    if done.returncode != 0:
+    if check and done.returncode != 0:
         raise Failure(f"`{' '.join(done.args)}`: {done.stderr.strip()}")
     return done.stdout
 

@@ -71,6 +71,15 @@ fn random_loss_costs_little_more_than_the_lost_packets() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
+fn a_short_pull_fills_a_gigabit_link_with_a_little_loss() {
+    let link = Link { loss: 0.001, ..Link::new(1_000.0, 10) };
+    let outcome = pull_over(link.clone()).run(2.0)[0];
+    println!("{outcome:?}");
+    assert_efficient(outcome, &link, 0.86);
+}
+
+#[test]
 fn cubic_stalls_on_the_same_link() {
     let mut network = Network::new(Link { loss: 0.02, ..usual() }, 1);
     add_cubic(&mut network);
