@@ -8,7 +8,7 @@ use super::report::Report;
 
 pub const NAME: &str = "demo";
 
-const MBIT_PER_SECOND: f64 = 50.0;
+const MBIT_PER_SECOND: f64 = 20.0;
 const ROUND_TRIP_MS: u64 = 50;
 const LOSS_PERCENT: f64 = 2.0;
 
@@ -23,7 +23,7 @@ pub fn title() -> String {
 
 fn link_text() -> String {
     format!(
-        "{MBIT_PER_SECOND} Mbit/s with a round trip of {ROUND_TRIP_MS} ms and {LOSS_PERCENT} % packet loss"
+        "links of {MBIT_PER_SECOND} Mbit/s with a round trip of {ROUND_TRIP_MS} ms and {LOSS_PERCENT} % packet loss"
     )
 }
 
@@ -40,12 +40,12 @@ pub fn summary(report: &Report) -> String {
     let size = shown(pull.total_bytes);
     let seconds = pull.ended_seconds - pull.began_seconds;
     let resumes = pull.resumes;
-    let resent = shown(pull.resent_bytes);
+    let wasted = shown(pull.resent_bytes + pull.discarded_bytes);
     let operations = report.totals.operations;
     let checks = report.checks.len();
     format!(
         "\nA new node pulled {size} in {seconds:.0} s, over {}.\n\
-         {cuts} cuts of the link and {kills} killed nodes interrupted it. It resumed {resumes} times, and received {resent} twice.\n\
+         {cuts} cuts of the link and {kills} killed nodes interrupted it. It resumed {resumes} times, and received {wasted} in vain.\n\
          Meanwhile, clients sent {operations} reads and writes. The slowest took {:.1} s.\n\
          No acknowledged write was lost, and all nodes hold the same data: {checks} checks passed (--checks lists them).",
         link_text(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ratoon_client::Client;
 use ratoon_core::proto::v1;
+use ratoon_core::replica::Method;
 use ratoon_core::types::TransferState;
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::measure::{memory, shown};
@@ -330,11 +331,15 @@ fn changes(known: &Transfer, reported: &v1::Transfer) -> Vec<String> {
     let percent = 100.0 * reported.done_bytes as f64 / reported.total_bytes.max(1) as f64;
     let mut after = known.clone();
     apply_report(&mut after, reported);
+    let is_by_ranges = reported.method == Method::Ranges.name();
     if known.state.is_empty() {
         let total = shown(reported.total_bytes);
         let source = reported.source;
-        lines.push(format!("node {node} pulls a snapshot of {total} from id {source}"));
-    } else if known.source != reported.source {
+        lines.push(match is_by_ranges {
+            true => format!("node {node} pulls {total} by key ranges, from all members"),
+            false => format!("node {node} pulls a snapshot of {total} from id {source}"),
+        });
+    } else if known.source != reported.source && !is_by_ranges {
         lines.push(format!("node {node} continues its pull from id {}", reported.source));
     }
     if reported.resumes > known.resumes {

@@ -105,17 +105,17 @@ pub async fn demo(cluster: &mut ChaosCluster) -> Result<()> {
     cluster.compare_digests().await
 }
 
-/// The link of the receiver is cut three times. Between the cuts, it is killed, and then the leader, which has
-/// sent most. That one stays dead until all has arrived.
+/// The link of the receiver is cut three times, and between the cuts it is killed. Then the leader, which has sent most,
+/// is killed. It stays dead until all has arrived.
 async fn cut_kill_and_lose_source(cluster: &mut ChaosCluster, number: NodeNumber) -> Result<()> {
     let mut loss = None;
-    for percent in [10, 30, 50, 70, 90] {
+    for percent in [10, 25, 40, 55, 70] {
         let has_percent = |pull: &PullProgress| {
             pull.is_pulling() && 100 * pull.newest.done_bytes >= percent * pull.newest.total_bytes
         };
         let Some(pull) = cluster.wait_for_pull(number, has_percent).await? else { break };
         match percent {
-            30 => kill_receiver(cluster, number, &at(&pull)).await?,
+            25 => kill_receiver(cluster, number, &at(&pull)).await?,
             70 => {
                 let Some(source) = cluster.number_of(pull.newest.source) else { continue };
                 cluster.make_leader(source).await?;
