@@ -132,6 +132,10 @@ fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes(
     }
     assert_clean(&cluster);
     assert_eq!(succeed(&cluster, "ratoon audit").matches(" completed: ").count(), 3);
+    for number in 1..=3 {
+        let log = std::fs::read_to_string(&cluster.node(number).log).unwrap();
+        assert_eq!(log.matches(" serving").count(), 1, "node {number} has restarted: {log}");
+    }
 }
 
 #[test]
@@ -177,6 +181,20 @@ fn damage_is_found_at_a_read_at_a_start_and_after_a_crash() {
     }
     repaired(&mut cluster, 6, 3);
     assert_clean(&cluster);
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_deleted_state_is_replaced_without_a_restart_and_leaves_nothing_behind() {
+    let mut cluster = filled(Cluster::of_three(&[]));
+    cluster.stop(2);
+    let deleted = state_directory(&cluster, 2);
+    std::fs::remove_dir_all(&deleted).unwrap();
+    cluster.start(2);
+    repaired(&mut cluster, 1, 2);
+    assert_right(&cluster, 2);
+    let leftovers = [deleted.with_file_name("rebuilding"), deleted];
+    cluster.wait_for("the cleanup", |_| leftovers.iter().all(|it| !it.exists()).then_some(()));
 }
 
 #[test]

@@ -112,7 +112,7 @@ figures! {
     Usual snapshots_pulled "snapshots pulled",
     /// Completed pulls that had been resumed after a disconnect or a crash.
     Usual pulled_through_faults "through faults",
-    /// Runs with at least one such pull.
+    /// Runs with at least one such pull, of files or of key ranges.
     Usual seeds_through_faults "seeds with such a pull",
     Usual snapshots_installed "snapshots installed",
     /// Bytes of parts delivered to receivers.

@@ -325,6 +325,7 @@ fn draw_ranges(random: &mut Random) -> RangeOptions {
             Some(Method::Ranges),
         ]),
         snapshot_bytes_min: 0,
+        far_round_trip_ms: 4,
         range_bytes: random.magnitude(500, 50_000),
         ..RangeOptions::default()
     }

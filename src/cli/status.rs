@@ -166,6 +166,7 @@ fn clients_table(status: &v1::StatusResponse) -> Option<String> {
 
 fn pin_text(pin: &v1::Pin) -> String {
     let snapshot = match pin.snapshot_id.get(..12) {
+        Some(_) if pin.source == pin.receiver => "it pulls key ranges".to_owned(),
         Some(id) => format!("snapshot {id} on node {}", pin.source),
         None => "no snapshot yet".to_owned(),
     };

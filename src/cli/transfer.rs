@@ -97,8 +97,12 @@ pub fn transfers_text(transfers: &[&v1::Transfer]) -> String {
 
 fn transfer_text(transfer: &v1::Transfer) -> String {
     let id: String = transfer.snapshot_id.chars().take(12).collect();
+    let sources: Vec<_> = transfer.sources.iter().map(u64::to_string).collect();
     let (source, snapshot) = match transfer.method.as_str() {
         "backup" => ("backup".to_owned(), String::new()),
+        _ if sources.len() > 1 => {
+            (format!("nodes {}", sources.join(", ")), format!("snapshot {id} "))
+        }
         _ => (format!("node {}", transfer.source), format!("snapshot {id} ")),
     };
     let mut moving = vec![format!(
@@ -136,12 +140,7 @@ fn transfer_text(transfer: &v1::Transfer) -> String {
         format!("          {waste}"),
     ];
     if !transfer.reason.is_empty() {
-        let sources: Vec<_> = transfer.sources.iter().map(u64::to_string).collect();
-        let from = match sources.len() {
-            0 | 1 => String::new(),
-            _ => format!(" from nodes {}", sources.join(", ")),
-        };
-        lines.push(format!("          as {}{from}: {}", transfer.method, transfer.reason));
+        lines.push(format!("          as {}: {}", transfer.method, transfer.reason));
     }
     if transfer.pack_bytes > 0 {
         let snapshot = text::size(transfer.total_bytes.saturating_sub(transfer.pack_bytes));

@@ -63,7 +63,7 @@ pub struct LogError {
 
 /// A readable raft log. Reads see at least the writes that were reported durable; the core serves
 /// newer entries from memory.
-pub trait LogStore: Send {
+pub trait LogStore: Send + Sync {
     /// The entry before the first.
     fn start(&self) -> LogStart;
     /// Index of the last entry; `start().index` if there is none.

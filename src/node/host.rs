@@ -91,7 +91,7 @@ impl Host for Handle {
     }
 
     fn restart(&self) {
-        self.shared.fail(NodeError::Rebuilt);
+        self.shared.fail(NodeError::MustRestart);
     }
 
     fn end_replaced(&self, epoch: Index) {

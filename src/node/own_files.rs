@@ -118,7 +118,7 @@ fn save_state(shared: &Shared) -> Result<(), StorageError> {
     let Some((_, db)) = shared.live.current() else { return Ok(()) };
     let data = &shared.storage.data;
     // A copy of wrong rows would look repaired.
-    if data.rebuilt_index()?.is_some() || shared.live.health.has_wrong_rows() {
+    if shared.live.health.has_wrong_rows() {
         return Ok(());
     }
     slog::error!(shared.logger, "a file of the state is lost, so the state is written again");

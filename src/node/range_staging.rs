@@ -1,4 +1,4 @@
-//! The database in which a pull of key ranges builds the next state.
+//! The database in which a pull of key ranges, or a repair, builds the next state.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use ratoon_core::kv::{Batch, KvError, StoreFault, View};
 use ratoon_core::proto::internal::v1::RangePullRecord;
+use ratoon_core::snapshots::StoreError;
 use ratoon_core::storage::{RangeStaging, StagedState, StateStorage, StorageError};
 use ratoon_storage::snapshot_store::Staging;
 use ratoon_storage::{DataDir, StateDb};
@@ -19,6 +20,11 @@ struct Staged {
 }
 
 impl Handle {
+    pub(super) fn stage(&self, db: StateDb) -> Arc<dyn StagedState> {
+        let staging = self.shared.snapshots.staging.clone();
+        Arc::new(Staged { db, staging, data: self.shared.storage.data.clone() })
+    }
+
     /// A checkpoint leaves temporary files there.
     fn staged_parent(&self) -> PathBuf {
         self.shared.storage.data.staged_state().with_file_name("")
@@ -41,7 +47,6 @@ impl Handle {
 impl RangeStaging for Handle {
     fn open_state(&self) -> Result<Arc<dyn StagedState>, StorageError> {
         let shared = &self.shared;
-        let staging = shared.snapshots.staging.clone();
         let directory = shared.storage.data.staged_state();
         let db = match StateDb::open(&directory, &shared.databases, &shared.options.storage) {
             Err(error) if error.is_damage() || matches!(error, StorageError::Missing { .. }) => {
@@ -49,15 +54,11 @@ impl RangeStaging for Handle {
             }
             opened => opened?,
         };
-        Ok(Arc::new(Staged { db, staging, data: shared.storage.data.clone() }))
+        Ok(self.stage(db))
     }
 
     fn remove_state(&self) -> Result<(), StorageError> {
-        let directory = self.staged_parent();
-        match fs::remove_dir_all(&directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(StorageError::io_at("deleting", &directory)),
-        }
+        remove_directory(&self.staged_parent())
     }
 
     fn record(&self) -> Option<RangePullRecord> {
@@ -75,12 +76,18 @@ impl StagedState for Staged {
         self.db.view_for_sweep()
     }
 
-    fn write(&self, batch: &Batch) -> Result<(), KvError> {
-        self.staging.check_space(batch.bytes() as u64).map_err(|error| KvError {
-            attempted: "staging key ranges".to_owned(),
+    fn check_space(&self, bytes: u64) -> Result<(), KvError> {
+        self.staging.check_space(bytes).map_err(|error| KvError {
+            attempted: "staging a state".to_owned(),
             cause: error.to_string(),
-            fault: StoreFault::DiskFull,
-        })?;
+            fault: match error {
+                StoreError::DiskFull { .. } => StoreFault::DiskFull,
+                _ => StoreFault::Other,
+            },
+        })
+    }
+
+    fn write(&self, batch: &Batch) -> Result<(), KvError> {
         self.db.write(batch)
     }
 
@@ -90,5 +97,12 @@ impl StagedState for Staged {
 
     fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError> {
         self.db.checkpoint(&self.data.generation(generation))
+    }
+}
+
+pub(super) fn remove_directory(directory: &Path) -> Result<(), StorageError> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(StorageError::io_at("deleting", directory)),
     }
 }

@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ratoon_core::host::{Disk, LostFile, Rebuild};
+use ratoon_core::host::{Disk, LostFile};
 use ratoon_core::integrity::Damage;
-use ratoon_core::kv::{Batch, KvError, StoreFault, View};
+use ratoon_core::kv::{KvError, StoreFault, View};
 use ratoon_core::limits::SCRUB_RANGE_BYTES;
-use ratoon_core::raft::LogStore;
+use ratoon_core::raft::{Condition, LogStore};
 use ratoon_core::replica::admit_rebuild;
 use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
 use ratoon_core::snapshots::SnapshotStore;
-use ratoon_core::storage::{Generations, RangeStaging, StateStorage, StorageError};
-use ratoon_core::types::{Failure, Index};
+use ratoon_core::storage::{Generations, RangeStaging, StagedState, StateStorage, StorageError};
+use ratoon_core::types::Failure;
 
 use super::Handle;
-use ratoon_storage::{DataDir, RaftLog, StateDb};
+use super::range_staging::remove_directory;
+use ratoon_storage::{RaftLog, StateDb};
 
 /// What a repair has opened of a damaged state.
 #[derive(Default)]
@@ -87,7 +88,12 @@ impl Disk for Handle {
     }
 
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError> {
-        self.shared.storage.data.save_damage(damage)
+        // The note must not reach the generation that a repair is just making live.
+        let _no_switch = self.shared.live.lock_prepared();
+        match self.shared.live.health.condition() {
+            Condition::Intact => Ok(()),
+            _ => self.shared.storage.data.save_damage(damage),
+        }
     }
 
     fn refresh(&self) -> Result<(), KvError> {
@@ -135,46 +141,29 @@ impl Disk for Handle {
         partial.as_ref().map(StateDb::view_for_sweep)
     }
 
-    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
+    fn open_rebuild(&self) -> Result<Arc<dyn StagedState>, Failure> {
         let shared = &self.shared;
         let options = &self.shared.options.storage;
-        let damaged = self.damaged_state();
-        let spare_bytes = shared.published.borrow().spare_disk_bytes;
-        admit_rebuild(spare_bytes, damaged.as_ref())?;
-        if let Some((_, db)) = shared.live.current() {
-            // Only flushed rows can be salvaged. The damage may prevent this.
-            let _flushed = db.flush();
-        }
-        *shared.salvage.partial.lock() = Default::default();
         // Memtables that cannot be flushed must not use up the budget of the new state.
         let databases = ratoon_storage::Shared::new(options, shared.logger.clone());
         databases.stop_waiting();
-        let data = shared.storage.data.clone();
-        let db = StateDb::create(&data.rebuilding(), &databases, options).map_err(KvError::from)?;
-        Ok(Box::new(RebuiltState { db, data }))
+        let directory = shared.storage.data.rebuilding();
+        let opened = StateDb::open(&directory, &databases, options).or_else(|_| {
+            self.discard_rebuild()?;
+            StateDb::create(&directory, &databases, options)
+        });
+        let db = opened.map_err(KvError::from)?;
+        let spare_bytes = shared.published.borrow().spare_disk_bytes;
+        admit_rebuild(spare_bytes, self.damaged_state().as_ref(), &db)?;
+        if let Some((_, live)) = shared.live.current() {
+            // Only flushed rows can be salvaged. The damage may prevent this.
+            let _flushed = live.flush();
+        }
+        *shared.salvage.partial.lock() = Default::default();
+        Ok(self.stage(db))
     }
 
     fn discard_rebuild(&self) -> Result<(), StorageError> {
-        self.shared.storage.data.discard_rebuilt()
-    }
-}
-
-struct RebuiltState {
-    db: StateDb,
-    data: Arc<DataDir>,
-}
-
-impl Rebuild for RebuiltState {
-    fn write(&self, batch: &Batch) -> Result<(), KvError> {
-        self.db.write(batch)
-    }
-
-    fn read_back(&self) -> Result<Arc<dyn View>, KvError> {
-        self.db.flush().map(|()| self.db.view_for_sweep())
-    }
-
-    fn finish(self: Box<Self>, index: Index) -> Result<(), Failure> {
-        self.db.close()?;
-        Ok(self.data.finish_rebuild(&self.data.rebuilding(), index).map_err(KvError::from)?)
+        remove_directory(&self.shared.storage.data.rebuilding())
     }
 }

@@ -109,6 +109,9 @@ impl Snapshots {
             DiskSnapshotStore::open(&storage.data.snapshots(), disk_options, logger.clone())?;
         let store = Arc::new(store);
         let staging = Staging::open(&storage.data.incoming(), staging_options, logger.clone())?;
+        if !staging.ids().is_empty() {
+            live.transfer.note_staged_files();
+        }
         let receiver_options = ReceiverOptions {
             streams: chosen.streams,
             ..ReceiverOptions::new(identity.node(), identity.cluster(), rand::random())
@@ -436,7 +439,7 @@ fn prepare(shared: &Shared, id: SnapshotId) -> Result<u64, PrepareError> {
     let local = |error: &dyn std::fmt::Display| PrepareError::Local(error.to_string());
     if let Some((meta, staged)) = shared.live.transfer.durable(id) {
         return snapshots.replica.prepare(&meta, |generation| {
-            staged.copy_to_generation(generation).map_err(|e| local(&e))?;
+            staged.copy_to_generation(generation).map_err(prepare_error)?;
             open_generation(shared, generation)
         });
     }
@@ -458,12 +461,14 @@ fn open_generation(shared: &Shared, generation: u64) -> Result<StateDb, PrepareE
     let directory = shared.storage.data.generation(generation);
     let opened = StateDb::open(&directory, &shared.databases, &shared.options.storage);
     fault::point(Point::PrepareOpened);
-    opened.map_err(|error| match error {
-        StorageError::Corrupt { .. } | StorageError::Missing { .. } => {
-            PrepareError::Unusable(error.to_string())
-        }
-        error => PrepareError::Local(error.to_string()),
-    })
+    opened.map_err(prepare_error)
+}
+
+fn prepare_error(error: StorageError) -> PrepareError {
+    match error.is_damage() {
+        true => PrepareError::Unusable(error.to_string()),
+        false => PrepareError::Local(error.to_string()),
+    }
 }
 
 fn snapshot_to_proto(meta: &SnapshotMeta) -> v1::Snapshot {

@@ -148,9 +148,9 @@ pub enum NodeError {
     /// A thread of the node could not start, panicked, or ended without an error: halt.
     #[error("thread {0}: {1}")]
     Thread(&'static str, String),
-    /// A repair has built a new state: start the node again.
-    #[error("the state was rebuilt, and the node must restart")]
-    Rebuilt,
+    /// Start the node again, after `save_lost_files`.
+    #[error("the raft log must be written again, and the node must restart")]
+    MustRestart,
     /// This node was removed from its cluster.
     #[error("this node was removed from the cluster")]
     Removed,
@@ -404,7 +404,7 @@ impl Node {
         joined.await.map_err(|e| NodeError::Thread("stop", e.to_string()))??;
         unless_the_disk_is_full(&shared, self.save_lost_files().await)?;
         if let Ok(error) = self.failures.try_recv()
-            && !matches!(error, NodeError::Rebuilt)
+            && !matches!(error, NodeError::MustRestart)
         {
             // A thread failed during the shutdown.
             unless_the_disk_is_full(&shared, Err(error))?;
@@ -577,18 +577,19 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
         }
     }
     shared.jobs.note_applied(&output);
-    if matches!(output.report, Input::Installed { .. }) {
-        shared.salvage.close();
-    }
+    let is_install = matches!(output.report, Input::Installed(_));
     let caught_up_ms = shared.published.borrow().caught_up_ms;
     shared.commit_clock.note(&output.report, shared.clock.now(), caught_up_ms);
     shared.inbox.report(output.report);
-    let Some(replaced) = output.replaced else { return };
+    if !is_install {
+        return;
+    }
+    shared.salvage.close();
     // Deleting the files of a whole generation must not delay raft or the next entries.
     let data = shared.storage.data.clone();
     let logger = shared.logger.clone();
     shared.runtime.spawn_blocking(move || {
-        replaced.discard();
+        output.replaced.into_iter().for_each(StateDb::discard);
         if let Err(error) = data.remove_old_generations() {
             slog::warn!(logger, "old generations of the state remain until the next start";
                 "error" => %error);
@@ -636,8 +637,12 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
         let directory = storage.data.generation(generation);
         StateDb::open_at_least(&directory, storage.log.start().index, &databases, &options.storage)
     })?;
+    if opened.state.is_none() && opened.generation > 0 {
+        // If it was deleted, the next generation alone would look as if `state/CURRENT` were outdated.
+        storage.data.restore_state_directory(opened.generation)?;
+    }
     if opened.is_rebuilt {
-        slog::info!(logger, "the repaired state is live"; "index" => opened.applied);
+        slog::info!(logger, "the copy of the state is live"; "index" => opened.applied);
     }
     opened.live.health.note_checked(was_clean);
     Ok(Disk { databases, storage, opened })

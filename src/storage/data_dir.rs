@@ -16,9 +16,10 @@
 //!   state/CURRENT        the live generation
 //!   state/PLAN           an install in progress
 //!   state/<generation>/DAMAGED   what the node knows about damage of this state
-//!   state/rebuilt-<index>/       the result of a repair, until the next start
+//!   state/rebuilt-<index>/       the copy of a state that has lost a file, until the next start
 //!   state/replaced/      the last state that a majority or an operator has overruled; may be deleted
-//!   state/rebuilding/  state/scratch/   unfinished work of scrubs and repairs
+//!   state/rebuilding/    the state that a repair is staging
+//!   state/scratch/       unfinished work, deleted at each start
 //!   snapshots/  incoming/
 //!   clients/             certificates of new administrators, which the node registers
 //!   RESERVE              disk space that the node uses when the disk is full
@@ -223,9 +224,17 @@ impl DataDir {
     /// Makes the closed state in `directory` that of the next start.
     pub fn finish_rebuild(&self, directory: &Path, index: Index) -> Result<(), StorageError> {
         durable_file::sync_directory(directory)?;
-        durable_file::rename(directory, &self.rebuilt(index))?;
-        fault::point(Point::RepairNamed);
-        Ok(())
+        durable_file::rename(directory, &self.rebuilt(index))
+    }
+
+    /// Deletes a state, unless it was outvoted: the majority or the operator may have been wrong.
+    fn retire(&self, generation: &Path) -> Result<(), StorageError> {
+        if read_damage(generation)?.is_none_or(|damage| damage.cause() == Cause::Unreadable) {
+            return durable_file::remove_directory(generation);
+        }
+        let replaced = self.state().join("replaced");
+        durable_file::remove_directory(&replaced)?;
+        durable_file::rename(generation, &replaced)
     }
 
     fn rebuilt(&self, index: Index) -> PathBuf {
@@ -600,15 +609,7 @@ impl Generations for DataDir {
     }
 
     fn saved_damage(&self) -> Result<Option<Damage>, StorageError> {
-        let bytes = durable_file::read(&self.live()?.join("DAMAGED"), DAMAGED_BYTES_MAX)?;
-        let unknown = || Damage {
-            cause: Cause::Outvoted.into(),
-            reason: "the file DAMAGED exists".to_owned(),
-            trusted: 0,
-        };
-        let decode =
-            |bytes: Vec<u8>| Damage::decode(&bytes[..]).ok().filter(|it| !it.reason.is_empty());
-        Ok(bytes.map(|bytes| decode(bytes).unwrap_or_else(unknown)))
+        read_damage(&self.live()?)
     }
 
     fn mark_lost(&self, reason: &str) -> Result<(), StorageError> {
@@ -639,25 +640,22 @@ impl Generations for DataDir {
         let (Some(index), live) = (self.rebuilt_index()?, self.live()?) else { return Ok(()) };
         durable_file::remove_directory(&self.snapshots())?;
         make_directory(&self.snapshots(), 0o755)?;
-        // The majority or the operator may have been wrong.
-        if self.saved_damage()?.is_some_and(|damage| damage.cause() != Cause::Unreadable) {
-            let replaced = self.state().join("replaced");
-            durable_file::remove_directory(&replaced)?;
-            durable_file::rename(&live, &replaced)?;
-        }
-        durable_file::remove_directory(&live)?;
-        fault::point(Point::RepairOldMoved);
+        self.retire(&live)?;
         durable_file::rename(&self.rebuilt(index), &live)
     }
 
     fn discard_rebuilt(&self) -> Result<(), StorageError> {
-        durable_file::remove_directory(&self.rebuilding())?;
         for index in self.numbered(REBUILT_PREFIX)? {
             // A state that is half deleted must not keep its name.
-            durable_file::rename(&self.rebuilt(index), &self.rebuilding())?;
-            durable_file::remove_directory(&self.rebuilding())?;
+            durable_file::rename(&self.rebuilt(index), &self.scratch()?.path().join("state"))?;
         }
         Ok(())
+    }
+
+    fn switch_to_repaired(&self, generation: u64) -> Result<(), StorageError> {
+        durable_file::sync_directory(&self.generation(generation))?;
+        durable_file::sync_directory(&self.state())?;
+        self.set_current_generation(generation)
     }
 
     fn has_state(&self, generation: u64) -> bool {
@@ -667,10 +665,22 @@ impl Generations for DataDir {
     fn remove_generation(&self, generation: u64) -> Result<(), StorageError> {
         let path = self.generation(generation);
         fault::fail(Point::InstallOldDoomed).map_err(StorageError::io_at("removing", &path))?;
-        durable_file::remove_directory(&path)?;
+        self.retire(&path)?;
         fault::point(Point::InstallOldRemoved);
         Ok(())
     }
+}
+
+fn read_damage(generation: &Path) -> Result<Option<Damage>, StorageError> {
+    let bytes = durable_file::read(&generation.join("DAMAGED"), DAMAGED_BYTES_MAX)?;
+    let unknown = || Damage {
+        cause: Cause::Outvoted.into(),
+        reason: "the file DAMAGED exists".to_owned(),
+        trusted: 0,
+    };
+    let decode =
+        |bytes: Vec<u8>| Damage::decode(&bytes[..]).ok().filter(|it| !it.reason.is_empty());
+    Ok(bytes.map(|bytes| decode(bytes).unwrap_or_else(unknown)))
 }
 
 #[cfg(test)]

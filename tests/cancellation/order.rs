@@ -20,7 +20,7 @@ async fn count_changes(client: &Client) -> usize {
     client.audit(0).await.unwrap().len() + client.list_slots().await.unwrap().len()
 }
 
-async fn stall_every_write(cluster: &Cluster) {
+async fn stall_every_write(cluster: &Cluster, level: u32) {
     let node = cluster.node(1).addresses.api.to_string();
     let relay = Relay::open(node.clone()).await;
     let mut profile = cluster.launcher.profile().unwrap();
@@ -58,6 +58,9 @@ async fn stall_every_write(cluster: &Cluster) {
     };
     let mut late = Vec::new();
     for (method, call) in calls {
+        if method == "set_priority" && level < 3 {
+            continue;
+        }
         // The connection and a session are open, so the write itself is what stalls.
         client.set_quota(&name("other"), 1).await.unwrap();
         relay.deliver_up_to(relay.received());
@@ -87,6 +90,6 @@ fn a_cancelled_administrative_write_never_follows_a_later_one() {
     for level in [2, 3] {
         let cluster = Cluster::of_one(&[&format!("bootstrap.feature_level={level}")]);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(stall_every_write(&cluster));
+        runtime.block_on(stall_every_write(&cluster, level));
     }
 }

@@ -177,7 +177,8 @@ def is_saved_by_the_node(cell: Cell) -> bool:
 
 def has_saved_its_files(scene: Scene) -> bool:
     log = scene.victim.log.read_text()
-    return "was lost, and is written again" in log or log.count("INFO serving") > 1
+    is_rewritten = "was lost, and is written again" in log or "the state is repaired" in log
+    return is_rewritten or log.count("INFO serving") > 1
 
 
 def records_before_the_damage(scene: Scene, cell: Cell) -> set[str]:

@@ -178,7 +178,7 @@ def test_a_single_node_saves_a_directory_that_is_taken_away(lab, name, is_stoppe
     if is_stopped:
         node.stop()
     else:
-        sign = "is written again" if name == "identity" else "INFO serving"
+        sign = {"raft": "INFO serving", "state": "the state is repaired", "identity": "is written again"}[name]
         wait_for("the rescue", lambda: not cluster.running() or sign in node.log.read_text().partition("INFO serving")[2])
         node.kill()
     node.start()

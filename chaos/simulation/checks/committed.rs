@@ -48,6 +48,13 @@ impl CommittedLog {
         Ok(())
     }
 
+    /// A node replaces its state with a repaired one, which must not be older.
+    pub fn replaces_state(&mut self, node: NodeId, index: Index) -> Result<()> {
+        let dispatched = self.next.insert(node, index + 1).map_or(0, |next| next - 1);
+        ensure!(dispatched <= index, "its repair goes back from entry {dispatched} to {index}");
+        Ok(())
+    }
+
     /// A node passes entries to its applier. Returns how many of them no node had passed before.
     pub fn dispatches(&mut self, node: NodeId, entries: &[Committed]) -> Result<u64> {
         let next = self.next.get_mut(&node).expect("the node has booted");

@@ -198,6 +198,11 @@ impl Checks {
         self.committed.installs(node, plan.start.index, applied)
     }
 
+    /// A core has a repaired state brought to this index.
+    pub fn replaces_state(&mut self, node: NodeId, index: Index) -> Result<()> {
+        self.committed.replaces_state(node, index)
+    }
+
     /// The role, term, leader or membership of a core changed. Returns the number of elections won.
     pub fn raft_status(&mut self, node: NodeId, raft_status: &RaftStatus) -> Result<u64> {
         if raft_status.role != Role::Leader {

@@ -195,13 +195,8 @@ impl Cluster {
         }
         self.figures.installs_redone += u64::from(redone?.is_some());
         let opened = opened.context("loading the state")?;
-        if opened.is_rebuilt || opened.state.is_none() {
+        if opened.state.is_none() {
             self.checks.loses_state(node);
-        }
-        if opened.is_rebuilt {
-            self.figures.repairs += 1;
-            self.machine_mut(node).disk.taint = Default::default();
-            self.check_rows(node).context("after its repair")?;
         }
         Ok(Some(opened))
     }

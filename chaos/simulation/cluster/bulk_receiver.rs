@@ -68,6 +68,7 @@ impl Cluster {
         match self.machine_mut(node).disk.staging.found() {
             Some(found) => {
                 self.figures.pulls_resumed += u64::from(!found.record.state.is_final());
+                self.machine_mut(node).alive().live.transfer.note_staged_files();
                 self.figures.durable_resumed += u64::from(found.durable);
                 self.handle_receiver(node, Input::Resume(Box::new(found)))
             }

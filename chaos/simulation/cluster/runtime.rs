@@ -3,7 +3,9 @@
 use anyhow::{Result, bail};
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::proto::internal::v1::Envelope;
-use ratoon_core::raft::{Answer, Core, Input, LogWrite, Output, RaftStatus, RequestId};
+use ratoon_core::raft::{
+    Answer, Core, Input, InstalledState, LogWrite, Output, RaftStatus, RequestId,
+};
 use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task, calls};
 use ratoon_core::state::read;
@@ -156,6 +158,10 @@ impl Cluster {
                 let applied = self.machine_mut(node).alive().applying();
                 self.checks.installs(node, plan, applied)?;
             }
+            Output::ReplaceState { generation, index } => {
+                trace.note(now, node, "replace", [*index, *generation]);
+                self.checks.replaces_state(node, *index)?;
+            }
             Output::Answer { request_id, result } => {
                 trace.note(now, node, "answer", [*request_id, u64::from(result.is_ok())]);
                 trace.describe(now, node, || format!("{output:?}"));
@@ -210,7 +216,7 @@ impl Cluster {
                 trace.note(now, node, "flushed", [*index]);
                 self.checks.flushed(node, *index);
             }
-            Input::Installed { generation, pins, .. } => {
+            Input::Installed(InstalledState { generation, pins, .. }) => {
                 trace.note(now, node, "installed", [*generation]);
                 self.machine_mut(node).alive().known_pins.clone_from(pins);
             }

@@ -110,7 +110,10 @@ impl Cluster {
             return Ok(());
         };
         let transfer = process.live.transfer.shown(None).unwrap_or_default();
-        let corrected = self.check_staged(&*staged.view(), meta.index)?;
+        // A repair has no excuse for a wrong row. Its state is checked when it has caught up.
+        let is_repair = process.live.transfer.repaired().is_some_and(|(meta, _)| meta.id == id);
+        let corrected =
+            if is_repair { None } else { self.check_staged(&*staged.view(), meta.index)? };
         let machine = self.machine_mut(node);
         let directory = machine.disk.data.directory().clone();
         let prepared = machine.alive().snapshots.prepare(&meta, |generation| {
@@ -129,11 +132,16 @@ impl Cluster {
         let generation =
             prepared.map_err(|error| anyhow!("pulled ranges could not be prepared: {error:?}"))?;
         let db = directory.state(generation).context("it was just prepared")?;
-        self.checks.built(node, id, meta.index, &state::content_digest(&*db.view())?)?;
-        self.figures.range_snapshots += 1;
-        self.figures.ranges_from_several += u64::from(transfer.sources.len() > 1);
-        self.figures.ranges_resumed += u64::from(transfer.resumes > 0);
-        self.figures.files_replaced += u64::from(transfer.discarded_bytes > 0);
+        if !is_repair {
+            self.checks.built(node, id, meta.index, &state::content_digest(&*db.view())?)?;
+            self.figures.range_snapshots += 1;
+            self.figures.ranges_from_several += u64::from(transfer.sources.len() > 1);
+            if transfer.resumes > 0 {
+                self.figures.ranges_resumed += 1;
+                self.figures.seeds_through_faults = 1;
+            }
+            self.figures.files_replaced += u64::from(transfer.discarded_bytes > 0);
+        }
         self.trace.note(self.now_us, node, "prepared", [generation, meta.index]);
         self.report(node, Input::SnapshotPrepared { id, generation });
         Ok(())

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use ratoon_core::raft::Input;
 use ratoon_core::replica::{Applier, ApplyJob, LogJob, LogOutput, LogWriter};
 use ratoon_core::state::content_digest;
@@ -159,15 +159,20 @@ impl Cluster {
 
     fn step_applier(&mut self, node: NodeId) -> Result<()> {
         let workers = &mut self.machine_mut(node).alive().workers;
+        let is_repair = matches!(workers.apply_jobs.front(), Some(ApplyJob::Replace { .. }));
         let Some(output) = workers.applier.step(&mut workers.apply_jobs)? else { return Ok(()) };
-        let taint = &mut self.machine_mut(node).disk.taint;
-        if matches!(output.report, Input::Installed { .. }) {
-            *taint = Default::default();
+        if matches!(output.report, Input::Installed(_)) {
+            self.machine_mut(node).disk.taint = Default::default();
         }
+        if is_repair {
+            self.figures.repairs += 1;
+            self.check_rows(node).context("after its repair")?;
+        }
+        let taint = self.machine(node).disk.taint;
         for (_, view) in if taint.differs { &[][..] } else { &output.digests } {
             self.checks.digest(node, &content_digest(&**view)?)?;
         }
-        if output.replaced.is_some() {
+        if matches!(output.report, Input::Installed(_)) {
             self.machine(node).disk.data.directory().remove_old_generations()?;
         }
         if self.random.chance(self.settings.disk.early_flushes) {

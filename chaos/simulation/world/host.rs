@@ -8,10 +8,10 @@ use futures::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_core::host::{
-    BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Rebuild, Remote, Route,
+    BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Route,
 };
 use ratoon_core::integrity::{Damage, ScrubAnswer, ScrubCall};
-use ratoon_core::kv::{Batch, KvError, View};
+use ratoon_core::kv::{KvError, View};
 use ratoon_core::links::Direct;
 use ratoon_core::memory::Machine;
 use ratoon_core::objects::Objects;
@@ -24,7 +24,9 @@ use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
 use ratoon_core::snapshots::{MemorySnapshotStore, SnapshotStore};
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
-use ratoon_core::storage::{Generations, RangeStaging, StateStorage, Storage, StorageError};
+use ratoon_core::storage::{
+    Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError,
+};
 use ratoon_core::transfer::receiver;
 use ratoon_core::types::{Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
 use slog::Logger;
@@ -391,34 +393,18 @@ impl Disk for NodeHost {
         self.elapsed_ms().is_multiple_of(2).then(|| MemoryState::new().view())
     }
 
-    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
+    fn open_rebuild(&self) -> Result<Arc<dyn StagedState>, Failure> {
+        let directory = self.parts.storage.directory();
         let spare_bytes = self.environment.spare_disk_bytes(self.owner.site, self.owner.node);
         let damaged = self.parts.live.current().map(|(_, db)| db).or(self.parts.remains.clone());
-        admit_rebuild(spare_bytes, damaged.as_ref())
+        let staged = directory.open_rebuild();
+        admit_rebuild(spare_bytes, damaged.as_ref(), &staged)
             .inspect_err(|_| self.environment.lock().figures.rebuilds_refused += 1)?;
-        Ok(Box::new(RebuiltState { db: MemoryState::new(), storage: self.parts.storage.clone() }))
+        Ok(directory.stage(staged))
     }
 
     fn discard_rebuild(&self) -> Result<(), StorageError> {
-        self.parts.storage.directory().discard_rebuilt()
-    }
-}
-
-struct RebuiltState {
-    db: MemoryState,
-    storage: MemoryStorage,
-}
-
-impl Rebuild for RebuiltState {
-    fn write(&self, batch: &Batch) -> Result<(), KvError> {
-        self.db.write(batch)
-    }
-
-    fn read_back(&self) -> Result<Arc<dyn View>, KvError> {
-        self.db.flush().map(|()| self.db.view())
-    }
-
-    fn finish(self: Box<Self>, index: Index) -> Result<(), Failure> {
-        Ok(self.storage.directory().finish_rebuild(&self.db, index).map_err(KvError::from)?)
+        self.parts.storage.directory().discard_rebuild();
+        Ok(())
     }
 }

@@ -107,6 +107,7 @@ async fn run_scenario(
         CrashScenario::Join => membership::join(test, failpoint).await,
         CrashScenario::Rollback => membership::rollback(test, failpoint).await,
         CrashScenario::Pull => pulls::pull(test, failpoint).await,
+        CrashScenario::PullRanges => pulls::pull_ranges(test, failpoint).await,
         CrashScenario::Redo => pulls::redo(test, failpoint).await,
         CrashScenario::Reopen => pulls::reopen(test, failpoint).await,
         CrashScenario::Reuse => pulls::reuse(test, failpoint).await,

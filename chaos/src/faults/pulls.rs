@@ -22,6 +22,24 @@ pub async fn pull(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     Ok("restarted; all nodes are equal".to_owned())
 }
 
+/// The same with key ranges. What the crash has left must not outlast the pull.
+pub async fn pull_ranges(test: &mut TestCluster, failpoint: &str) -> Result<String> {
+    let number = test.kill_follower().await?;
+    test.require_snapshot(number).await?;
+    test.node(number).settings.push("snapshot.method=ranges".to_owned());
+    test.crash_at(number, failpoint).await?;
+    test.restart_and_check(number).await?;
+    let staged = test.node(number).data.join("incoming/ranges");
+    test.cluster
+        .wait_for("the removal of the staged state", async |_| (!staged.exists()).then_some(()))
+        .await?;
+    // The other scenarios pull files.
+    test.node(number).settings.pop();
+    test.node(number).stop()?;
+    test.restart_and_check(number).await?;
+    Ok("restarted; all nodes are equal; nothing is staged".to_owned())
+}
+
 /// A follower crashes after it has written its install plan, and again at `failpoint` while it
 /// executes the plan at its next start.
 pub async fn redo(test: &mut TestCluster, failpoint: &str) -> Result<String> {

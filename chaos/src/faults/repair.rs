@@ -17,8 +17,13 @@ pub async fn repair(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let number = test.kill_follower().await?;
     let files = files_ending(&test.node(number).data.join("state"), ".sst");
     let largest = files.first().context("the state has no table file")?;
-    // Without its last bytes, a table file cannot be opened.
-    flip_bit(largest, largest.metadata()?.len() - 1)?;
+    if failpoint == "repair.state.replayed" {
+        // Then only the new generation is left, and it is not live yet.
+        std::fs::remove_dir_all(largest.with_file_name(""))?;
+    } else {
+        // Without its last bytes, a table file cannot be opened.
+        flip_bit(largest, largest.metadata()?.len() - 1)?;
+    }
     test.write_batch().await?;
     test.crash_at(number, failpoint).await?;
     test.write_batch().await?;

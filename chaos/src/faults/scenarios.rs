@@ -20,6 +20,8 @@ pub enum CrashScenario {
     TornLog,
     /// A follower that needs a snapshot crashes while it pulls or installs it.
     Pull,
+    /// The same, but it pulls key ranges.
+    PullRanges,
     /// A follower crashes after it has written its install plan, and again while it executes the
     /// plan.
     Redo,
@@ -139,6 +141,23 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
         ],
     ),
     (
+        CrashScenario::PullRanges,
+        &[
+            "snapshot.checkpoint.made",
+            "ranges.state.opened",
+            "ranges.rows.written:1",
+            "ranges.rows.written:2",
+            "ranges.rows.flushed",
+            "staging.status.staged",
+            "ranges.state.staged",
+            "snapshot.checkpoint.made:2",
+            "prepare.opened",
+            "install.plan.written",
+            "current.flipped",
+            "ranges.state.doomed",
+        ],
+    ),
+    (
         CrashScenario::Redo,
         &[
             "install.redo.begun",
@@ -221,8 +240,13 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
         &[
             "repair.damage.staged",
             "repair.range.written:2",
-            "repair.state.named",
-            "repair.old.moved",
+            "repair.state.staged",
+            "snapshot.checkpoint.made",
+            "prepare.opened",
+            "repair.state.replayed",
+            "current.staged",
+            "current.flipped",
+            "install.old.doomed",
         ],
     ),
     (CrashScenario::WrongEntry, &["repair.record.applied:1600"]),

@@ -18,8 +18,10 @@ use tempfile::TempDir;
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Environment variable that tells `ratoon-faulty` where to crash: `POINT:NTH`.
 pub const FAULT_VARIABLE: &str = "RATOON_FAULT";
-/// Little memory and a short log, so that a follower soon needs a snapshot.
-const SETTINGS: [&str; 4] = [
+/// Little memory and a short log, so that a follower soon needs a snapshot. It pulls files, however large
+/// the state has grown.
+const SETTINGS: [&str; 5] = [
+    "snapshot.method=files",
     "files.grace_ms=500",
     "storage.memtable_bytes=4194304",
     "storage.block_cache_bytes=4194304",

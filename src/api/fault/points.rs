@@ -255,8 +255,18 @@ points! {
     DamageStaged = "repair.damage.staged", can_fail: true;
     /// A part of the new state is written, and not flushed.
     RepairRangeWritten = "repair.range.written", can_fail: false;
-    /// The new state is durable, and the node has not restarted yet.
-    RepairNamed = "repair.state.named", can_fail: false;
-    /// The damaged state is moved away, and the new one is not in its place yet.
-    RepairOldMoved = "repair.old.moved", can_fail: false;
+    /// The new state is durable, and the raft core does not know of it yet.
+    RepairStaged = "repair.state.staged", can_fail: false;
+    /// The new generation has caught up with the log and is flushed, but the damaged one is still live.
+    RepairReplayed = "repair.state.replayed", can_fail: false;
+    /// The state that a pull of key ranges stages is open.
+    RangesOpened = "ranges.state.opened", can_fail: false;
+    /// Rows of a range are written, and neither compared nor flushed.
+    RangesWritten = "ranges.rows.written", can_fail: false;
+    /// Ranges are flushed, and the record of the pull does not count them yet.
+    RangesFlushed = "ranges.rows.flushed", can_fail: false;
+    /// All ranges are durable, and the raft core does not know that yet.
+    RangesDurable = "ranges.state.staged", can_fail: false;
+    /// The record says that the pull has ended, and its staged state is about to be deleted.
+    RangesDoomed = "ranges.state.doomed", can_fail: false;
 }

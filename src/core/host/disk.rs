@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::kv::{Batch, KvError, View};
+use crate::kv::{KvError, View};
 use crate::log::LogStore;
 use crate::proto::internal::v1::Damage;
 use crate::snapshots::SnapshotStore;
-use crate::storage::{RangeStaging, StorageError};
-use crate::types::{Failure, Index};
+use crate::storage::{RangeStaging, StagedState, StorageError};
+use crate::types::Failure;
 
 /// All calls block.
 pub trait Disk: Send + Sync {
@@ -28,9 +28,10 @@ pub trait Disk: Send + Sync {
     fn remains(&self) -> Option<Arc<dyn View>>;
     /// The state without its damaged files. Any row may be missing or outdated.
     fn salvage(&self) -> Option<Arc<dyn View>>;
-    /// Creates an empty state beside the live one. Fails if the disk has no space for a copy.
-    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure>;
-    /// Deletes what an unfinished rebuild has written.
+    /// Opens the state that a repair stages. Unlike that of a pull, a new one is empty, because the live files may be
+    /// damaged. Fails if the disk has no space for a whole copy.
+    fn open_rebuild(&self) -> Result<Arc<dyn StagedState>, Failure>;
+    /// Deletes that state. Call it after the state was dropped.
     fn discard_rebuild(&self) -> Result<(), StorageError>;
 }
 
@@ -41,13 +42,4 @@ pub enum LostFile {
     Rewritten(String),
     OfLog(String),
     OfState(String),
-}
-
-/// A state that a repair fills.
-pub trait Rebuild: Send + Sync {
-    fn write(&self, batch: &Batch) -> Result<(), KvError>;
-    /// Flushes the state, and returns a view that reads it from its files.
-    fn read_back(&self) -> Result<Arc<dyn View>, KvError>;
-    /// Makes it the state of the next start: see `Generations::rebuilt_index`.
-    fn finish(self: Box<Self>, index: Index) -> Result<(), Failure>;
 }

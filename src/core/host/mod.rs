@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use slog::Logger;
 
-pub use disk::{Disk, LostFile, Rebuild};
+pub use disk::{Disk, LostFile};
 pub use job::{Job, JobBoard, JobId, JobStep, Supervised};
 pub use options::{FileOptions, JobOptions, LinkOptions, PackSizes, ScrubOptions};
 pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
@@ -70,7 +70,7 @@ pub trait Host: Clock {
 
     /// Runs work until it ends, or until the node does. Jobs call `spawn` instead.
     fn start(&self, priority: Priority, work: BoxFuture<'static, ()>);
-    /// Starts the node again, so that it uses a rebuilt state. It first rewrites a damaged log.
+    /// Writes a damaged log again, and restarts the node with it.
     fn restart(&self);
     /// Stops the node for good, because the cluster has been taken over in this epoch.
     fn end_replaced(&self, epoch: Index);

@@ -1,6 +1,6 @@
 //! Opens the state database when a node starts.
 //!
-//! 1. If a repair has built a new database before the restart, that replaces the damaged one.
+//! 1. If the last process has copied a database that had lost a file, the copy replaces it.
 //! 2. The current database is opened. Databases are numbered by their *generation*.
 //! 3. If it is too damaged to be loaded, the node starts without a state. Its raft log and its vote
 //!    are intact, and it must reach the other nodes in order to be repaired.
@@ -24,7 +24,7 @@ pub struct OpenedState<S> {
     pub applied: Index,
     /// 0 if the node has no database yet.
     pub generation: u64,
-    /// Whether this start has switched to a database that a repair has built.
+    /// Whether this start has switched to such a copy.
     pub is_rebuilt: bool,
 }
 

@@ -7,7 +7,9 @@
 //! | notice that a file of the running node is gone | `own_files.rs` |
 //! | read and compare all stored rows | `scrub.rs` |
 //! | decide which rows are right | `copies.rs`, `reconcile.rs` |
-//! | build a new state, and switch to it | `repair.rs`, `boot.rs` |
+//! | stage a new state | `repair.rs`, `staged.rs` |
+//! | switch to it | `raft/repaired.rs` |
+//! | start with a damaged state | `boot.rs` |
 //! | answer the calls of all this | `serve.rs`, `ranges.rs` |
 
 mod boot;
@@ -20,6 +22,7 @@ mod reconcile;
 mod repair;
 mod scrub;
 mod serve;
+pub(crate) mod staged;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +33,7 @@ pub use copies::ask;
 pub use dispute::end_dispute;
 pub use monitor::{ChainVote, HealthReport};
 pub use own_files::OwnFiles;
-pub(crate) use ranges::after;
+pub(crate) use ranges::{after, go_on_if};
 pub use repair::Repair;
 pub use scrub::{Scrubber, SelfCheck};
 pub use serve::answer;

@@ -6,7 +6,7 @@
 //! | lost | consequence |
 //! |---|---|
 //! | a file whose content is in memory | the disk has written it again |
-//! | a file of the state | a repair copies the rows to a new state, and restarts the node |
+//! | a file of the state | a repair copies the rows to a new state |
 //! | another file of the log | the node restarts, and copies the entries to a new log before it ends |
 
 use std::sync::Arc;
@@ -30,11 +30,14 @@ impl Job for OwnFiles {
         let health = host.live().health();
         let mut needs_new_log = false;
         let mut step = Ok(JobStep::Idle { pause_ms: CHECK_EVERY_MS });
+        let generation = host.live().generation();
         for lost in host.disk().check_files() {
             match lost {
                 Ok(LostFile::Rewritten(problem)) => {
                     error!(host.logger(), "a file of this node was lost, and is written again"; "problem" => problem);
                 }
+                // A repair has just replaced that state.
+                Ok(LostFile::OfState(_)) if host.live().generation() != generation => {}
                 Ok(LostFile::OfState(problem)) => health.note_damage(Cause::Unreadable, problem),
                 Ok(LostFile::OfLog(problem)) => {
                     health.note_log_damage(problem);

@@ -9,6 +9,8 @@
 //!
 //! Values are hashed as `compared` returns them: without what may differ between healthy nodes.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
@@ -23,6 +25,10 @@ const CUTS_MAX: usize = 2 * PARTS as usize;
 /// The smallest key that is greater than `key`.
 pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
+}
+
+pub(crate) fn go_on_if(condition: bool) -> ControlFlow<()> {
+    if condition { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 
 fn row_hash(key: &[u8], value: &[u8]) -> u128 {
@@ -105,6 +111,26 @@ impl RowRange {
     pub(crate) fn rest_after(&self, end: Bytes) -> Option<RowRange> {
         let has_remainder = !end.is_empty() && self.ends_after(&end);
         has_remainder.then(|| RowRange { start: end, ..self.clone() })
+    }
+
+    /// Passes the key and the value of each row to `on_row`, until that breaks off. Returns whether it has not.
+    pub(crate) fn scan(
+        &self,
+        view: &dyn View,
+        mut on_row: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<bool, KvError> {
+        let mut cursor = match self.end.is_empty() {
+            true => view.cursor(self.column_family()),
+            false => view.cursor_before(self.column_family(), &self.end),
+        };
+        cursor.seek(&self.start);
+        while let Some((key, value)) = cursor.entry().filter(|(key, _)| self.ends_after(key)) {
+            if on_row(key, value).is_break() {
+                return Ok(false);
+            }
+            cursor.next();
+        }
+        cursor.status().map(|()| true)
     }
 
     /// Passes each row to `on_row`, until the rows exceed `bytes_max`, and returns their sum. A damaged

@@ -1,16 +1,16 @@
-//! Repairs a node whose state is damaged: builds a new database from the rows on which the majority
-//! of the nodes agrees, and restarts with it. The damaged one is only read until then.
+//! Repairs a node whose state is damaged: stages a new database with the rows on which the majority
+//! of the nodes agrees, and installs it like pulled key ranges. The damaged one is only read until then.
 //!
 //! One *attempt* takes these steps:
 //!
 //! 1. Open `Copies`: read-only views of all nodes' states at one log index.
-//! 2. Copy the right rows into a new database, one *part* of a range of keys at a time.
-//! 3. Read the new database back, and verify it.
-//! 4. Mark it as finished, so that the next start uses it.
+//! 2. Make the staged database right, one *part* of a range of keys at a time.
+//! 3. Read it back, and verify it.
+//! 4. Give it to the raft core: see `raft/repaired.rs`.
 //!
-//! A failed attempt is repeated. It remembers the part at which it failed, the *obstacle*, and the
-//! next one checks that part first. If an operator has declared a node *trusted*, its rows replace
-//! the vote.
+//! A failed attempt is repeated. As in a pull, any staged state is a valid beginning, so the next attempt, also
+//! of another process, keeps the parts that are still right. It first checks the part at which the last one failed,
+//! the *obstacle*. If an operator has declared a node *trusted*, its rows replace the vote.
 //!
 //! If nodes of different releases disagree, the majority need not be right: it may only share a bug. The repair
 //! then waits until an operator trusts one node, or restarts this one after all run one release.
@@ -23,27 +23,32 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use slog::{error, info, warn};
 
-use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
+use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS, Sums};
 use super::ranges::{Sweep, hash_of};
 use super::reconcile::Goal;
 use super::scrub::notify_outvoted;
+use super::staged::{clear, describe};
 use super::{Cause, Host, own_view};
 use crate::fault::{self, Point};
-use crate::host::{Job, JobStep, Rebuild};
+use crate::host::{Job, JobStep};
 use crate::kv::{Batch, Family};
 use crate::proto::internal::v1::{OpenedView, RowRange};
 use crate::proto::v1;
-use crate::state::State;
+use crate::raft::Input;
+use crate::storage::StagedState;
 use crate::types::REPAIR_COMPLETED;
-use crate::types::{Code, Command, Failure, NodeId, ScrubCommand};
+use crate::types::{Code, Command, Digest, Failure, Index, NodeId, ScrubCommand};
 
 const POLL_MS: u64 = 250;
+const INSTALL_POLL_MS: u64 = 20;
 const REPLACED: &str = "a snapshot has replaced the state";
 const EVENT_ATTEMPTS: usize = 3;
 
-/// Waits for damage, and repairs it. It finishes with the restart of the node.
+/// Waits for damage, and repairs it.
 pub struct Repair {
     host: Arc<dyn Host>,
+    /// A staged state may be on the disk, also one of an earlier process.
+    may_have_staged: bool,
     running: Option<Running>,
 }
 
@@ -65,7 +70,7 @@ struct Running {
 
 impl Repair {
     pub fn new(host: Arc<dyn Host>) -> Repair {
-        Repair { host, running: None }
+        Repair { host, may_have_staged: true, running: None }
     }
 }
 
@@ -75,27 +80,45 @@ impl Job for Repair {
         let host = &self.host;
         let health = host.live().health();
         let Some(damage) = health.lock().damage.clone() else {
+            if std::mem::take(&mut self.may_have_staged) {
+                discard_staged(host);
+            }
             // If a repair was running, a snapshot from the leader has ended the damage.
             if let Some(ended) = self.running.take() {
                 ended.publish(REPAIR_COMPLETED, REPLACED.to_owned()).await;
             }
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         };
+        self.may_have_staged = true;
         let running = match &mut self.running {
             Some(running) => running,
             none => none.insert(Running::start(host.clone(), damage.reason).await),
         };
         host.sleep(running.next_attempt_ms.saturating_sub(host.elapsed_ms())).await;
         let began_ms = host.elapsed_ms();
-        if let Err(failure) = running.attempt().await {
-            running.handle_failure(&failure, began_ms).await;
-            // Whatever the cause was, the supervisor must treat it as temporary, and try again.
-            return Err(Failure { code: Code::Unavailable, ..failure });
+        let reason = match running.attempt().await {
+            Ok(reason) => reason,
+            Err(failure) => {
+                running.handle_failure(&failure, began_ms).await;
+                // Whatever the cause was, the supervisor must treat it as temporary, and try again.
+                return Err(Failure { code: Code::Unavailable, ..failure });
+            }
+        };
+        discard_staged(host);
+        info!(host.logger(), "the state is repaired"; "wire_bytes" => running.wire_bytes);
+        running.publish(REPAIR_COMPLETED, reason).await;
+        self.running = None;
+        // What has damaged the state may also have hit the log, which only a restart writes again.
+        if health.log_damage().is_some() {
+            host.restart();
         }
-        info!(host.logger(), "the state is rebuilt: restarting"; "wire_bytes" => running.wire_bytes);
-        running.publish(REPAIR_COMPLETED, health.status().damage).await;
-        host.restart();
-        Ok(JobStep::Finished)
+        Ok(JobStep::Worked { pause_ms: 0 })
+    }
+}
+
+fn discard_staged(host: &Arc<dyn Host>) {
+    if let Err(error) = host.disk().discard_rebuild() {
+        warn!(host.logger(), "an unfinished state stays on the disk"; "error" => %error);
     }
 }
 
@@ -144,8 +167,9 @@ impl Running {
             let attempt_ms = now_ms - began_ms;
             self.next_attempt_ms = now_ms + LONG_PATIENCE_MS + attempt_ms;
         }
-        if let Err(error) = host.disk().discard_rebuild() {
-            warn!(host.logger(), "an unfinished state stays on the disk"; "error" => %error);
+        // The others are likely to be back soon. A dispute may last, and a failure of the disk may be in these files.
+        if failure.code != Code::Unavailable {
+            discard_staged(host);
         }
         health.update(|findings| {
             let is_still_damaged = findings.damage.is_some();
@@ -177,7 +201,8 @@ impl Running {
         }
     }
 
-    async fn attempt(&mut self) -> Result<(), Failure> {
+    /// Returns the damage that it has ended.
+    async fn attempt(&mut self) -> Result<String, Failure> {
         let host = &self.host.clone();
         let health = host.live().health();
         let trusted = health.lock().trusted();
@@ -218,7 +243,30 @@ impl Running {
         }
         let rebuilt = rebuilt?;
         self.await_log(&copies.opened).await?;
-        rebuilt.finish(copies.opened.index)
+        let reason = health.status().damage;
+        self.install(copies.opened.index, rebuilt).await.map(|()| reason)
+    }
+
+    /// Returns when the staged state is live.
+    async fn install(&self, index: Index, staged: Arc<dyn StagedState>) -> Result<(), Failure> {
+        let host = &self.host;
+        let live = host.live();
+        let meta = describe(Digest::of(format!("a repair at index {index}").as_bytes()), &*staged)?;
+        fault::point(Point::RepairStaged);
+        let generation = live.generation();
+        // The last reference stays here, because closing a database would stall the raft thread.
+        live.transfer().notes().repaired = Some((meta.clone(), staged.clone()));
+        host.report(Input::RepairDurable(meta));
+        while live.transfer().repaired().is_some() {
+            host.sleep(INSTALL_POLL_MS).await;
+        }
+        if live.generation() == generation {
+            return Err(Failure::new(
+                Code::Unavailable,
+                "the new state could not be installed yet",
+            ));
+        }
+        Ok(())
     }
 
     /// The range from the first damage in this node's state to the end of that column family.
@@ -234,18 +282,21 @@ impl Running {
         Ok(None)
     }
 
-    /// Writes the right rows of all column families into a new database, and verifies it.
-    async fn rebuild(&mut self, copies: &Copies<'_>) -> Result<Box<dyn Rebuild>, Failure> {
+    /// Stages the right rows of all column families, and verifies them.
+    async fn rebuild(&mut self, copies: &Copies<'_>) -> Result<Arc<dyn StagedState>, Failure> {
         if let Some(range) = &self.obstacle {
             let (part, sums) = copies.first_part(range).await;
             copies.reconcile(part, sums, Goal::Repair).await?;
         }
-        let db = copies.host.disk().begin_rebuild()?;
+        let db = copies.host.disk().open_rebuild()?;
         let health = copies.host.live().health();
         health.update(|findings| findings.repair_failure.clear());
         let mut written_hashes = Vec::new();
         for family in Family::ALL {
-            written_hashes.push(self.copy_family(copies, family, &*db).await?);
+            let copied = self.copy_family(copies, family, &*db).await;
+            // Also after a failure, so that the next attempt finds these rows.
+            db.flush()?;
+            written_hashes.push(copied?);
         }
         self.obstacle = None;
         self.verify(&*db, &written_hashes).await?;
@@ -257,7 +308,7 @@ impl Running {
         &mut self,
         copies: &Copies<'_>,
         family: Family,
-        db: &dyn Rebuild,
+        db: &dyn StagedState,
     ) -> Result<u128, Failure> {
         let health = copies.host.live().health();
         let mut hash = 0_u128;
@@ -270,24 +321,16 @@ impl Running {
             uncopied = range.rest_after(part.end.clone());
             // If anything below fails, the next attempt begins by checking this part.
             self.obstacle = Some(part.clone());
-            let rows = copies.reconcile(part, sums, Goal::Repair).await?;
-            notify_outvoted(copies).await;
-            hash = hash.wrapping_add(hash_of(&range, &rows));
-            let mut batch = Batch::default();
-            for row in rows {
-                batch.put(family, row.key.into(), row.value.into());
-            }
-            db.write(&batch)?;
-            fault::point(Point::RepairRangeWritten);
-            health.lock().rebuilt_bytes += batch.bytes() as u64;
+            let (part_hash, bytes) = stage_part(copies, db, part, sums).await?;
+            hash = hash.wrapping_add(part_hash);
+            health.lock().rebuilt_bytes += bytes;
         }
         Ok(hash)
     }
 
-    /// Reads the new state back from its files. Each column family must have the hash that was written,
-    /// and the state must load.
-    async fn verify(&self, db: &dyn Rebuild, written_hashes: &[u128]) -> Result<(), Failure> {
-        let view = db.read_back()?;
+    /// Reads the new state back from its files. Each column family must have the hash that was written.
+    async fn verify(&self, db: &dyn StagedState, written_hashes: &[u128]) -> Result<(), Failure> {
+        let view = db.view();
         let mut sweep = Sweep::new();
         let mut read_hashes = vec![0_u128; written_hashes.len()];
         while let Some((range, sum)) = sweep.next(&*view, self.host.options().scrub.range_bytes)? {
@@ -299,7 +342,6 @@ impl Running {
         if read_hashes != written_hashes {
             return Err(Failure::new(Code::LocalFault, "the disk has damaged the new state, too"));
         }
-        State::load(&*view)?;
         Ok(())
     }
 
@@ -324,4 +366,30 @@ impl Running {
         }
         Ok(())
     }
+}
+
+/// Gives a part of the staged state the right rows. Returns the sum of their hashes, and their size.
+async fn stage_part(
+    copies: &Copies<'_>,
+    db: &dyn StagedState,
+    part: RowRange,
+    sums: Sums,
+) -> Result<(u128, u64), Failure> {
+    let host = copies.host;
+    let staged = part.sum(&*db.view(), host.options().scrub.range_bytes)?;
+    if staged.rows > 0 && copies.quorum.verdict(&sums) == Some(&staged) {
+        return Ok((staged.number(), staged.bytes));
+    }
+    let rows = copies.reconcile(part.clone(), sums, Goal::Repair).await?;
+    notify_outvoted(copies).await;
+    let hash = hash_of(&part, &rows);
+    let mut batch = Batch::default();
+    for row in rows {
+        batch.put(part.column_family(), row.key.into(), row.value.into());
+    }
+    db.check_space(batch.bytes() as u64)?;
+    clear(host, db, &part, |deletions| db.write(deletions)).await?;
+    db.write(&batch)?;
+    fault::point(Point::RepairRangeWritten);
+    Ok((hash, batch.bytes() as u64))
 }

@@ -30,11 +30,13 @@ use crate::files::{PackId, Packs};
 use crate::host::{Job, JobStep};
 use crate::kv::{Family, View};
 use crate::proto::internal::v1::{RowRange, ScrubPosition, ScrubProgress, ScrubRow, Verdict};
-use crate::proto::v1::{Scrub, ScrubRequest};
+use crate::proto::v1::{Scrub, ScrubRequest, ScrubStatus};
 use crate::raft::Condition;
 use crate::state::files::PackWalk;
 use crate::state::{files, read, scrub as stored};
-use crate::types::{Code, Command, Failure, Index, NodeId, ScrubCommand, UNREAD_PACKS};
+use crate::types::{
+    Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand, UNREAD_PACKS,
+};
 
 const POLL_MS: u64 = 500;
 /// How long one step uses its views.
@@ -187,6 +189,9 @@ impl Scrubber {
     }
 
     fn is_cycle_due(&self, row: ScrubRow) -> bool {
+        if row.status.as_ref().is_some_and(may_alarm_be_over) {
+            return true;
+        }
         let last_cycle = row.status.and_then(|status| status.last_cycle);
         let was_conclusive =
             last_cycle.is_none_or(|cycle| cycle.is_conclusive() && cycle.unread_packs == 0);
@@ -309,6 +314,13 @@ impl Scrubber {
         }
         Ok(Some(next))
     }
+}
+
+/// Only a cycle ends an alarm, and until then no node gets a snapshot. So one follows each repair during an alarm.
+fn may_alarm_be_over(status: &ScrubStatus) -> bool {
+    let began_unix_ms = status.last_cycle.as_ref().map_or(0, |cycle| cycle.started_unix_ms);
+    let mut completed = status.repairs.iter().filter(|it| it.event == REPAIR_COMPLETED);
+    !status.alarm.is_empty() && completed.any(|repair| repair.unix_ms > began_unix_ms)
 }
 
 /// Scrubs that an operator wants `now` come first. Among equals, those of one collection come first.

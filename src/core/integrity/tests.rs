@@ -50,9 +50,9 @@ impl Cluster {
     /// Waits for the repair of a node, and returns the records of its new state.
     #[track_caller]
     fn repaired(&self, position: usize) -> String {
-        let rebuilt = &self.nodes[position].rebuilt;
-        self.until(|| rebuilt.lock().is_some());
-        shown_in(&*rebuilt.lock().as_ref().unwrap().view(), "c").unwrap()
+        let repaired = || self.nodes[position].live().transfer().repaired();
+        self.until(|| repaired().is_some());
+        shown_in(&*repaired().unwrap().1.view(), "c").unwrap()
     }
 }
 
@@ -79,6 +79,7 @@ fn each_kind_of_damage_is_found_and_repaired_from_the_majority() {
             matches!(input, Input::Health { condition: Condition::Quarantined, .. })
         };
         assert!(cluster.nodes[2].reports.lock().iter().any(quarantine));
+        cluster.nodes[2].install_repaired();
         cluster.until(|| stored::status(&*cluster.view()).unwrap().completed_repairs == 1);
     }
 }
@@ -90,7 +91,7 @@ fn a_node_that_another_release_has_outvoted_waits_for_the_operator() {
     assert_eq!(cluster.scrub().damaged_nodes, [3]);
     cluster.machine.pass(120_000);
     assert!(repair_failure(&cluster.nodes[2]).contains("until all run one release"));
-    assert!(cluster.nodes[2].rebuilt.lock().is_none());
+    assert!(cluster.nodes[2].live().transfer().repaired().is_none());
     assert_eq!(cluster.conditions()[2], Condition::Quarantined);
     let trust = CallKind::Trust(Trust { node: 1, client: "admin".into() });
     let call = ScrubCall { kind: Some(trust), ..ScrubCall::default() };
@@ -136,6 +137,13 @@ fn without_a_majority_a_scrub_raises_an_alarm_and_a_trusted_node_ends_it() {
         cluster.machine.run(ask(&cluster.host(), node, &call, 0)).unwrap();
         assert_eq!(cluster.repaired(position), intact);
     }
+    for position in [1, 2] {
+        // The same flip again makes the row right.
+        cluster.damage(position, 5, Flip::Value(position as u8 - 1));
+        cluster.nodes[position].install_repaired();
+    }
+    // Nobody asks for another scrub.
+    cluster.until(|| cluster.nodes.iter().all(|node| node.live().doubt().is_none()));
 }
 
 #[test]
@@ -163,6 +171,19 @@ fn a_repair_says_what_it_waits_for_and_continues_when_that_is_there() {
 }
 
 #[test]
+fn a_repair_keeps_the_staged_rows_that_are_still_right() {
+    let mut cluster = filled();
+    cluster.nodes[2].live().health().freeze("planted");
+    cluster.repaired(2);
+    let first = cluster.nodes[2].live().transfer().notes().repaired.take();
+    cluster.edit("00=changed 59-");
+    cluster.restart_jobs();
+    assert_eq!(cluster.repaired(2), cluster.shown());
+    // Both handles show the same database.
+    assert_eq!(shown_in(&*first.unwrap().1.view(), "c").unwrap(), cluster.shown());
+}
+
+#[test]
 fn a_single_node_finds_its_damage_after_a_start_and_guesses_nothing() {
     let cluster = Cluster::of(1);
     cluster.edit("a=1 b=2");
@@ -170,7 +191,7 @@ fn a_single_node_finds_its_damage_after_a_start_and_guesses_nothing() {
     let cluster = cluster.with_jobs();
     cluster.until(|| cluster.conditions() == [Condition::Damaged]);
     cluster.machine.pass(60_000);
-    assert!(cluster.nodes[0].rebuilt.lock().is_none());
+    assert!(cluster.nodes[0].live().transfer().repaired().is_none());
 }
 
 /// Gives the nodes these chain values for the next entry.

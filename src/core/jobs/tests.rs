@@ -21,7 +21,7 @@ fn set_backup(action: BackupAction) -> Command {
 }
 
 const OF_EVERY_NODE: &str =
-    "health chain self-check own-files repair packs stores log-retention conditions";
+    "health chain self-check own-files repair ranges packs stores log-retention conditions";
 
 #[test]
 fn the_jobs_of_a_leader_begin_and_end_with_its_term() {

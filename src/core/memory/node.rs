@@ -17,7 +17,7 @@ use super::{Machine, MemoryObjects};
 use crate::codec::encode_entry;
 use crate::host::{
     BackupTraffic, Clock, Disk, FileOptions, Host, JobOptions, JobState, LinkOptions, PackSizes,
-    Place, Priority, Rebuild, Remote, Route, ScrubOptions,
+    Place, Priority, Remote, Route, ScrubOptions,
 };
 use crate::kv::{Batch, KvError, View};
 use crate::limits::CHUNK_BYTES_MIN;
@@ -32,7 +32,9 @@ use crate::snapshots::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use crate::state::{Genesis, State, StepSizes, genesis, read};
 use crate::storage::memory::{MemoryState, MemoryStorage};
-use crate::storage::{Generations, LogStorage, RangeStaging, StateStorage, Storage, StorageError};
+use crate::storage::{
+    Generations, LogStorage, RangeStaging, StagedState, StateStorage, Storage, StorageError,
+};
 use crate::transfer::receiver;
 use crate::types::{
     Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
@@ -48,8 +50,6 @@ pub struct MemoryHost {
     pub is_leader: AtomicBool,
     /// Calls and packs do not reach it. Entries do.
     pub is_cut_off: AtomicBool,
-    /// The state that a repair has built.
-    pub rebuilt: Arc<Mutex<Option<MemoryState>>>,
     /// All that jobs have passed to `Host::report`.
     pub reports: Mutex<Vec<Input>>,
     /// All that they have passed to `Host::tell_receiver`.
@@ -58,6 +58,8 @@ pub struct MemoryHost {
     pub is_absent: AtomicBool,
     /// How long it takes for a call about ranges, ms.
     pub range_delay_ms: AtomicU64,
+    /// How long its own other calls take, ms.
+    pub round_trip_ms: AtomicU64,
     /// See `Host::end_replaced`.
     pub replaced_by: Mutex<Option<Index>>,
     id: NodeId,
@@ -156,13 +158,13 @@ impl Machine {
             packs: Arc::default(),
             is_leader: AtomicBool::new(is_first),
             is_cut_off: AtomicBool::new(false),
-            rebuilt: Arc::default(),
             id,
             members,
             reports: Mutex::default(),
             told_receiver: Mutex::default(),
             is_absent: AtomicBool::new(false),
             range_delay_ms: AtomicU64::new(0),
+            round_trip_ms: AtomicU64::new(0),
             replaced_by: Mutex::default(),
             machine: self.0.clone(),
             began: state.time(),
@@ -345,7 +347,6 @@ impl Host for MemoryHost {
         self.machine.executor.spawn((), work);
     }
 
-    /// The test finds the new state in `rebuilt`.
     fn restart(&self) {}
 
     fn end_replaced(&self, epoch: Index) {
@@ -396,6 +397,9 @@ impl Host for MemoryHost {
     }
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
+        if let round_trip_ms @ 1.. = self.round_trip_ms.load(Ordering::Relaxed) {
+            self.sleep(round_trip_ms).await;
+        }
         crate::integrity::answer(&self.reach(node)?.host(), call).await
     }
 
@@ -445,6 +449,19 @@ impl Host for MemoryHost {
     }
 }
 
+impl MemoryHost {
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.storage.directory().set_full(is_full);
+    }
+
+    /// Ends a repair as the raft core and the applier would, but keeps the database.
+    pub fn install_repaired(&self) {
+        let (generation, db) = self.live.current().expect("it has a state");
+        self.live.switch(generation + 1, db);
+        self.live.transfer.notes().repaired = None;
+    }
+}
+
 impl Disk for MemoryHost {
     fn log(&self) -> &dyn LogStore {
         self.storage.log()
@@ -474,31 +491,13 @@ impl Disk for MemoryHost {
         None
     }
 
-    fn begin_rebuild(&self) -> Result<Box<dyn Rebuild>, Failure> {
-        Ok(Box::new(RebuiltState { db: MemoryState::new(), finished: self.rebuilt.clone() }))
+    fn open_rebuild(&self) -> Result<Arc<dyn StagedState>, Failure> {
+        let directory = self.storage.directory();
+        Ok(directory.stage(directory.open_rebuild()))
     }
 
     fn discard_rebuild(&self) -> Result<(), StorageError> {
-        Ok(())
-    }
-}
-
-struct RebuiltState {
-    db: MemoryState,
-    finished: Arc<Mutex<Option<MemoryState>>>,
-}
-
-impl Rebuild for RebuiltState {
-    fn write(&self, batch: &Batch) -> Result<(), KvError> {
-        self.db.write(batch)
-    }
-
-    fn read_back(&self) -> Result<Arc<dyn View>, KvError> {
-        Ok(self.db.view())
-    }
-
-    fn finish(self: Box<Self>, _: Index) -> Result<(), Failure> {
-        *self.finished.lock() = Some(self.db);
+        self.storage.directory().discard_rebuild();
         Ok(())
     }
 }

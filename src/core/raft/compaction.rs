@@ -98,6 +98,9 @@ impl Compaction {
     pub fn note_installed(&mut self, index: Index) {
         self.flushed = index;
         self.unflushed.clear();
+    }
+
+    pub fn note_log_reset(&mut self) {
         self.log_bytes = 0;
         self.running = 0;
     }

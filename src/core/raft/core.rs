@@ -30,12 +30,13 @@ use super::priority::PreferredLeader;
 use super::proposals::{Parked, Proposals};
 use super::reads::Reads;
 use super::refill::Refill;
+use super::repaired::Repaired;
 use super::snapshot_build::SnapshotBuild;
 use super::snapshot_progress::SnapshotProgress;
 use super::wire::decode_message;
 use super::{
-    Answer, AppliedReply, Boot, ClientRequest, Condition, Config, Halt, Input, LogEntry, LogStore,
-    Output, PeerReport, RaftStatus, RequestId,
+    Answer, AppliedReply, Boot, ClientRequest, Condition, Config, Halt, Input, InstalledState,
+    LogEntry, LogStore, Output, PeerReport, RaftStatus, RequestId,
 };
 use crate::codec::decode_request;
 use crate::types::{
@@ -58,6 +59,7 @@ pub struct Core {
     pub(super) build: SnapshotBuild,
     pub(super) refill: Refill,
     pub(super) preferred: PreferredLeader,
+    pub(super) repaired: Repaired,
     install: Install,
     notice: CommitNotice,
     pub(super) status: RaftStatus,
@@ -74,7 +76,7 @@ impl Core {
     ) -> Result<Self, Halt> {
         let hard_state = check_boot(&boot, &*store)?;
         let raft_config = raft_config(&config, boot.applied);
-        let mut view = LogView::new(store, hard_state, boot.conf_state.clone());
+        let mut view = LogView::new(store.into(), hard_state, boot.conf_state.clone());
         let source =
             SnapshotSource { node: config.node, bulk_address: config.bulk_address.clone() };
         view.offering.source = Some((config.cluster, source));
@@ -112,6 +114,7 @@ impl Core {
             build: SnapshotBuild::default(),
             refill: if boot.has_lost_log { Refill::Silent } else { Refill::Done },
             preferred: PreferredLeader::default(),
+            repaired: Repaired::default(),
             install: Install::default(),
             catch_up,
             notice: CommitNotice::default(),
@@ -126,14 +129,27 @@ impl Core {
         core.progress.set_pins(&mut core.cx, boot.pins);
         core.membership.set_nodes(&mut core.cx, boot.nodes);
         core.advance(now)?;
-        if core.membership.conf_state.voters == [core.cx.config.node.0] && core.may_campaign() {
-            // No other node can lead, so do not wait for an election timeout.
-            unless_the_log_fails(|| {
-                core.cx.raw.campaign().map_err(|e| raft_error("campaigning alone", e))
-            })?;
-            core.advance(now)?;
-        }
+        unless_the_log_fails(|| core.campaign_if_alone())?;
+        core.advance(now)?;
         Ok(core)
+    }
+
+    /// If no other node can lead, this one need not wait for an election timeout.
+    pub(super) fn campaign_if_alone(&mut self) -> Result<(), Halt> {
+        if self.membership.conf_state.voters != [self.cx.config.node.0] || !self.may_campaign() {
+            return Ok(());
+        }
+        self.cx.raw.campaign().map_err(|e| raft_error("campaigning alone", e))
+    }
+
+    /// raft-rs gets no ticks, messages or requests in the last steps of an install.
+    fn is_raft_running(&self) -> bool {
+        self.install.is_idle() && !self.repaired.is_draining()
+    }
+
+    /// Whether the state machine may get further entries.
+    pub(super) fn may_apply(&self) -> bool {
+        !self.applying.is_full(&self.cx) && !self.repaired.holds_back_entries()
     }
 
     /// Takes one input. Call `advance` after one or many. After an error the core must not be used.
@@ -155,7 +171,7 @@ impl Core {
     /// When `advance` must be called even without an input, by the monotonic clock. None: not before the
     /// next tick.
     pub fn timeout_ms(&self) -> Option<u64> {
-        if !self.cx.leads() || !self.install.is_idle() {
+        if !self.cx.leads() || !self.is_raft_running() {
             return None;
         }
         self.notice.due_ms().into_iter().chain(self.proposals.held_until_ms).min()
@@ -166,6 +182,7 @@ impl Core {
     }
 
     fn route(&mut self, input: Input) -> Result<(), Halt> {
+        let is_raft_running = self.is_raft_running();
         let cx = &mut self.cx;
         match input {
             Input::Tick => self.tick(),
@@ -212,24 +229,33 @@ impl Core {
             Input::Pulling { id, index, source, wants_new_offer } => {
                 self.install.note_pulling(cx, (id, index, source), wants_new_offer)
             }
-            Input::SnapshotDurable(meta) => self.install.prepare(cx, meta),
+            Input::SnapshotDurable(meta) => self.install.prepare(cx, meta, self.repaired.is_busy()),
+            Input::RepairDurable(meta) => {
+                // Preparing deletes the snapshots of the damaged state, and must not miss one that is being built.
+                let must_wait = self.install.is_busy() || self.build.is_running();
+                self.repaired.prepare(cx, meta, must_wait)
+            }
             Input::PullFailed { id, index, reason } => {
                 self.install.report(cx, id, index, Err(reason))
+            }
+            Input::SnapshotPrepared { id, generation } if self.repaired.holds(id) => {
+                self.repaired.note_prepared(generation)
             }
             Input::SnapshotPrepared { id, generation } => {
                 self.install.note_prepared(id, generation)
             }
+            Input::PrepareFailed { id, reason } if self.repaired.holds(id) => {
+                self.repaired.note_prepare_failed(cx, id, &reason)
+            }
             Input::PrepareFailed { id, reason } => {
                 self.install.note_prepare_failed(cx, id, &reason)
             }
-            Input::Installed { generation, pins, nodes, time, unconfirmed_ms } => {
-                self.finish_install(generation)?;
-                self.take_state(Some(pins), Some(nodes), (time, unconfirmed_ms));
+            Input::Installed(state) if self.repaired.is_busy() => {
+                self.repaired.note_installed(state)
             }
-            Input::Unreachable(node) if self.install.is_idle() => cx.raw.report_unreachable(node.0),
-            Input::Committed(index, term) if self.install.is_idle() => {
-                cx.note_committed(index, term)
-            }
+            Input::Installed(state) => self.finish_install(state)?,
+            Input::Unreachable(node) if is_raft_running => cx.raw.report_unreachable(node.0),
+            Input::Committed(index, term) if is_raft_running => cx.note_committed(index, term),
             Input::DiskSpace { spare_bytes } => self.disk.spare_bytes = spare_bytes,
             Input::KeepLog { after } => self.compaction.backed_up = after,
             // Only a leader uses the first two, and no node that installs a snapshot the others.
@@ -243,7 +269,7 @@ impl Core {
 
     fn take_read(&mut self, request_id: RequestId) {
         match self.cx.condition.admit_client() {
-            Ok(()) if self.install.is_idle() => self.reads.add(&mut self.cx, request_id),
+            Ok(()) if self.is_raft_running() => self.reads.add(&mut self.cx, request_id),
             Ok(()) => self.cx.answer(request_id, Err(installing())),
             Err(failure) => self.cx.answer(request_id, Err(failure)),
         }
@@ -261,11 +287,11 @@ impl Core {
     }
 
     fn take_fetched(&mut self, ticket: u64, entries: &[LogEntry]) {
-        let raw = &mut self.cx.raw;
-        let context = raw.store().finish_cold_read(ticket);
-        if self.install.is_idle()
+        let context = self.cx.raw.store().finish_cold_read(ticket);
+        if self.is_raft_running()
             && let Some(context) = context
         {
+            let raw = &mut self.cx.raw;
             raw.store().put_fetched(entries);
             raw.on_entries_fetched(context);
         }
@@ -283,7 +309,8 @@ impl Core {
                 self.install.install(&mut self.cx);
             }
         }
-        if !self.install.is_idle() {
+        self.continue_repair()?;
+        if !self.is_raft_running() {
             return Ok(());
         }
         self.draw_election_timeout();
@@ -317,11 +344,11 @@ impl Core {
         self.build.start_if_needed(cx, self.membership.changed_at);
         if self.compaction.is_due {
             let built = match cx.condition {
-                Condition::Intact | Condition::Damaged => {
+                Condition::Intact | Condition::Damaged if !self.repaired.is_busy() => {
                     self.build.kept_index(cx, &self.compaction)
                 }
                 // The log must continue from the state that a repair is building.
-                Condition::Quarantined | Condition::Frozen => 0,
+                _ => 0,
             };
             let needed = Needed {
                 by_snapshots: self.progress.pinned_index(cx).min(built),
@@ -348,9 +375,10 @@ impl Core {
         self.proposals.expire(cx, lost_majority.as_ref());
         self.reads.expire(cx, lost_majority.as_ref());
         self.membership.expire(cx);
-        if !self.install.is_idle() {
+        if !self.is_raft_running() {
             return;
         }
+        let cx = &self.cx;
         let is_campaign_next = cx.raw.raft.state != StateRole::Leader && cx.is_election_due();
         if !is_campaign_next || self.may_campaign() {
             self.cx.raw.tick();
@@ -394,12 +422,13 @@ impl Core {
         request: ClientRequest,
         forwarded: bool,
     ) -> Option<ClientRequest> {
+        let is_raft_running = self.is_raft_running();
         let cx = &mut self.cx;
         let is_local = matches!(request, ClientRequest::CompactLog | ClientRequest::BuildSnapshot);
         let failure = match cx.condition.admit_client() {
             Err(failure) if !helps_repair(&request) => failure,
             _ if is_local => return Some(request),
-            _ if !self.install.is_idle() => installing(),
+            _ if !is_raft_running => installing(),
             _ if cx.leads() => return Some(request),
             _ if forwarded => unavailable("the node is no longer the leader"),
             _ => {
@@ -474,7 +503,7 @@ impl Core {
         report: PeerReport,
         embedded: Option<EmbeddedSnapshot>,
     ) -> Result<(), Halt> {
-        if !self.install.is_idle() {
+        if !self.is_raft_running() {
             // Peers repeat their messages.
             return Ok(());
         }
@@ -584,23 +613,37 @@ impl Core {
         }
     }
 
-    fn finish_install(&mut self, generation: u64) -> Result<(), Halt> {
-        let cx = &mut self.cx;
-        let Some((meta, hard_state, messages)) = self.install.finish(cx, generation) else {
+    fn finish_install(&mut self, state: InstalledState) -> Result<(), Halt> {
+        let generation = state.generation;
+        let Some((meta, hard_state, messages)) = self.install.finish(&mut self.cx, generation)
+        else {
             return Err(Halt::Boot(format!(
                 "generation {generation} was installed without a request"
             )));
         };
         self.writes.note_installed(hard_state);
-        self.applying = Applying::new(generation, meta.index, (meta.index, meta.term));
-        self.membership.note_installed(meta.index, meta.conf_state);
-        self.compaction.note_installed(meta.index);
-        self.proposals.note_installed(cx, meta.index);
-        self.reads.serve(cx);
-        cx.outputs.push_back(Output::SnapshotInstalled { id: meta.id });
-        self.install.report(cx, meta.id, meta.index, Ok(()));
+        self.compaction.note_log_reset();
+        self.cx.outputs.push_back(Output::SnapshotInstalled { id: meta.id });
+        self.install.report(&mut self.cx, meta.id, meta.index, Ok(()));
         self.send(messages);
+        self.adopt_state(meta.index, (meta.index, meta.term), state);
         Ok(())
+    }
+
+    /// Continues with a new generation, which is durable at `index`.
+    pub(super) fn adopt_state(
+        &mut self,
+        index: Index,
+        committed: (Index, Term),
+        state: InstalledState,
+    ) {
+        let InstalledState { generation, conf_state, pins, nodes, time, unconfirmed_ms } = state;
+        self.applying = Applying::new(generation, index, committed);
+        self.membership.note_installed(index, conf_state);
+        self.compaction.note_installed(index);
+        self.proposals.note_installed(&mut self.cx, index);
+        self.reads.serve(&mut self.cx);
+        self.take_state(Some(pins), Some(nodes), (time, unconfirmed_ms));
     }
 
     pub fn status(&self) -> &RaftStatus {

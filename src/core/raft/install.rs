@@ -43,6 +43,10 @@ impl Install {
         matches!(self.current, Some((_, Step::Draining(_))))
     }
 
+    pub fn is_busy(&self) -> bool {
+        self.current.is_some()
+    }
+
     fn holds(&self, id: SnapshotId) -> bool {
         self.current.as_ref().is_some_and(|(meta, _)| meta.id == id)
     }
@@ -109,14 +113,14 @@ impl Install {
     }
 
     /// Prepares a pulled snapshot, which is complete and durable.
-    pub fn prepare(&mut self, cx: &mut Context, meta: SnapshotMeta) {
+    pub fn prepare(&mut self, cx: &mut Context, meta: SnapshotMeta, is_installing_repair: bool) {
         if self.holds(meta.id) {
             return;
         }
         if meta.index <= cx.committed() || !meta.conf_state.contains(cx.config.node) {
             return self.discard(cx, meta.id, meta.index, "the log has caught up");
         }
-        if self.current.is_some() {
+        if self.is_busy() || is_installing_repair {
             return self.discard(cx, meta.id, meta.index, "another snapshot is being installed");
         }
         cx.outputs.push_back(Output::PrepareSnapshot { id: meta.id });

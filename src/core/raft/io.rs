@@ -125,6 +125,8 @@ pub enum Input {
     },
     /// A snapshot this node pulled is complete, verified and fsynced.
     SnapshotDurable(SnapshotMeta),
+    /// A repair has staged a durable state. Unlike a snapshot, it ends at an entry that the log has.
+    RepairDurable(SnapshotMeta),
     /// This node has given up a pull.
     PullFailed {
         id: SnapshotId,
@@ -142,17 +144,8 @@ pub enum Input {
         id: SnapshotId,
         reason: String,
     },
-    /// The install plan was executed completely (`Output::Install`).
-    Installed {
-        /// The generation that is live now. The other fields describe its state.
-        generation: u64,
-        pins: Vec<Pin>,
-        nodes: Vec<Node>,
-        /// Commit time of the last entry.
-        time: CommitTime,
-        /// How far the time of day went ahead without a confirmation.
-        unconfirmed_ms: u64,
-    },
+    /// `Output::Install` or `Output::ReplaceState` was executed completely.
+    Installed(InstalledState),
     Unreachable(NodeId),
     /// Another node knows that the entry with this index and term is committed.
     Committed(Index, Term),
@@ -171,6 +164,19 @@ pub enum Input {
         /// See `Live::doubt`. No snapshot is offered meanwhile.
         is_doubted: bool,
     },
+}
+
+/// The state that has just become live.
+#[derive(Clone, Debug, Default)]
+pub struct InstalledState {
+    pub generation: u64,
+    pub conf_state: ConfState,
+    pub pins: Vec<Pin>,
+    pub nodes: Vec<Node>,
+    /// Commit time of the last entry.
+    pub time: CommitTime,
+    /// How far the time of day went ahead without a confirmation.
+    pub unconfirmed_ms: u64,
 }
 
 /// How far the state of this node can be used. Each variant includes the limits of those before it. The
@@ -335,7 +341,10 @@ pub enum Output {
     /// Switch to a prepared generation; then `Installed`. After a crash the node executes the plan
     /// again.
     Install(InstallPlan),
-    /// The snapshot is installed, and its pull has ended.
+    /// Apply the log up to `index` to a prepared generation, flush that and switch to it; then `Installed`. The log
+    /// stays. It is executed in order with `Apply`.
+    ReplaceState { generation: u64, index: Index },
+    /// The snapshot is installed, and its pull or repair has ended.
     SnapshotInstalled { id: SnapshotId },
     /// The log is complete again, so later starts need no `Boot::has_lost_log`.
     Refilled,

@@ -40,7 +40,7 @@ impl Core {
     /// vote for others.
     pub(super) fn may_campaign(&self) -> bool {
         self.refill == Refill::Done
-            && !self.applying.is_full(&self.cx)
+            && self.may_apply()
             && !self.applying.is_hanging(&self.cx)
             && !self.writes.is_hanging(&self.cx)
     }

@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, StorageError};
@@ -42,7 +43,7 @@ pub(super) struct Offering {
 
 /// raft-rs's `Storage`.
 pub(super) struct LogView {
-    store: Box<dyn LogStore>,
+    store: Arc<dyn LogStore>,
     start: LogStart,
     /// Consecutive entries, including all that are not durable yet.
     tail: VecDeque<Entry>,
@@ -64,7 +65,7 @@ pub(super) struct LogView {
 }
 
 impl LogView {
-    pub fn new(store: Box<dyn LogStore>, hard_state: HardState, conf_state: ConfState) -> Self {
+    pub fn new(store: Arc<dyn LogStore>, hard_state: HardState, conf_state: ConfState) -> Self {
         let start = store.start();
         let last = store.last_index();
         LogView {
@@ -81,6 +82,17 @@ impl LogView {
             fetched: RefCell::new(BTreeMap::new()),
             next_ticket: Cell::new(1),
             withheld: false,
+        }
+    }
+
+    /// The same log for a new `RawNode`, without a snapshot to offer. All entries must be durable.
+    pub fn reopen(&mut self, hard_state: HardState, conf_state: ConfState) -> LogView {
+        LogView {
+            // The store may not have executed the last compaction yet.
+            start: self.start,
+            offering: Offering { source: self.offering.source.take(), ..Offering::default() },
+            next_ticket: self.next_ticket.clone(),
+            ..LogView::new(self.store.clone(), hard_state, conf_state)
         }
     }
 

@@ -32,6 +32,7 @@ mod proposals;
 mod reads;
 mod ready;
 mod refill;
+mod repaired;
 mod snapshot_build;
 mod snapshot_progress;
 mod wire;
@@ -43,8 +44,8 @@ pub use self::core::Core;
 pub use crate::log::{HardState, InstallPlan, LogEntry, LogError, LogStart, LogStore, LogWrite};
 pub use config::{Boot, Config, Halt};
 pub use io::{
-    Answer, AppliedReply, CheckedClient, ClientRequest, Condition, Input, Offer, Output,
-    PeerReport, RaftStatus, RequestId, SnapshotMeta,
+    Answer, AppliedReply, CheckedClient, ClientRequest, Condition, Input, InstalledState, Offer,
+    Output, PeerReport, RaftStatus, RequestId, SnapshotMeta,
 };
 pub use log_bounds::LogBounds;
 pub use refill::can_be_refilled;

@@ -13,11 +13,11 @@ use crate::types::{Committed, NodeId, Payload};
 impl Core {
     pub(super) fn process_ready(&mut self) -> Result<(), Halt> {
         while self.has_ready() {
-            let cx = &mut self.cx;
             // raft-rs returns committed entries with every Ready. While too many wait to be
             // applied, hide the rest.
-            let is_full = self.applying.is_full(cx);
-            cx.raw.mut_store().withhold_entries(is_full);
+            let may_apply = self.may_apply();
+            let cx = &mut self.cx;
+            cx.raw.mut_store().withhold_entries(!may_apply);
             let mut ready = cx.raw.ready();
             cx.raw.mut_store().withhold_entries(false);
             assert!(ready.snapshot().get_metadata().index == 0, "a snapshot outside an install");
@@ -56,7 +56,7 @@ impl Core {
     pub(super) fn has_ready(&self) -> bool {
         let raft = &self.cx.raw.raft;
         self.cx.raw.has_ready()
-            && (!self.applying.is_full(&self.cx)
+            && (self.may_apply()
                 || !raft.msgs.is_empty()
                 || !raft.read_states.is_empty()
                 || !raft.raft_log.unstable_entries().is_empty())

@@ -30,6 +30,10 @@ impl SnapshotBuild {
         self.kept = None;
     }
 
+    pub fn is_running(&self) -> bool {
+        self.is_running
+    }
+
     pub fn request(&mut self, cx: &mut Context, request_id: RequestId) {
         self.requests.push(request_id);
         self.start(cx);

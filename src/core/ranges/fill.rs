@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::Work;
 use super::pull::Pull;
-use super::rows::{
-    self, BUCKET_ROWS, COMPARED_ROWS_MAX, RowHashes, Summarizer, go_on_if, scan, summarize,
-};
-use crate::integrity::after;
+use super::rows::{self, BUCKET_ROWS, COMPARED_ROWS_MAX, RowHashes, Summarizer, summarize};
+use crate::integrity::go_on_if;
+use crate::integrity::staged::{clear, delete};
 use crate::kv::{Batch, Family, KvError};
 use crate::proto::internal::v1::range_call::Kind;
 use crate::proto::internal::v1::{Bucket, Buckets, RangeSummary, RowRange, RowsCall, StoredRow};
@@ -45,9 +44,14 @@ impl Pull<'_> {
         let own = match self.read_own(work)? {
             Some((own_summary, _)) if own_summary == *summary => return Ok(()),
             Some((_, own)) if summary.rows > 0 && !work.wants_all_rows => own,
-            _ => self.clear(range).await.map(|()| Vec::new())?,
+            _ => {
+                clear(self.host, self.staged, range, |batch| self.write(batch)).await?;
+                Vec::new()
+            }
         };
         if summary.rows > 0 {
+            // Before the call, so that no rows cross only to be dropped.
+            self.staged.check_space(summary.bytes)?;
             self.fetch_difference(source, range, &own).await?;
         }
         let is_right = summarize(&*self.staged.view(), range)? == *summary;
@@ -61,33 +65,13 @@ impl Pull<'_> {
             COMPARED_FACTOR_MAX * work.summary.bytes.max(self.host.options().ranges.range_bytes);
         let mut summarizer = Summarizer::default();
         let mut own = Vec::new();
-        let has_ended = scan(&*self.staged.view(), &work.range, |key, value| {
+        let has_ended = work.range.scan(&*self.staged.view(), |key, value| {
             summarizer.add(family, key, value);
             let hashes = RowHashes::of(self.view.index, family, key, value);
             own.push(OwnRow { key: key.to_vec(), hashes });
             go_on_if(own.len() <= COMPARED_ROWS_MAX && summarizer.bytes <= bytes_max)
         })?;
         Ok(has_ended.then(|| (summarizer.finish(), own)))
-    }
-
-    /// The receiver may have any number of rows there, for example those of a dropped collection.
-    async fn clear(&self, range: &RowRange) -> Result<(), KvError> {
-        let family = range.column_family();
-        let mut rest = Some(range.clone());
-        while let Some(range) = rest {
-            let mut keys = Vec::new();
-            let has_ended = scan(&*self.staged.view(), &range, |key, _| {
-                keys.push(key.to_vec());
-                go_on_if(keys.len() < rows::RANGE_ROWS_MAX as usize)
-            })?;
-            rest =
-                keys.last().filter(|_| !has_ended).and_then(|last| range.rest_after(after(last)));
-            let mut batch = Batch::default();
-            keys.into_iter().for_each(|key| delete(&mut batch, family, key));
-            self.write(&batch)?;
-            self.host.sleep(0).await;
-        }
-        Ok(())
     }
 
     async fn fetch_difference(
@@ -158,15 +142,6 @@ fn changes(family: Family, own: &[OwnRow], surplus: &[&OwnRow], lacking: &[Store
         batch.put(family, key.to_vec(), value.to_vec());
     }
     batch
-}
-
-/// The state machine removes the rows of some families with `Deletion::Single`. That is only correct if no key is
-/// put twice without such a deletion in between.
-fn delete(batch: &mut Batch, family: Family, key: Vec<u8>) {
-    match family {
-        Family::Records | Family::Ranges | Family::Changes => batch.single_delete(family, key),
-        Family::Meta | Family::Times => batch.delete(family, key),
-    };
 }
 
 fn damaged() -> Fault {

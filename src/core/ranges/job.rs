@@ -22,20 +22,24 @@ use super::progress::Progress;
 use super::pull::Pull;
 use super::{Stop, from_backup, views};
 use crate::backoff::Backoff;
+use crate::fault::{self, Point};
 use crate::host::{Host, Job, JobStep};
+use crate::integrity::staged::describe;
+use crate::integrity::{CallKind, ScrubCall};
 use crate::kv::KvError;
 use crate::proto::internal::v1::SourceView;
 use crate::proto::v1::Transfer;
-use crate::raft::{Input, SnapshotMeta};
+use crate::raft::Input;
 use crate::replica::{Choice, Method};
-use crate::state::State;
 use crate::storage::StagedState;
 use crate::transfer::receiver;
-use crate::types::{Code, Failure, Retry, SnapshotOffer, TransferState, TransferStatus};
+use crate::types::{Code, Failure, NodeId, Retry, SnapshotOffer, TransferState, TransferStatus};
 
 const IDLE_MS: u64 = 1_000;
 /// Ranges are no better than files for a new node unless it has this many sources.
 const SEVERAL_SOURCES: usize = 2;
+/// Calls that measure a round trip.
+const PROBES: usize = 3;
 
 pub struct RangePull {
     host: Arc<dyn Host>,
@@ -106,13 +110,16 @@ impl RangePull {
         let has_several_sources = || views::others(host).len() >= SEVERAL_SOURCES;
         let wanted = host.live().transfer().until(|notes| {
             let is_slow = notes.slow_files(options).is_some() && has_several_sources();
-            (notes.choice == Choice::Ranges || is_slow).then_some(notes.choice)
+            (matches!(notes.choice, Choice::Ranges | Choice::ByDistance) || is_slow)
+                .then_some(notes.choice)
         });
         let Either::Left((choice, _)) = select(pin!(wanted), host.sleep(IDLE_MS)).await else {
             return None;
         };
-        if choice != Choice::Ranges {
-            return self.replace_slow_files().await;
+        match choice {
+            Choice::Ranges => {}
+            Choice::ByDistance => return self.choose_by_distance().await,
+            _ => return self.replace_slow_files().await,
         }
         let notes = host.live().transfer().notes();
         Some(Progress::new(self.transfer_of(notes.offer.as_ref()?, &notes.reason)))
@@ -134,6 +141,38 @@ impl RangePull {
         None
     }
 
+    /// Passes the offer on to the receiver of files, unless the node is far away and several members can send ranges.
+    async fn choose_by_distance(&self) -> Option<Progress> {
+        let host = &self.host;
+        let source = host
+            .live()
+            .transfer()
+            .notes()
+            .offer
+            .as_ref()?
+            .reference
+            .sources
+            .first()
+            .map(|it| it.node);
+        let view = match source.filter(|_| views::others(host).len() >= SEVERAL_SOURCES) {
+            Some(source) if is_far(host, source).await => {
+                views::open_shared(host, SEVERAL_SOURCES).await.ok()
+            }
+            _ => None,
+        };
+        let mut notes = host.live().transfer().notes();
+        let offer = notes.offer.clone().filter(|_| notes.choice == Choice::ByDistance)?;
+        if view.is_none() {
+            notes.choice = Choice::FilesWhileFast;
+            host.tell_receiver(receiver::Input::Offer(offer));
+            return None;
+        }
+        let reason = "the node is far away, so all members share the work";
+        let mut progress = Progress::new(self.transfer_of(&offer, reason));
+        progress.view = view;
+        Some(progress)
+    }
+
     /// The files keep arriving until it is certain that several members can send ranges.
     async fn replace_slow_files(&self) -> Option<Progress> {
         let opened = views::open_shared(&self.host, SEVERAL_SOURCES).await;
@@ -150,7 +189,7 @@ impl RangePull {
             }
         };
         let TransferStatus { started_unix_ms, received_bytes, .. } = files;
-        let reason = "the link is slow, so several members share the work";
+        let reason = "the files of one source arrived slowly, so all members share the work";
         let transfer = Transfer {
             started_unix_ms,
             received_bytes,
@@ -180,11 +219,13 @@ impl RangePull {
 }
 
 impl Running {
-    fn begin(host: &Arc<dyn Host>, progress: Progress) -> Running {
+    fn begin(host: &Arc<dyn Host>, mut progress: Progress) -> Running {
         let reason = &progress.transfer.reason;
         info!(host.logger(), "pulling a snapshot by key ranges"; "because" => reason);
         host.live().transfer().notes().choose(Choice::Ranges, reason);
         progress.publish(host);
+        // Otherwise a node that is killed now would wait until the leader repeats its offer.
+        progress.save(host);
         host.tell_receiver(receiver::Input::GiveWay);
         Running::new(host, progress)
     }
@@ -204,6 +245,7 @@ impl Running {
             Some(staged) => staged.clone(),
             None => self.host.disk().range_staging().open_state().map_err(KvError::from)?,
         };
+        fault::point(Point::RangesOpened);
         self.staged = Some(staged.clone());
         self.plan.lock().begin_attempt(&views::others(&self.host));
         self.progress.lock().begin_attempt(view, self.host.elapsed_ms());
@@ -252,13 +294,9 @@ impl Running {
 
     /// Gives the complete state to the raft core.
     pub fn hand_over(&self, view: SourceView, staged: Arc<dyn StagedState>) -> Result<(), Stop> {
-        let state = State::load(&*staged.view()).map_err(|error| Stop::GiveUp(error.into()))?;
-        let meta = SnapshotMeta {
-            id: view.snapshot_id(),
-            index: view.index,
-            term: state.applied_term(),
-            conf_state: state.conf_state().clone(),
-        };
+        let meta =
+            describe(view.snapshot_id(), &*staged).map_err(|error| Stop::GiveUp(error.into()))?;
+        fault::point(Point::RangesDurable);
         let mut progress = self.progress.lock();
         progress.come_to_rest(&TransferState::Durable);
         progress.publish(&self.host);
@@ -314,8 +352,22 @@ impl Running {
         };
         drop((staged, durable));
         progress.save(&host);
+        fault::point(Point::RangesDoomed);
         remove_staged(&host);
     }
+}
+
+/// A busy machine or a new connection can delay one call, so all of them must be slow.
+async fn is_far(host: &Arc<dyn Host>, node: NodeId) -> bool {
+    let call = ScrubCall { kind: Some(CallKind::Release(true)), ..ScrubCall::default() };
+    for _ in 0..PROBES {
+        let began_ms = host.elapsed_ms();
+        let is_answered = host.call(node, call.clone()).await.is_ok();
+        if !is_answered || host.elapsed_ms() - began_ms < host.options().ranges.far_round_trip_ms {
+            return false;
+        }
+    }
+    true
 }
 
 /// A node without a state may know only members that have left. An offer has the address of its source, so its files

@@ -2,11 +2,15 @@
 //!
 //! A source gets a range whenever it has a free stream. So the nearest one serves most, without any labels, and a
 //! dead one costs only the ranges that it has open. At the end, an idle source takes these over.
+//!
+//! The open ranges of a source share its link, so they all finish late, and a kill loses all of them. Therefore a
+//! source begins with one stream, and gets more only while its ranges finish quickly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backoff::Backoff;
 use crate::kv::Family;
+use crate::limits::PULL_STREAMS_DEFAULT;
 use crate::proto::internal::v1::{OutlinedRange, RangeSummary, RowRange};
 use crate::types::{Failure, NodeId, Retry};
 
@@ -14,6 +18,10 @@ use crate::types::{Failure, NodeId, Retry};
 const OPEN_RANGES_MAX: usize = 2_048;
 /// It doubles with each take-over of a range, so that even the slowest link finishes one.
 const TAKE_OVER_MS: u64 = 2_000;
+pub const STREAMS_MAX: usize = PULL_STREAMS_DEFAULT;
+/// A range that takes less than the first time earns its source a stream, and more than the second costs it one.
+const QUICK_MS: u64 = 1_500;
+const SLOW_MS: u64 = 3_000;
 const PAUSES: Backoff = Backoff::new(100, 1_000);
 
 pub struct Plan {
@@ -50,6 +58,7 @@ struct Source {
     failure: Option<Failure>,
     pauses: Backoff,
     paused_until_ms: u64,
+    streams: usize,
 }
 
 impl Source {
@@ -76,7 +85,7 @@ impl Plan {
     /// Each attempt gives all nodes another chance, except for the wrong ones.
     pub fn begin_attempt(&mut self, nodes: &[NodeId]) {
         self.open.values_mut().for_each(|work| work.taken = None);
-        let source = || Source { failure: None, pauses: PAUSES, paused_until_ms: 0 };
+        let source = || Source { failure: None, pauses: PAUSES, paused_until_ms: 0, streams: 1 };
         let nodes = nodes.iter().filter(|node| !self.wrong_sources.contains(node));
         self.sources = nodes.map(|node| (*node, source())).collect();
     }
@@ -153,7 +162,12 @@ impl Plan {
 
     /// The first range that nobody works on.
     pub fn take(&mut self, node: NodeId, now_ms: u64) -> Option<Work> {
-        self.sources.get(&node).filter(|it| !it.is_out() && it.paused_until_ms <= now_ms)?;
+        let source =
+            self.sources.get(&node).filter(|it| !it.is_out() && it.paused_until_ms <= now_ms)?;
+        let is_its = |work: &&Work| work.taken.is_some_and(|(by, _)| by == node);
+        if self.open.values().filter(is_its).count() >= source.streams {
+            return None;
+        }
         let work = self.open.values_mut().find(|work| work.taken.is_none())?;
         work.taken = Some((node, now_ms));
         Some(work.clone())
@@ -164,9 +178,17 @@ impl Plan {
         self.open.insert(work.number, Work { taken: None, ..work });
     }
 
-    pub fn finish(&mut self, work: &Work) {
+    pub fn finish(&mut self, work: &Work, now_ms: u64) {
         self.open.remove(&work.number);
         self.done_bytes += work.summary.bytes;
+        let Some((node, since_ms)) = work.taken else { return };
+        let Some(Source { streams, .. }) = self.sources.get_mut(&node) else { return };
+        match now_ms - since_ms {
+            // The last range of a family may be tiny, and says nothing about the link.
+            ..QUICK_MS if !work.range.end.is_empty() => *streams = STREAMS_MAX.min(*streams + 1),
+            SLOW_MS.. => *streams = (*streams - 1).max(1),
+            _ => {}
+        }
     }
 
     /// Its worker must then stop at once, because another one writes to that range.
@@ -199,5 +221,29 @@ impl Plan {
             }
         }
         has_freed
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_has_as_many_open_ranges_as_it_finishes_quickly() {
+        const NODE: NodeId = NodeId(1);
+        let mut plan = Plan::new();
+        plan.begin_attempt(&[NODE]);
+        let range =
+            |end| OutlinedRange { end: vec![end].into(), summary: Some(RangeSummary::default()) };
+        assert!(plan.add_outline((1..=50).map(range).collect(), true));
+        let mut now_ms = 0;
+        let open_in_rounds = [100, 100, 100, 2_000, 5_000, 5_000].map(|round_ms| {
+            let open: Vec<_> = std::iter::from_fn(|| plan.take(NODE, now_ms)).collect();
+            now_ms += round_ms;
+            open.iter().for_each(|work| plan.finish(work, now_ms));
+            open.len()
+        });
+        assert_eq!(open_in_rounds, [1, 2, 4, 4, 4, 1]);
     }
 }

@@ -16,13 +16,13 @@ use prost::Message;
 use slog::error;
 
 use super::fill::Fault;
-use super::plan::{Plan, Work};
+use super::plan::{Plan, STREAMS_MAX, Work};
 use super::progress::Progress;
 use super::{Stop, views};
+use crate::fault::{self, Point};
 use crate::health::VIEW_IDLE_MS;
 use crate::host::{Host, Signal};
 use crate::kv::{Batch, KvError};
-use crate::limits::PULL_STREAMS_DEFAULT;
 use crate::proto::internal::v1::range_call::Kind;
 use crate::proto::internal::v1::{OutlineCall, RangeAnswer, RangeCall, RowRange, SourceView};
 use crate::proto::v1::ScrubRequest;
@@ -58,23 +58,12 @@ impl Pull<'_> {
                 .into_iter()
                 .collect();
         let sources = self.plan.lock().sources();
-        for _ in 0..self.streams_of_each(sources.len()) {
+        for _ in 0..STREAMS_MAX {
             parts.extend(sources.iter().map(|source| self.work(*source).boxed()));
         }
         let result = parts.next().await.expect("there are parts");
         self.flush()?;
         result
-    }
-
-    /// Streams take turns under the rate limit of this node, so many would all finish late, and a kill would lose
-    /// all of them. Together they ask for what arrives in a second.
-    fn streams_of_each(&self, sources: usize) -> u64 {
-        let streams_max = PULL_STREAMS_DEFAULT as u64;
-        let round_bytes = self.host.options().ranges.range_bytes * sources.max(1) as u64;
-        match self.host.bulk_rate() {
-            0 => streams_max,
-            rate => (rate / round_bytes).clamp(1, streams_max),
-        }
     }
 
     async fn supervise(&self) -> Result<(), Stop> {
@@ -119,6 +108,7 @@ impl Pull<'_> {
         }
         self.has_unflushed_rows.store(true, Ordering::Relaxed);
         self.staged.write(batch)?;
+        fault::point(Point::RangesWritten);
         self.progress.lock().note_work(self.host.elapsed_ms());
         Ok(())
     }
@@ -126,6 +116,7 @@ impl Pull<'_> {
     fn flush(&self) -> Result<(), KvError> {
         if self.has_unflushed_rows.swap(false, Ordering::Relaxed) {
             self.staged.flush()?;
+            fault::point(Point::RangesFlushed);
         }
         let mut progress = self.progress.lock();
         progress.note_durable(&self.plan.lock(), self.host.elapsed_ms());
@@ -185,7 +176,7 @@ impl Pull<'_> {
     ) -> Result<(), Stop> {
         match result {
             Ok(()) => {
-                self.plan.lock().finish(&work);
+                self.plan.lock().finish(&work, self.host.elapsed_ms());
                 self.progress.lock().note_work(self.host.elapsed_ms());
             }
             Err(Fault::Staging(error)) => return Err(error.into()),

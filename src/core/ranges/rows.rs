@@ -30,33 +30,9 @@ const HASHED_BYTES_MIN: usize = 32 * KIB;
 
 const _: () = assert!(4 * COMPARED_ROWS_MAX + 16 * BUCKETS_MAX + 32 * KIB < BULK_FRAME_BYTES_MAX);
 
-/// Passes the key and the value of each row to `on_row`, until that breaks off. Returns whether it has not.
-pub fn scan(
-    view: &dyn View,
-    range: &RowRange,
-    mut on_row: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-) -> Result<bool, KvError> {
-    let mut cursor = match range.end.is_empty() {
-        true => view.cursor(range.column_family()),
-        false => view.cursor_before(range.column_family(), &range.end),
-    };
-    cursor.seek(&range.start);
-    while let Some((key, value)) = cursor.entry().filter(|(key, _)| range.ends_after(key)) {
-        if on_row(key, value).is_break() {
-            return Ok(false);
-        }
-        cursor.next();
-    }
-    cursor.status().map(|()| true)
-}
-
-pub fn go_on_if(condition: bool) -> ControlFlow<()> {
-    if condition { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-}
-
 pub fn summarize(view: &dyn View, range: &RowRange) -> Result<RangeSummary, KvError> {
     let mut summarizer = Summarizer::default();
-    scan(view, range, |key, value| {
+    range.scan(view, |key, value| {
         summarizer.add(range.column_family(), key, value);
         ControlFlow::Continue(())
     })?;

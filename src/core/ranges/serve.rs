@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::rows::{self, BUCKETS_MAX, RANGE_ROWS_MAX, RowHashes, Summarizer, go_on_if, scan};
-use crate::integrity::after;
+use super::rows::{self, BUCKETS_MAX, RANGE_ROWS_MAX, RowHashes, Summarizer};
+use crate::integrity::{after, go_on_if};
 use crate::kv::{KvError, View};
 use crate::limits::{BULK_CONTENT_BYTES_MAX, KEY_BYTES_MAX};
 use crate::proto::internal::v1::range_call::Kind;
@@ -56,7 +56,7 @@ fn outline(view: &dyn View, call: &OutlineCall) -> Result<RangeAnswer, Failure> 
     let range_bytes = call.range_bytes.min(RANGE_BYTES_MAX);
     let mut outline = Vec::new();
     let mut summarizer = Summarizer::default();
-    let has_ended = scan(view, rest, |key, value| {
+    let has_ended = rest.scan(view, |key, value| {
         summarizer.add(rest.column_family(), key, value);
         if summarizer.bytes >= range_bytes || summarizer.rows == RANGE_ROWS_MAX {
             let summary = Some(std::mem::take(&mut summarizer).finish());
@@ -122,7 +122,7 @@ fn scan_buckets(
     let range = buckets.range.as_ref().ok_or_else(malformed)?;
     let mut bytes = 0;
     let mut count = 0;
-    let has_ended = scan(view, range, |key, value| {
+    let has_ended = range.scan(view, |key, value| {
         bytes += key.len() + value.len();
         count += 1;
         if bytes > READ_BYTES_MAX || count > rows::COMPARED_ROWS_MAX {

@@ -131,9 +131,13 @@ impl Return {
         db.flip(Family::Records, &key, flip);
     }
 
-    fn until_files_are_pulled(&self) {
+    fn until_offer_is_passed_on(&self) {
         let is_offer = |input: &receiver::Input| matches!(input, receiver::Input::Offer(_));
         self.cluster.until(|| self.receiver.told_receiver.lock().iter().any(is_offer));
+    }
+
+    fn until_files_are_pulled(&self) {
+        self.until_offer_is_passed_on();
         assert_eq!(self.offer(10 << 20, 10 << 20), Method::Files);
     }
 
@@ -247,6 +251,24 @@ fn a_restart_and_the_loss_of_all_views_keep_the_ranges_and_the_progress() {
 }
 
 #[test]
+fn a_full_disk_is_shown_and_nothing_crosses_until_there_is_space() {
+    let mut test = Return::of_empty_node(3, 2_000);
+    test.begin();
+    test.until_half_is_done();
+    test.receiver.set_disk_full(true);
+    test.cluster.machine.pass(10_000);
+    let received_bytes = test.transfer().received_bytes;
+    for _ in 0..100 {
+        test.cluster.machine.pass(300);
+        let transfer = test.transfer();
+        assert_eq!(transfer.received_bytes, received_bytes);
+        assert!(transfer.stall_reason.contains("the disk is full"), "{transfer:?}");
+    }
+    test.receiver.set_disk_full(false);
+    test.finish();
+}
+
+#[test]
 fn a_long_cut_is_shown_and_the_pull_keeps_its_view() {
     let mut test = Return::of_empty_node(3, 2_000);
     test.begin();
@@ -311,8 +333,10 @@ fn files_give_way_only_if_they_are_slow_and_have_just_begun_and_several_members_
     const TOTAL: u64 = 1 << 30;
     let gives_way = |nodes, bytes_per_second, done_bytes| {
         let mut test = Return::of_empty_node(nodes, 10);
-        assert_eq!(test.offer(0, TOTAL), Method::Files);
+        test.offer(0, TOTAL);
         test.start_job();
+        test.until_offer_is_passed_on();
+        test.receiver.told_receiver.lock().clear();
         let status = TransferStatus {
             snapshot: Digest::of(b"files"),
             index: 1,
@@ -348,11 +372,29 @@ fn files_give_way_only_if_they_are_slow_and_have_just_begun_and_several_members_
 }
 
 #[test]
-fn a_small_snapshot_and_one_that_dwarfs_the_own_state_begin_as_files() {
-    let method = |own_bytes, total_bytes| Return::of(2, 0).offer(own_bytes, total_bytes);
-    assert_eq!(method(1 << 20, 1 << 20), Method::Files);
-    assert_eq!(method(10 << 20, 50 << 20), Method::Files);
-    assert_eq!(method(10 << 20, 30 << 20), Method::Ranges);
+fn the_size_the_own_state_and_the_distance_choose_the_method() {
+    let has_ranges = |nodes, round_trip_ms, own_mib: u64, total_mib: u64| {
+        let mut test = Return::of_empty_node(nodes, 10);
+        test.receiver.round_trip_ms.store(round_trip_ms, Ordering::Relaxed);
+        test.offer(own_mib << 20, total_mib << 20);
+        test.start_job();
+        test.cluster.machine.pass(5_000);
+        let method = test.offer(own_mib << 20, total_mib << 20);
+        assert_eq!(method == Method::Ranges, test.transfer().method == "ranges");
+        method == Method::Ranges
+    };
+    assert!(!has_ranges(3, 50, 1, 1), "the snapshot is small");
+    assert!(has_ranges(3, 0, 10, 30), "most of the own state may be right");
+    assert!(!has_ranges(3, 5, 10, 50), "it is near");
+    assert!(has_ranges(3, 50, 10, 50), "it is far");
+    assert!(!has_ranges(2, 50, 10, 50), "it has only one source");
+}
+
+#[test]
+fn the_distance_is_no_reason_to_give_up_files_that_an_earlier_process_has_staged() {
+    let test = Return::of(3, 0);
+    test.receiver.live().transfer().note_staged_files();
+    assert_eq!(test.offer(0, 50 << 20), Method::Files);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Applies committed entries to the state, and switches the state when a snapshot is installed.
+//! Applies committed entries to the state, and switches the state when a snapshot or a repaired one is installed.
 //!
 //! ```text
 //! committed entries ──► State::apply ──► batch ──► state database ──► report to the raft core
@@ -13,9 +13,12 @@ use std::sync::Arc;
 
 use super::meta_cache::MetaCache;
 use super::{Live, Prepared, ReplicaError};
-use crate::kv::{Batch, Family, View};
+use crate::fault::{self, Point};
+use crate::kv::{Batch, Family, StoreFault, View};
 use crate::limits::KIB;
-use crate::raft::{AppliedReply, Condition, Input, InstallPlan};
+use crate::raft::{
+    AppliedReply, Condition, Input, InstallPlan, InstalledState, LogError, LogStore, logged_entry,
+};
 use crate::state::{State, require_supported};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage};
 use crate::types::{Committed, Index, Payload};
@@ -29,6 +32,11 @@ pub enum ApplyJob {
     /// Apply entries to this generation.
     Apply(u64, Vec<Committed>),
     Install(InstallPlan),
+    /// See `Output::ReplaceState`.
+    Replace {
+        generation: u64,
+        index: Index,
+    },
 }
 
 /// The result of a step.
@@ -38,7 +46,7 @@ pub struct ApplyOutput<S> {
     pub digests: Vec<(Index, Arc<dyn View>)>,
     /// Versions of records that the entries have written.
     pub written_versions: u64,
-    /// The state that an install has replaced. Close it, then call `remove_old_generations`.
+    /// The state that an install has replaced, if it was open. Close it before `remove_old_generations`.
     pub replaced: Option<S>,
 }
 
@@ -88,6 +96,9 @@ impl<S: Storage> Applier<S> {
         match jobs.pop_front() {
             None => Ok(None),
             Some(ApplyJob::Install(plan)) => self.install(&plan).map(Some),
+            Some(ApplyJob::Replace { generation, index }) => {
+                self.replace(generation, index).map(Some)
+            }
             Some(ApplyJob::Apply(..)) if self.live.health.condition() == Condition::Frozen => {
                 Ok(None)
             }
@@ -173,28 +184,83 @@ impl<S: Storage> Applier<S> {
         // Hold this lock until the plan is on disk. Without a plan, `next_generation` would remove
         // the generation as a leftover.
         let mut prepared = self.live.lock_prepared();
-        let Prepared { db, state, .. } = prepared
-            .take_if(|prepared| prepared.generation == plan.generation)
-            .ok_or(ReplicaError::NotPrepared(plan.generation))?;
-        self.storage.directory().raise_feature_level(state.feature_level())?;
+        let next = take_prepared(&mut prepared, plan.generation)?;
+        self.storage.directory().raise_feature_level(next.state.feature_level())?;
         self.storage.directory().begin_install(plan)?;
         drop(prepared);
         self.storage.log().reset_to(plan.start, plan.hard_state)?;
-        let report = Input::Installed {
-            generation: plan.generation,
+        let output = self.switch(next);
+        self.storage.directory().finish_install()?;
+        Ok(output)
+    }
+
+    /// The log stays, so one atomic write on the disk switches the state, and no plan is needed.
+    fn replace(
+        &mut self,
+        generation: u64,
+        index: Index,
+    ) -> Result<ApplyOutput<S::State>, ReplicaError> {
+        let live = self.live.clone();
+        let mut prepared = live.lock_prepared();
+        let mut next = take_prepared(&mut prepared, generation)?;
+        while next.state.applied() < index {
+            self.replay_group(&mut next, index)?;
+        }
+        next.db.flush()?;
+        fault::point(Point::RepairReplayed);
+        self.storage.directory().raise_feature_level(next.state.feature_level())?;
+        self.storage.directory().switch_to_repaired(generation)?;
+        // The repair says nothing about the log.
+        let log_damage = live.health.log_damage();
+        let output = self.switch(next);
+        live.health.note_log_damage(log_damage.unwrap_or_default());
+        Ok(output)
+    }
+
+    /// Applies the next entries of the log, at most up to `last`, to a generation that is not live yet.
+    fn replay_group(&self, next: &mut Prepared<S::State>, last: Index) -> Result<(), ReplicaError> {
+        let Prepared { db, state, .. } = next;
+        let bytes_max = self.options.group_bytes as u64;
+        let mut batch = Batch::default();
+        for entry in self.storage.log().entries(state.applied() + 1, last + 1, bytes_max)? {
+            let logged = logged_entry(&entry).map_err(|error| LogError {
+                attempted: format!("replaying entry {}", entry.index),
+                cause: error.to_string(),
+                fault: StoreFault::Corrupt,
+            })?;
+            let entry = logged.committed(state);
+            state.apply(&db.latest(), &mut batch, &entry)?;
+            require_supported(&self.live.release, state.feature_level())?;
+        }
+        Ok(db.write(&batch)?)
+    }
+
+    /// Makes a generation the live one of this process.
+    fn switch(&mut self, next: Prepared<S::State>) -> ApplyOutput<S::State> {
+        let Prepared { generation, db, state, .. } = next;
+        let report = Input::Installed(InstalledState {
+            generation,
+            conf_state: state.conf_state().clone(),
             pins: state.pins(),
             nodes: state.nodes(),
             time: state.time(),
             unconfirmed_ms: state.clock_unconfirmed_ms(),
-        };
+        });
         self.cache = MetaCache::default();
         let replaced =
-            self.live.change_state(state.register(), || self.live.switch(plan.generation, db));
+            self.live.change_state(state.register(), || self.live.switch(generation, db));
         self.live.health.note_applied(&[state.mark()]);
         self.state = Some(state);
-        self.storage.directory().finish_install()?;
-        Ok(ApplyOutput { report, digests: Vec::new(), written_versions: 0, replaced })
+        ApplyOutput { report, digests: Vec::new(), written_versions: 0, replaced }
     }
+}
+
+fn take_prepared<S>(
+    prepared: &mut Option<Prepared<S>>,
+    generation: u64,
+) -> Result<Prepared<S>, ReplicaError> {
+    let taken = prepared.take_if(|prepared| prepared.generation == generation);
+    taken.ok_or(ReplicaError::NotPrepared(generation))
 }
 
 /// Takes entries from consecutive jobs until they reach `bytes_max`, and puts the rest back. `entries` are those of

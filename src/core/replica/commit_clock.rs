@@ -32,12 +32,17 @@ impl CommitClock {
     /// Updates the time from a report of the applier. `caught_up_ms` is that of the raft core, before it gets
     /// the report.
     pub fn note(&self, report: &Input, now: Now, caught_up_ms: Option<u64>) {
-        let (Input::Applied { time, .. } | Input::Installed { time, .. }) = report else { return };
+        // The state before an install may have had a damaged time.
+        let (time, is_new_state) = match report {
+            Input::Applied { time, .. } => (time, false),
+            Input::Installed(state) => (&state.time, true),
+            _ => return,
+        };
         let applied_ms = now.monotonic_ms;
         let is_prompt =
             caught_up_ms.is_some_and(|at_ms| applied_ms.saturating_sub(at_ms) <= CLOCK_SKEW_MS_MAX);
         let mut newest = self.newest.lock();
-        if time.monotonic_ms >= newest.time.monotonic_ms {
+        if is_new_state || time.monotonic_ms >= newest.time.monotonic_ms {
             *newest = Reading { time: *time, applied_ms, is_prompt };
         }
     }
@@ -76,7 +81,15 @@ mod tests {
     }
 
     fn applied(time: CommitTime) -> Input {
-        Input::Installed { generation: 1, pins: vec![], nodes: vec![], time, unconfirmed_ms: 0 }
+        Input::Applied {
+            generation: 1,
+            index: 1,
+            replies: vec![],
+            pins: None,
+            nodes: None,
+            time,
+            unconfirmed_ms: 0,
+        }
     }
 
     #[test]

@@ -37,10 +37,15 @@ pub fn admit_pack(node: NodeId, spare_bytes: u64, pieces: &[Bytes]) -> Result<()
     Ok(())
 }
 
-/// Fails if a repair cannot build a second state beside the damaged one, if there is one.
-pub fn admit_rebuild(spare_bytes: u64, damaged: Option<&impl StateStorage>) -> Result<(), Failure> {
+/// Fails if a repair cannot build a second state beside the damaged one, if there is one. An earlier attempt may
+/// have staged a part of it.
+pub fn admit_rebuild<S: StateStorage>(
+    spare_bytes: u64,
+    damaged: Option<&S>,
+    staged: &S,
+) -> Result<(), Failure> {
     let needed = damaged.map_or(Ok(0), |db| db.approximate_bytes())?;
-    if spare_bytes <= needed {
+    if spare_bytes.saturating_add(staged.approximate_bytes()?) <= needed {
         let message = format!("the disk has no space for a second state of {needed} bytes");
         return Err(Failure::new(Code::DiskFull, message));
     }
@@ -64,8 +69,10 @@ mod tests {
     fn a_rebuild_needs_more_spare_bytes_than_the_damaged_state_has() {
         let db = Machine::default().found(1).db.clone();
         let bytes = db.approximate_bytes().unwrap();
-        assert_eq!(admit_rebuild(bytes + 1, Some(&db)), Ok(()));
-        assert_eq!(admit_rebuild(bytes, Some(&db)).unwrap_err().code, Code::DiskFull);
+        let empty = crate::storage::memory::MemoryState::new();
+        assert_eq!(admit_rebuild(bytes + 1, Some(&db), &empty), Ok(()));
+        assert_eq!(admit_rebuild(bytes, Some(&db), &empty).unwrap_err().code, Code::DiskFull);
+        assert_eq!(admit_rebuild(1, Some(&db), &db), Ok(()), "all is staged already");
     }
 
     #[test]

@@ -137,6 +137,9 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
                 self.snapshots.log_starts_at(plan.start.index);
                 runtime.log(LogJob::Install(plan))
             }
+            Output::ReplaceState { generation, index } => {
+                runtime.apply(ApplyJob::Replace { generation, index })
+            }
             Output::SnapshotInstalled { id } => {
                 self.snapshots.live.transfer.note_installed(id);
                 runtime.pulled(receiver::Input::Installed(id))

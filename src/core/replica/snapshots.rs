@@ -133,6 +133,24 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         meta: &SnapshotMeta,
         open: impl FnOnce(u64) -> Result<S::State, PrepareError>,
     ) -> Result<u64, PrepareError> {
+        if self.live.transfer.repaired().is_none_or(|(repaired, _)| repaired.id != meta.id) {
+            return self.prepare_generation(meta, open);
+        }
+        // The snapshots of a damaged state must not outlast it: a restarted node would offer them.
+        let removed = self.store.list().iter().try_for_each(|stored| self.store.remove(stored.id));
+        removed.map_err(|error| PrepareError::Unusable(error.to_string()))?;
+        // A repair makes its own next attempt, which also checks the staged files again.
+        self.prepare_generation(meta, open).map_err(|error| match error {
+            PrepareError::Local(reason) => PrepareError::Unusable(reason),
+            other => other,
+        })
+    }
+
+    fn prepare_generation(
+        &self,
+        meta: &SnapshotMeta,
+        open: impl FnOnce(u64) -> Result<S::State, PrepareError>,
+    ) -> Result<u64, PrepareError> {
         let mut prepared = self.live.lock_prepared();
         let local = |error: StorageError| PrepareError::Local(error.to_string());
         let generation = self.storage.directory().next_generation().map_err(local)?;

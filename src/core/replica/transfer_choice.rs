@@ -4,10 +4,12 @@
 //! |---|---|---|
 //! | is offered a small snapshot | files | nothing could be saved |
 //! | has a state of at least a quarter of that size | ranges | most of it may still be right |
+//! | has less, and is far away | ranges | several members send them, and the loss of one costs nothing |
 //! | has less, on a fast link | files | they are copied faster than rows are written |
-//! | has less, on a slow link | ranges | several members send them, and the loss of one costs nothing |
+//! | has less, on a slow link | ranges | as if it were far away |
 //!
-//! Only a running pull of files shows the speed of the link. So the last two both begin with files.
+//! Only a running pull of files shows the speed of the link. So the last two both begin with files, which the last
+//! one discards. A long round trip spares most slow links that detour.
 //!
 //! The dispatcher and the job in `crate::ranges` share the choice, and tell each other through it how a pull goes.
 
@@ -58,6 +60,8 @@ pub struct RangeOptions {
     pub snapshot_bytes_min: u64,
     /// A link below this rate is slow.
     pub slow_bytes_per_second: u64,
+    /// A node with at least this round trip to its source is far away.
+    pub far_round_trip_ms: u64,
     /// A range ends with the row that reaches this size.
     pub range_bytes: u64,
 }
@@ -69,6 +73,7 @@ impl Default for RangeOptions {
             has_backup: false,
             snapshot_bytes_min: 8 * MIB as u64,
             slow_bytes_per_second: 100_000_000 / 8,
+            far_round_trip_ms: 20,
             range_bytes: MIB as u64,
         }
     }
@@ -86,6 +91,8 @@ pub(crate) enum Choice {
     #[default]
     Open,
     Files,
+    /// The job measures the round trip first.
+    ByDistance,
     FilesWhileFast,
     Ranges,
     /// Ranges have failed, and are not tried again until the node has caught up.
@@ -107,6 +114,8 @@ pub(crate) struct ChoiceNotes {
     pub ending: Option<TransferState>,
     /// Its state, once that is complete.
     pub durable: Option<(SnapshotMeta, Arc<dyn StagedState>)>,
+    /// The same of a repair, until the raft core has installed or discarded it.
+    pub repaired: Option<(SnapshotMeta, Arc<dyn StagedState>)>,
 }
 
 impl ChoiceNotes {
@@ -141,6 +150,11 @@ impl ChoiceNotes {
         self.ranges.as_ref().filter(|transfer| transfer.finished_unix_ms == 0)
     }
 
+    /// Returns whether the id was that of a repair.
+    fn end_repair(&mut self, id: SnapshotId) -> bool {
+        self.repaired.take_if(|(meta, _)| meta.id == id).is_some()
+    }
+
     fn is_pulling_ranges_of(&self, id: SnapshotId) -> bool {
         self.running().is_some_and(|transfer| transfer.snapshot_id == id.to_string())
     }
@@ -159,7 +173,7 @@ fn choose(offer: &SnapshotOffer, own_bytes: u64, options: &RangeOptions) -> (Cho
         None if own_bytes >= total_bytes / GROWTH_MAX => {
             (Choice::Ranges, "the node has an older state, and needs only the difference")
         }
-        None => (Choice::FilesWhileFast, "the node lacks most of the state"),
+        None => (Choice::ByDistance, "the node lacks most of the state"),
     }
 }
 
@@ -176,12 +190,22 @@ impl TransferChoice {
             if notes.awaits_backup(options) {
                 return Method::Ranges;
             }
-            if !matches!(notes.choice, Choice::Ranges | Choice::FilesAfterRanges) {
-                let (choice, reason) = choose(offer, own_bytes, options);
-                notes.choose(choice, reason);
+            let (choice, reason) = choose(offer, own_bytes, options);
+            match (notes.choice, choice) {
+                (Choice::Ranges | Choice::FilesAfterRanges, _) => {}
+                (Choice::FilesWhileFast, Choice::ByDistance) => {}
+                _ => notes.choose(choice, reason),
             }
-            if notes.choice == Choice::Ranges { Method::Ranges } else { Method::Files }
+            match notes.choice {
+                Choice::Ranges | Choice::ByDistance => Method::Ranges,
+                _ => Method::Files,
+            }
         })
+    }
+
+    /// Call it at a start that finds staged files, so that they are not given up because of the distance.
+    pub fn note_staged_files(&self) {
+        self.notes.lock().choose(Choice::FilesWhileFast, "it had begun so before a restart");
     }
 
     /// Call it with each event of the receiver of files.
@@ -196,6 +220,9 @@ impl TransferChoice {
     }
 
     pub(super) fn note_installed(&self, id: SnapshotId) {
+        if self.notes.lock().end_repair(id) {
+            return;
+        }
         self.update(|notes| match notes.running() {
             Some(_) if notes.is_pulling_ranges_of(id) => {
                 notes.ending = Some(TransferState::Installed)
@@ -207,6 +234,9 @@ impl TransferChoice {
 
     /// The raft core does not need this snapshot.
     pub(super) fn note_discarded(&self, id: SnapshotId) {
+        if self.notes.lock().end_repair(id) {
+            return;
+        }
         self.update(|notes| {
             if notes.is_pulling_ranges_of(id) {
                 notes.ending.get_or_insert(TransferState::Superseded);
@@ -229,7 +259,13 @@ impl TransferChoice {
 
     /// A complete state with this id, for `Snapshots::prepare`.
     pub fn durable(&self, id: SnapshotId) -> Option<(SnapshotMeta, Arc<dyn StagedState>)> {
-        self.notes.lock().durable.clone().filter(|(meta, _)| meta.id == id)
+        let notes = self.notes.lock();
+        notes.durable.iter().chain(&notes.repaired).find(|(meta, _)| meta.id == id).cloned()
+    }
+
+    /// The state that a repair has given to the raft core.
+    pub fn repaired(&self) -> Option<(SnapshotMeta, Arc<dyn StagedState>)> {
+        self.notes.lock().repaired.clone()
     }
 
     pub fn is_pulling_ranges(&self) -> bool {
@@ -254,7 +290,7 @@ impl TransferChoice {
         result
     }
 
-    /// Like `update`, but does not wake the job. Only the job calls it.
+    /// Like `update`, but does not wake the job. Only jobs call it.
     pub(crate) fn notes(&self) -> parking_lot::MutexGuard<'_, ChoiceNotes> {
         self.notes.lock()
     }

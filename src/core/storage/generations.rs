@@ -29,7 +29,7 @@ pub trait Generations {
     fn generations(&self) -> Result<Vec<u64>, StorageError>;
     /// Whether a generation contains a state.
     fn has_state(&self, generation: u64) -> bool;
-    /// Removes a generation, if it exists.
+    /// Removes a generation, if it exists. The last one that was outvoted is only moved away.
     fn remove_generation(&self, generation: u64) -> Result<(), StorageError>;
     /// Notes durably that the live generation is damaged. The note ends with that state.
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError>;
@@ -40,13 +40,15 @@ pub trait Generations {
     fn log_loss(&self) -> Result<Option<String>, StorageError>;
     /// A leader has refilled the log.
     fn end_log_loss(&self) -> Result<(), StorageError>;
-    /// The applied index of the state that a repair has finished.
+    /// The applied index of the state that a stopping node has copied because it had lost a file. Releases before 0.4
+    /// also left the result of a repair in this way.
     fn rebuilt_index(&self) -> Result<Option<Index>, StorageError>;
-    /// Puts that state in the place of the live generation, which must not be open. Deletes the stored
-    /// snapshots, which contain the damage. Can be repeated after a crash.
+    /// Puts that state in the place of the live generation, which must not be open. Can be repeated after a crash.
     fn adopt_rebuilt(&self) -> Result<(), StorageError>;
-    /// Deletes what a repair has built, finished or not.
+    /// Deletes such a state.
     fn discard_rebuilt(&self) -> Result<(), StorageError>;
+    /// Makes the files of a generation durable, and then makes it live.
+    fn switch_to_repaired(&self, generation: u64) -> Result<(), StorageError>;
     /// No state here has a higher level. So a release can refuse the directory before it opens a database, which
     /// would change files. None: it is unknown.
     fn feature_level(&self) -> Result<Option<FeatureLevel>, StorageError>;

@@ -1,4 +1,4 @@
-//! Where a pull of key ranges builds the next state.
+//! Where a pull of key ranges, or a repair, builds the next state.
 
 use std::sync::Arc;
 
@@ -17,10 +17,11 @@ pub trait RangeStaging: Send + Sync {
     fn save_record(&self, record: &RangePullRecord) -> Result<(), StorageError>;
 }
 
-/// A mixture of old and new ranges, until the pull has replaced all of them.
+/// A mixture of old and new ranges, until a pull or a repair has replaced all of them.
 pub trait StagedState: Send + Sync {
     fn view(&self) -> Arc<dyn View>;
-    /// Fails with `StoreFault::DiskFull` before it would use the disk reserve.
+    /// Fails with `StoreFault::DiskFull` if so many more bytes would use the disk reserve.
+    fn check_space(&self, bytes: u64) -> Result<(), KvError>;
     fn write(&self, batch: &Batch) -> Result<(), KvError>;
     /// Makes all earlier writes durable.
     fn flush(&self) -> Result<(), KvError>;

@@ -59,7 +59,7 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
         let ended = service::start(config, arguments.peers, backup, logger, shutdown.clone());
         Ok::<_, CliError>(ended.await?)
     };
-    if run.await? == Ended::Rebuilt && !shutdown.is_cancelled() {
+    if run.await? == Ended::MustRestart && !shutdown.is_cancelled() {
         drop(guard);
         return Err(restart());
     }
@@ -101,7 +101,7 @@ fn restart() -> CliError {
     // The file is gone if an upgrade has replaced it.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let error = exec(program.unwrap_or("/proc/self/exe".into()).into(), std::env::args_os());
-    CliError::file("the state is repaired, but the node must be started again")(error)
+    CliError::file("the raft log is written again, but the node must be started again")(error)
 }
 
 /// Warns of `RATOON_` variables that have no effect, because they may be misspelt settings.

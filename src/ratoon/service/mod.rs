@@ -41,6 +41,7 @@ use ratoon_core::codec::keys::decode_join_register;
 use ratoon_core::fault::{self, Point};
 use ratoon_core::host::{FileOptions, JobOptions, LinkOptions, PackSizes, ScrubOptions};
 use ratoon_core::proto::v1;
+use ratoon_core::raft::Halt;
 use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::state::Genesis;
 use ratoon_core::state::StepSizes;
@@ -320,8 +321,8 @@ async fn ask_to_join(
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
     Stopped,
-    /// A repair has built a new state, which the next process opens. This one must not run a node again.
-    Rebuilt,
+    /// Its log was written again, and the next process opens that. This one must not run a node again.
+    MustRestart,
 }
 
 /// Runs the node in `config.data` until `shutdown`, or until it cannot continue. `peers`: more
@@ -396,10 +397,15 @@ async fn serve(
     };
     listeners.cancel();
     match failed {
-        Some(NodeError::Rebuilt) => {
-            node.save_lost_files().await.map(|()| Ended::Rebuilt).map_err(of_node)
+        Some(NodeError::MustRestart) => {
+            node.save_lost_files().await.map(|()| Ended::MustRestart).map_err(of_node)
         }
-        Some(error @ (NodeError::Storage(_) | NodeError::Kv(_) | NodeError::State(_))) => {
+        Some(
+            error @ (NodeError::Storage(_)
+            | NodeError::Kv(_)
+            | NodeError::State(_)
+            | NodeError::Halt(Halt::Log(_))),
+        ) => {
             // The cause may be a deleted directory.
             if let Err(unsaved) = node.save_lost_files().await {
                 warn!(logger, "lost files may remain"; "error" => %unsaved);

@@ -231,9 +231,14 @@ impl DiskSnapshotStore {
     fn delete(&self, id: SnapshotId) -> Result<(), StoreError> {
         let doomed = self.root.join(format!("{REMOVING}{id}"));
         remove_directory(&doomed)?;
-        fs::rename(self.directory(id), &doomed)
-            .map_err(|cause| StoreError::io(format!("removing snapshot {id}"), cause))?;
-        self.lock().forget(id);
+        let failed = |cause| StoreError::io(format!("removing snapshot {id}"), cause);
+        match fs::rename(self.directory(id), &doomed) {
+            Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {
+                return Err(failed(cause));
+            }
+            _ => self.lock().forget(id),
+        }
+        sync_directory(&self.root).map_err(failed)?;
         fault::point(Point::SnapshotRemovalRenamed);
         remove_directory(&doomed)?;
         fault::point(Point::SnapshotRemovalDone);

@@ -183,6 +183,9 @@ impl Staging {
         manifest: Arc<Manifest>,
     ) -> Result<(StagedPull, Option<PullRecord>), StoreError> {
         assert_eq!(Digest::of(encoded), id, "a manifest is staged under its own digest");
+        // Somebody may have deleted it to make room.
+        fs::create_dir_all(&self.root)
+            .map_err(|cause| StoreError::io("staging a snapshot", cause))?;
         self.check_space(encoded.len() as u64)?;
         let directory = self.directory(id);
         let partial = directory.join(PARTIAL_DIRECTORY);
@@ -270,7 +273,8 @@ impl Staging {
         self.root.join(id.to_string())
     }
 
-    fn ids(&self) -> Vec<SnapshotId> {
+    /// The snapshots of which something is staged.
+    pub fn ids(&self) -> Vec<SnapshotId> {
         let Ok(entries) = fs::read_dir(&self.root) else { return Vec::new() };
         let names = entries.filter_map(Result::ok).map(|entry| entry.file_name());
         let mut ids: Vec<SnapshotId> =

@@ -2,10 +2,10 @@
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Tester, entry, message, snapshot_at};
+use super::{Tester, entry, members, message, snapshot_at};
 use crate::codec::manifest::encode_reference;
 use crate::raft::wire::conf_state_to_raft;
-use crate::raft::{Input, InstallPlan, Output, SnapshotMeta};
+use crate::raft::{Condition, Input, InstallPlan, InstalledState, Output, SnapshotMeta};
 use crate::storage::LogStorage as _;
 use crate::types::{
     ClusterId, Code, CommitTime, Digest, NodeId, Role, SnapshotId, SnapshotReference,
@@ -62,15 +62,41 @@ impl Tester {
     fn finish_install(&mut self) {
         let plan = self.plan().unwrap();
         self.log.reset_to(plan.start, plan.hard_state).unwrap();
-        let generation = plan.generation;
+        self.report_installed(plan.generation);
+    }
+
+    fn report_installed(&mut self, generation: u64) {
         let time = self.clock.time;
-        self.input(Input::Installed {
-            generation,
-            pins: Vec::new(),
-            nodes: Vec::new(),
-            time,
-            unconfirmed_ms: 0,
-        });
+        let state =
+            InstalledState { generation, conf_state: members(), time, ..Default::default() };
+        self.input(Input::Installed(state));
+    }
+
+    /// Reports a state at an entry of term 2 as repaired, and prepares it if the core asks for that.
+    fn repair(&mut self, index: u64) -> SnapshotId {
+        let meta = SnapshotMeta { term: 2, ..snapshot_at(index) };
+        let id = meta.id;
+        self.input(Input::RepairDurable(meta));
+        if self.take(|output| matches!(output, Output::PrepareSnapshot { .. })) > 0 {
+            self.input(Input::SnapshotPrepared { id, generation: 2 });
+        }
+        id
+    }
+
+    fn replays_up_to(&mut self, last: u64) -> bool {
+        self.take(|output| matches!(output, Output::ReplaceState { index, .. } if *index == last))
+            == 1
+    }
+
+    /// Node 1 sends the entry after the last one, and a commit index.
+    fn append_next(&mut self, commit: u64) {
+        let (_, last) = self.core.log_range();
+        let mut append = message(MessageType::MsgAppend, 1, 2, 2);
+        append.index = last;
+        append.log_term = 2;
+        append.commit = commit;
+        append.mut_entries().push(entry(last + 1, 2, Vec::new()));
+        self.deliver(append);
     }
 }
 
@@ -238,4 +264,47 @@ fn a_failed_pull_is_never_reported_as_installed() {
     node.input(Input::PrepareFailed { id, reason: "a file is damaged".to_owned() });
     assert!(node.discards(id));
     assert_eq!(node.reports(), [false]);
+}
+
+#[test]
+fn a_repaired_state_catches_up_while_the_node_stores_further_entries() {
+    let mut node = Tester::follower(2);
+    (7..=9).for_each(|commit| node.append_next(commit));
+    node.repair(7);
+    assert!(node.replays_up_to(9));
+    node.append_next(10);
+    assert_eq!((node.core.applied_index(), node.core.log_range()), (9, (6, 10)));
+    node.report_installed(2);
+    assert_eq!((node.core.applied_index(), node.core.log_range()), (10, (6, 10)));
+    assert_eq!((node.term(), node.reports()), (2, Vec::new()));
+}
+
+#[test]
+fn a_frozen_node_skips_to_its_repaired_state_and_keeps_the_entries_after_it() {
+    let mut node = Tester::follower(2);
+    node.input(Input::Health { condition: Condition::Frozen, is_doubted: true });
+    (7..=9).for_each(|_| node.append_next(6));
+    node.repair(8);
+    assert!(node.replays_up_to(8));
+    node.holds_writes = true;
+    node.append_next(6);
+    node.report_installed(2);
+    assert_eq!(node.core.applied_index(), 6, "raft-rs must start from a durable log");
+    node.holds_writes = false;
+    for output in std::mem::take(&mut node.outputs) {
+        node.execute_output(output).into_iter().for_each(|input| node.input(input));
+    }
+    assert_eq!((node.core.applied_index(), node.core.commit_index()), (8, 8));
+    assert_eq!(node.core.log_range(), (6, 10));
+}
+
+#[test]
+fn a_repaired_state_needs_its_entry_in_the_log_and_excludes_a_snapshot() {
+    let mut node = Tester::follower(2);
+    let beyond_the_log = node.repair(7);
+    assert!(node.discards(beyond_the_log));
+    node.repair(6);
+    let snapshot = snapshot_at(50);
+    node.input(Input::SnapshotDurable(snapshot.clone()));
+    assert!(node.discards(snapshot.id));
 }

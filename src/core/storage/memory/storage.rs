@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Fuse, MemoryLog, MemoryState};
-use crate::kv::{Batch, KvError, View};
+use crate::kv::{Batch, KvError, StoreFault, View};
 use crate::proto::internal::v1::{Damage, RangePullRecord};
 use crate::raft::{HardState, InstallPlan, LogStart};
 use crate::storage::{Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError};
@@ -46,7 +46,8 @@ impl MemoryStorage {
         self.fuse.replace();
         self.log.crash(log_seed);
         let directory = self.directory.lock();
-        for state in directory.states.values().chain(&directory.staged) {
+        for state in directory.states.values().chain(&directory.staged).chain(&directory.rebuilding)
+        {
             state.flush_some(state_seed);
             state.crash();
         }
@@ -81,9 +82,10 @@ struct Inner {
     states: BTreeMap<u64, MemoryState>,
     damage: Option<Damage>,
     log_loss: Option<String>,
-    rebuilt: Option<(Index, MemoryState)>,
+    rebuilding: Option<MemoryState>,
     feature_level: Option<FeatureLevel>,
     staged: Option<MemoryState>,
+    is_full: bool,
     range_pull: Option<RangePullRecord>,
 }
 
@@ -92,8 +94,24 @@ impl MemoryDirectory {
         self.lock().states.insert(generation, state.with_fuse(self.fuse.clone()));
     }
 
-    pub fn finish_rebuild(&self, state: &MemoryState, index: Index) -> Result<(), StorageError> {
-        self.change(|inner| inner.rebuilt = Some((index, state.with_fuse(self.fuse.clone()))))
+    /// See `Disk::open_rebuild`.
+    pub fn open_rebuild(&self) -> MemoryState {
+        let new = || MemoryState::new().with_fuse(self.fuse.clone());
+        self.lock().rebuilding.get_or_insert_with(new).clone()
+    }
+
+    pub fn discard_rebuild(&self) {
+        self.lock().rebuilding = None;
+    }
+
+    /// Only `StagedState::check_space` notices it.
+    pub fn set_full(&self, is_full: bool) {
+        self.lock().is_full = is_full;
+    }
+
+    /// Lets a state become a generation of this directory.
+    pub fn stage(&self, state: MemoryState) -> Arc<dyn StagedState> {
+        Arc::new(Staged { state, directory: self.clone() })
     }
 
     pub fn state(&self, generation: u64) -> Option<MemoryState> {
@@ -172,21 +190,21 @@ impl Generations for MemoryDirectory {
         self.change(|inner| inner.log_loss = None)
     }
 
+    /// A disk without files loses none.
     fn rebuilt_index(&self) -> Result<Option<Index>, StorageError> {
-        Ok(self.lock().rebuilt.as_ref().map(|(index, _)| *index))
+        Ok(None)
     }
 
     fn adopt_rebuilt(&self) -> Result<(), StorageError> {
-        self.change(|inner| {
-            let rebuilt = inner.rebuilt.take().map(|(_, state)| state).inspect(MemoryState::crash);
-            inner.states.extend(inner.current.zip(rebuilt));
-            inner.damage = None;
-        })
+        Ok(())
     }
 
     fn discard_rebuilt(&self) -> Result<(), StorageError> {
-        self.lock().rebuilt = None;
         Ok(())
+    }
+
+    fn switch_to_repaired(&self, generation: u64) -> Result<(), StorageError> {
+        self.set_current_generation(generation)
     }
 
     fn has_state(&self, generation: u64) -> bool {
@@ -207,8 +225,7 @@ impl RangeStaging for MemoryDirectory {
             let base = live.unwrap_or_default().copy()?;
             self.change(|inner| inner.staged = Some(base.with_fuse(self.fuse.clone())))?;
         }
-        let state = self.staged().expect("it was just created");
-        Ok(Arc::new(Staged { state, directory: self.clone() }))
+        Ok(self.stage(self.staged().expect("it was just created")))
     }
 
     fn remove_state(&self) -> Result<(), StorageError> {
@@ -232,6 +249,14 @@ struct Staged {
 impl StagedState for Staged {
     fn view(&self) -> Arc<dyn View> {
         self.state.view()
+    }
+
+    fn check_space(&self, _: u64) -> Result<(), KvError> {
+        if !self.directory.lock().is_full {
+            return Ok(());
+        }
+        let (attempted, cause) = ("staging a state".to_owned(), "the disk is full".to_owned());
+        Err(KvError { attempted, cause, fault: StoreFault::DiskFull })
     }
 
     fn write(&self, batch: &Batch) -> Result<(), KvError> {
