@@ -58,12 +58,22 @@ impl Pull<'_> {
                 .into_iter()
                 .collect();
         let sources = self.plan.lock().sources();
-        for _ in 0..STREAMS_MAX {
+        for _ in 0..self.streams_of_each(sources.len()) {
             parts.extend(sources.iter().map(|source| self.work(*source).boxed()));
         }
         let result = parts.next().await.expect("there are parts");
         self.flush()?;
         result
+    }
+
+    /// Streams take turns under the rate limit of this node, so many would all finish late, and a kill would lose
+    /// all of them. Together they ask for at most what arrives in a second.
+    fn streams_of_each(&self, sources: usize) -> u64 {
+        let round_bytes = self.host.options().ranges.range_bytes * sources.max(1) as u64;
+        match self.host.bulk_rate() {
+            0 => STREAMS_MAX as u64,
+            rate => (rate / round_bytes).clamp(1, STREAMS_MAX as u64),
+        }
     }
 
     async fn supervise(&self) -> Result<(), Stop> {
