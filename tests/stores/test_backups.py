@@ -100,11 +100,12 @@ def test_an_outage_delays_backups_but_not_writes_or_joins(lab, server, outage):
     with bucket.outage(outage):
         content = put_file(cluster, "file")
         node = join_from_backup(cluster, bucket)
+        if outage == "hung":
+            download = f"as backup: the node was started with --from {bucket.url}/backups"
+            wait_for("the download in the status", lambda: download in cluster.ok("transfer list"))
         assert_fails(cluster, restore, bucket.url)
         node.wait_until_voter()
         assert "instead of the backup" in node.log.read_text()
-        if outage == "hung":
-            assert f"from {bucket.url}/backups so far" in node.log.read_text()
         wait_for("an alarm", lambda: has_backup_alarm(cluster))
     wait_for("the end of the alarm", lambda: not has_backup_alarm(cluster))
     wait_for("a backup", lambda: cluster.ok(f"backup create {bucket.backups}"))
