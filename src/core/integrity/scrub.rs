@@ -319,7 +319,7 @@ impl Scrubber {
 /// Only a cycle ends an alarm, and until then no node gets a snapshot. So one follows each repair during an alarm.
 fn may_alarm_be_over(status: &ScrubStatus) -> bool {
     let began_unix_ms = status.last_cycle.as_ref().map_or(0, |cycle| cycle.started_unix_ms);
-    let mut completed = status.repairs.iter().filter(|it| it.event == REPAIR_COMPLETED);
+    let mut completed = status.repairs.iter().filter(|repair| repair.event == REPAIR_COMPLETED);
     !status.alarm.is_empty() && completed.any(|repair| repair.unix_ms > began_unix_ms)
 }
 

@@ -22,8 +22,10 @@ pub async fn clear(
     let mut rest = Some(range.clone());
     while let Some(range) = rest {
         let keys = first_keys(staged, &range)?;
-        let last = keys.last().filter(|_| keys.len() == DELETED_ROWS_MAX);
-        rest = last.and_then(|last| range.rest_after(after(last)));
+        rest = match keys.last() {
+            Some(last) if keys.len() == DELETED_ROWS_MAX => range.rest_after(after(last)),
+            _ => None,
+        };
         let mut batch = Batch::default();
         keys.into_iter().for_each(|key| delete(&mut batch, range.column_family(), key));
         if !batch.is_empty() {

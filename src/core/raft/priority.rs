@@ -1,6 +1,6 @@
 //! Moves the leadership to the voter that an operator prefers.
 //!
-//! Raft elects whoever has the log first, even a node behind a bad link, through which all writes then go.
+//! Raft may elect any voter whose log is up to date, even one behind a bad link, through which all writes then go.
 //! Priorities never restrict an election, because that would cost availability. Instead, a leader hands over.
 
 use crate::types::NodeId;

@@ -144,24 +144,21 @@ impl RangePull {
     /// Passes the offer on to the receiver of files, unless the node is far away and several members can send ranges.
     async fn choose_by_distance(&self) -> Option<Progress> {
         let host = &self.host;
-        let source = host
-            .live()
-            .transfer()
-            .notes()
-            .offer
-            .as_ref()?
-            .reference
-            .sources
-            .first()
-            .map(|it| it.node);
-        let view = match source.filter(|_| views::others(host).len() >= SEVERAL_SOURCES) {
-            Some(source) if is_far(host, source).await => {
+        let first_offer = host.live().transfer().notes().offer.clone()?;
+        let has_several_sources = views::others(host).len() >= SEVERAL_SOURCES;
+        let view = match first_offer.reference.sources.first() {
+            Some(source) if has_several_sources && is_far(host, source.node).await => {
+                // Whatever keeps the members from opening a view, the files can still be pulled.
                 views::open_shared(host, SEVERAL_SOURCES).await.ok()
             }
             _ => None,
         };
         let mut notes = host.live().transfer().notes();
-        let offer = notes.offer.clone().filter(|_| notes.choice == Choice::ByDistance)?;
+        // Meanwhile, the log may have caught up, or a newer offer may have come.
+        if notes.choice != Choice::ByDistance {
+            return None;
+        }
+        let offer = notes.offer.clone()?;
         if view.is_none() {
             notes.choice = Choice::FilesWhileFast;
             host.tell_receiver(receiver::Input::Offer(offer));
@@ -305,7 +302,7 @@ impl Running {
         let helped_bytes = sent.clone().sum::<u64>() - sent.max().unwrap_or(&0);
         info!(self.host.logger(), "a pulled snapshot is durable"; "snapshot" => %meta.id,
             "index" => meta.index, "bytes" => progress.transfer.total_bytes,
-            "received_bytes" => progress.transfer.received_bytes, "helped_bytes" => helped_bytes);
+            "received_bytes" => progress.transfer.received_bytes, "bytes_from_helpers" => helped_bytes);
         self.host.live().transfer().notes().durable = Some((meta.clone(), staged));
         self.host.report(Input::SnapshotDurable(meta));
         Ok(())

@@ -225,6 +225,7 @@ impl<'a> BackupReader<'a> {
         part: &'p StoredPart,
         directory: &Path,
     ) -> Vec<(u64, &'p ObjectRef)> {
+        // A file that cannot be opened lacks all pieces. If the cause lasts, writing them reports it.
         let file = File::open(directory.join(&part.name)).ok();
         let mut lacking = Vec::new();
         let mut offset = 0;
