@@ -15,6 +15,13 @@ use crate::types::{Code, Failure, NodeId};
 /// A receiver does not compare a range of which it has so many times more bytes than the source.
 const COMPARED_FACTOR_MAX: u64 = 16;
 
+#[derive(Clone, Copy)]
+pub enum Filled {
+    /// The source was not called.
+    WasEqual,
+    BySource,
+}
+
 pub enum Fault {
     /// The call has failed, or its answer is unusable.
     Source(Failure),
@@ -39,10 +46,10 @@ type Differing<'a> = BTreeMap<u32, Vec<&'a OwnRow>>;
 
 impl Pull<'_> {
     /// It may be dropped wherever it waits.
-    pub(super) async fn fill(&self, source: NodeId, work: &Work) -> Result<(), Fault> {
+    pub(super) async fn fill(&self, source: NodeId, work: &Work) -> Result<Filled, Fault> {
         let Work { range, summary, .. } = work;
         let own = match self.read_own(work)? {
-            Some((own_summary, _)) if own_summary == *summary => return Ok(()),
+            Some((own_summary, _)) if own_summary == *summary => return Ok(Filled::WasEqual),
             Some((_, own)) if summary.rows > 0 && !work.wants_all_rows => own,
             _ => {
                 clear(self.host, self.staged, range, |batch| self.write(batch)).await?;
@@ -55,7 +62,7 @@ impl Pull<'_> {
             self.fetch_difference(source, range, &own).await?;
         }
         let is_right = summarize(&*self.staged.view(), range)? == *summary;
-        is_right.then_some(()).ok_or(Fault::Mismatch)
+        is_right.then_some(Filled::BySource).ok_or(Fault::Mismatch)
     }
 
     /// None: there are too many rows to compare them.

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::fill::Filled;
 use crate::backoff::Backoff;
 use crate::kv::Family;
 use crate::limits::PULL_STREAMS_DEFAULT;
@@ -178,14 +179,15 @@ impl Plan {
         self.open.insert(work.number, Work { taken: None, ..work });
     }
 
-    pub fn finish(&mut self, work: &Work, now_ms: u64) {
+    pub fn finish(&mut self, work: &Work, filled: Filled, now_ms: u64) {
         self.open.remove(&work.number);
         self.done_bytes += work.summary.bytes;
         let Some((node, since_ms)) = work.taken else { return };
         let Some(Source { streams, .. }) = self.sources.get_mut(&node) else { return };
+        // An equal range is quick on any link. So is the last one of a family, which may be tiny.
+        let has_tested_link = matches!(filled, Filled::BySource) && !work.range.end.is_empty();
         match now_ms - since_ms {
-            // The last range of a family may be tiny, and says nothing about the link.
-            ..QUICK_MS if !work.range.end.is_empty() => *streams = STREAMS_MAX.min(*streams + 1),
+            ..QUICK_MS if has_tested_link => *streams = STREAMS_MAX.min(*streams + 1),
             SLOW_MS.. => *streams = (*streams - 1).max(1),
             _ => {}
         }
@@ -229,8 +231,8 @@ impl Plan {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_source_has_as_many_open_ranges_as_it_finishes_quickly() {
+    /// The number of ranges that one source gets in each round, if all of them take so many milliseconds.
+    fn open_in_rounds<const N: usize>(filled: Filled, rounds_ms: [u64; N]) -> [usize; N] {
         const NODE: NodeId = NodeId(1);
         let mut plan = Plan::new();
         plan.begin_attempt(&[NODE]);
@@ -238,12 +240,23 @@ mod tests {
             |end| OutlinedRange { end: vec![end].into(), summary: Some(RangeSummary::default()) };
         assert!(plan.add_outline((1..=50).map(range).collect(), true));
         let mut now_ms = 0;
-        let open_in_rounds = [100, 100, 100, 2_000, 5_000, 5_000].map(|round_ms| {
+        rounds_ms.map(|round_ms| {
             let open: Vec<_> = std::iter::from_fn(|| plan.take(NODE, now_ms)).collect();
             now_ms += round_ms;
-            open.iter().for_each(|work| plan.finish(work, now_ms));
+            open.iter().for_each(|work| plan.finish(work, filled, now_ms));
             open.len()
-        });
-        assert_eq!(open_in_rounds, [1, 2, 4, 4, 4, 1]);
+        })
+    }
+
+    #[test]
+    fn a_source_has_as_many_open_ranges_as_it_finishes_quickly() {
+        let rounds_ms = [100, 100, 100, 2_000, 5_000, 5_000];
+        assert_eq!(open_in_rounds(Filled::BySource, rounds_ms), [1, 2, 4, 4, 4, 1]);
+    }
+
+    /// After a restart, a node first compares all ranges that it already has.
+    #[test]
+    fn equal_ranges_earn_a_source_no_streams() {
+        assert_eq!(open_in_rounds(Filled::WasEqual, [1, 1, 1]), [1, 1, 1]);
     }
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use slog::error;
 
-use super::fill::Fault;
+use super::fill::{Fault, Filled};
 use super::plan::{Plan, STREAMS_MAX, Work};
 use super::progress::Progress;
 use super::{Stop, views};
@@ -182,12 +182,13 @@ impl Pull<'_> {
         &self,
         source: NodeId,
         mut work: Work,
-        result: Result<(), Fault>,
+        result: Result<Filled, Fault>,
     ) -> Result<(), Stop> {
         match result {
-            Ok(()) => {
-                self.plan.lock().finish(&work, self.host.elapsed_ms());
-                self.progress.lock().note_work(self.host.elapsed_ms());
+            Ok(filled) => {
+                let now_ms = self.host.elapsed_ms();
+                self.plan.lock().finish(&work, filled, now_ms);
+                self.progress.lock().note_work(now_ms);
             }
             Err(Fault::Staging(error)) => return Err(error.into()),
             Err(Fault::Source(failure)) => {

@@ -92,12 +92,7 @@ fn malformed_block(problem: &str) -> BulkError {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-
-    fn noise(size: usize) -> Vec<u8> {
-        let mut bytes = vec![0; size];
-        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
-        bytes
-    }
+    use crate::memory::testing::noise;
 
     fn decode(mut encoded: Bytes, size: usize) -> Result<Vec<u8>, BulkError> {
         let mut content = Vec::new();
@@ -112,11 +107,11 @@ mod tests {
 
     #[test]
     fn text_is_compressed_beside_noise_and_noise_alone_is_not() {
-        let content = [noise(BLOCK_BYTES), b"id,name\n".repeat(20_000)].concat();
+        let content = [noise(0, BLOCK_BYTES), b"id,name\n".repeat(20_000)].concat();
         let encoded = encode_blocks(&content).unwrap();
         assert!(encoded.len() < 2 * BLOCK_BYTES);
         assert!(decode(encoded, content.len()).unwrap() == content);
-        assert_eq!(encode_blocks(&noise(3 * BLOCK_BYTES)), None);
+        assert_eq!(encode_blocks(&noise(0, 3 * BLOCK_BYTES)), None);
     }
 
     #[test]
