@@ -9,9 +9,10 @@ use rand::RngExt as _;
 use ratoon_client::Client;
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Failure, Name, TransferState};
+use ratoon_core::types::{Failure, Name};
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::{Addresses, Launcher, Node};
+use ratoon_snapshot::TransferState;
 use tempfile::TempDir;
 use tokio::time::sleep;
 

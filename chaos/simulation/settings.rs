@@ -7,8 +7,8 @@
 use ratoon_core::host::{FileOptions, LinkOptions, PackSizes};
 use ratoon_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
 use ratoon_core::replica::{Method, RangeOptions};
-use ratoon_core::snapshots::PinPolicy;
 use ratoon_core::state::StepSizes;
+use ratoon_snapshot::store::PinPolicy;
 
 use ratoon_history::random::Random;
 

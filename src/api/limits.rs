@@ -370,88 +370,22 @@ pub const RAFT_LOG_PROBES: u64 = 256;
 
 // Snapshots and their transfer.
 
-pub const CHUNK_BYTES_MIN: u32 = MIB as u32;
-pub const CHUNK_BYTES_MAX: u32 = 4 * MIB as u32;
-pub const CHUNK_BYTES_DEFAULT: u32 = MIB as u32;
-pub const MANIFEST_PARTS_MAX: usize = 200_000;
-pub const MANIFEST_BYTES_MAX: usize = 64 * MIB;
-/// Size of an encoded SnapshotReference, which is the data of a MsgSnapshot.
-pub const SNAPSHOT_REFERENCE_BYTES_MAX: usize = 4 * KIB;
 /// The priority of a node for the leadership is at most this far from 0.
 pub const PRIORITY_MAX: u32 = 100;
-/// Parallel streams of one pull.
-pub const PULL_STREAMS_DEFAULT: usize = 4;
-pub const PULL_STREAMS_MAX: usize = 16;
-/// The bitmap of staged chunks is persisted after this many bytes ...
-pub const BITMAP_BYTES_INTERVAL: u64 = 32 * MIB as u64;
-/// ... or after this time, whichever comes first.
-pub const BITMAP_MS_INTERVAL: u64 = 1000;
-/// If a source is unreachable for longer than this, the receiver pulls another offered snapshot, or
-/// requests another offer.
-pub const SOURCE_GRACE_MS: u64 = 60_000;
-/// Receivers that a source serves concurrently; more wait in a queue.
-pub const PULLS_SERVED_MAX: usize = 4;
-/// Largest snapshot that is sent with its MsgSnapshot, in mode `embedded`.
-pub const EMBEDDED_BYTES_MAX: usize = 4 * MIB;
-/// Upper limit for one pull request; larger requests need fewer round trips.
-pub const RUN_BYTES_MAX: u64 = 256 * MIB as u64;
-/// Lower limit for one pull request, unless fewer bytes are missing.
-pub const RUN_BYTES_MIN: u64 = 8 * MIB as u64;
-pub const RANGES_PER_REQUEST_MAX: usize = 1024;
-/// Received bytes that wait for the receiver's disk. At the limit, the receiver stops reading from
-/// the network.
-pub const UNWRITTEN_BYTES_MAX: u64 = 32 * MIB as u64;
-/// Total size of the chunks that a source has read but not yet sent. At the limit, the source still
-/// reads one chunk for each receiver that has none, so that no receiver waits for one with a slow
-/// network.
-pub const SENDER_BUFFER_BYTES_MAX: u64 = 32 * MIB as u64;
-/// Chunks of one stream that a source reads ahead.
-pub const SENDER_FRAMES_AHEAD_MAX: usize = 3;
-/// Requests of one receiver that a source has not yet answered completely.
-pub const REQUESTS_PER_RECEIVER_MAX: usize = PULL_STREAMS_MAX + 8;
-/// A connected source that sends nothing for longer than this is dialled again. There is no limit
-/// on the whole pull.
-pub const PULL_NO_PROGRESS_MS: u64 = 15_000;
-/// Shortest pause before a source is dialled again.
-pub const PULL_BACKOFF_MS_MIN: u64 = 100;
-/// Longest pause before a source is dialled again.
-pub const PULL_BACKOFF_MS_MAX: u64 = 5_000;
-/// Pause before an operation that found the disk full is repeated.
-pub const DISK_RETRY_MS: u64 = 2_000;
 /// Pause before the next offer to a receiver whose pull failed; doubles with each further failure.
 pub const OFFER_PAUSE_MS_MIN: u64 = 200;
 pub const OFFER_PAUSE_MS_MAX: u64 = 60_000;
 /// After a failed snapshot build, the leader waits this long before it builds the next snapshot for
 /// a follower.
 pub const BUILD_RETRY_MS: u64 = 10_000;
-/// A receiver removes the staged data of earlier pulls if no pull runs for this time.
-pub const STAGED_LEFTOVERS_MS: u64 = 10 * 60 * 1000;
-pub const PULL_RECORD_BYTES_MAX: usize = 16 * MIB;
-/// Does not include pinned snapshots.
-pub const SNAPSHOTS_KEPT_DEFAULT: usize = 2;
-/// Total size of the snapshots that are kept only because of pins.
-pub const PINNED_BYTES_DEFAULT: u64 = 64 * GIB as u64;
-/// A pin that was not renewed for this time is released.
-pub const PIN_IDLE_MS_MAX: u64 = 10 * 60 * 1000;
-/// Bytes of a chunk that are sent or received in one piece.
-pub const BULK_PIECE_BYTES_MAX: usize = 256 * KIB;
-/// Smallest piece, under a low rate limit.
-pub const BULK_PIECE_BYTES_MIN: u64 = 4 * KIB as u64;
 /// Lowest rate limit of the bulk channel, bytes per second. Even then, each receiver gets data from
-/// its source well within `PULL_NO_PROGRESS_MS`.
+/// its source before its connection counts as stalled.
 pub const BULK_RATE_MIN: u64 = 16 * KIB as u64;
 /// A pack with its index, or other content of one request on the bulk channel.
 pub const BULK_CONTENT_BYTES_MAX: usize = 2 * PACK_BYTES_MAX;
 /// Requests for content fail if none of those with the same node has advanced for this time. A broken
 /// connection is noticed much earlier; this is for a node whose disk hangs.
 pub const BULK_NO_PROGRESS_MS: u64 = 60_000;
-/// Capacity of the queues between the network tasks and the state machine of a receiver or source.
-pub const BULK_QUEUE_MAX: usize = 4;
-/// Open files of one pull.
-pub const STAGED_FILES_OPEN_MAX: usize = 64;
-/// Disk space reserved for deletions, a compaction and a restart: writes, pulls and snapshots stop
-/// before they use it.
-pub const DISK_RESERVE_BYTES_DEFAULT: u64 = 256 * MIB as u64;
 /// Disk space that the largest usual compaction of the state needs: the first level with data and
 /// all files above it.
 pub const COMPACTION_BYTES_MAX: u64 = GIB as u64;
@@ -460,7 +394,6 @@ pub const COMPACTION_BYTES_MAX: u64 = GIB as u64;
 
 pub const RAFT_FRAME_BYTES_MAX: usize = 16 * MIB;
 pub const CALL_FRAME_BYTES_MAX: usize = ENTRY_BYTES_MAX + MIB;
-pub const BULK_FRAME_BYTES_MAX: usize = 256 * KIB;
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * MIB;
 /// Fields of an API message. Each list item counts, because even an empty one, which is encoded in
 /// two bytes, takes up to two hundred in memory.
@@ -501,8 +434,6 @@ pub const RESOLVED_NAMES_MAX: usize = 4 * NODES_MAX;
 pub const UNI_STREAMS_MAX: u32 = 16;
 /// Bidirectional streams from a peer on one raft connection: its concurrent calls.
 pub const RAFT_BI_STREAMS_MAX: u32 = 128;
-/// Bidirectional streams from a peer on one bulk connection.
-pub const BULK_BI_STREAMS_MAX: u32 = 4 * PULL_STREAMS_MAX as u32;
 /// Receive window of one raft stream. Also limits how far appends run ahead.
 pub const RAFT_STREAM_WINDOW_BYTES: usize = 4 * MIB;
 /// Receive window of one raft connection.
@@ -636,40 +567,19 @@ const _: () = assert!(SCAN_PAGE_RECORDS_MAX < MESSAGE_FIELDS_MAX);
 const _: () = assert!(APPEND_BYTES_MAX as usize + ENTRY_BYTES_MAX + MIB <= RAFT_FRAME_BYTES_MAX);
 const _: () =
     assert!(RAFT_MEMTABLE_BYTES_MAX as u64 + UNCOMMITTED_BYTES_MAX < RAFT_WAL_FILE_BYTES_MAX);
-const _: () = assert!(EMBEDDED_BYTES_MAX + 2 * MIB <= RAFT_FRAME_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX + MIB <= GRPC_MESSAGE_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX + MIB <= GRPC_MESSAGE_BYTES_MAX);
 // By default, gRPC clients refuse messages over 4 MiB. The encoding adds less than 64 bytes to a record.
 const _: () = assert!(SCAN_PAGE_BYTES_MAX + 64 * SCAN_PAGE_RECORDS_MAX < 4 * MIB);
-const _: () =
-    assert!(CHUNK_BYTES_MIN <= CHUNK_BYTES_DEFAULT && CHUNK_BYTES_DEFAULT <= CHUNK_BYTES_MAX);
-const _: () = assert!(PULL_STREAMS_DEFAULT <= PULL_STREAMS_MAX);
 const _: () = assert!(10 * (BULK_DATAGRAM_BYTES_MAX as usize) <= 65_507);
 const _: () = assert!(3 * KEEP_ALIVE_MS <= RAFT_IDLE_TIMEOUT_MS);
 const _: () = assert!(3 * KEEP_ALIVE_MS <= BULK_IDLE_TIMEOUT_MS);
 const _: () = assert!(APPEND_WINDOW_BYTES + RAFT_FRAME_BYTES_MAX <= PEER_QUEUE_BYTES_MAX);
-const _: () = assert!(PULL_STREAMS_MAX + PACK_FETCHES_MAX < BULK_BI_STREAMS_MAX as usize);
 const _: () = assert!(PACK_WRITE_BYTES_MAX < PARTIALS_OF_OWNER_BYTES_MAX);
 const _: () = assert!(CALL_FRAME_BYTES_MAX <= PEER_CALL_BYTES_MAX);
 const _: () = assert!(CALL_FRAME_BYTES_MAX <= CALLS_SERVED_BYTES_MAX);
 const _: () =
     assert!(PEER_CALL_BYTES_MAX + 2 * RAFT_STREAM_WINDOW_BYTES + MIB <= RAFT_SEND_WINDOW_BYTES);
-const _: () = assert!(PULL_STREAMS_MAX < REQUESTS_PER_RECEIVER_MAX);
-const _: () = assert!(RUN_BYTES_MIN >= CHUNK_BYTES_MAX as u64 && RUN_BYTES_MIN <= RUN_BYTES_MAX);
-const _: () = assert!(SENDER_BUFFER_BYTES_MAX >= 2 * CHUNK_BYTES_MAX as u64);
-const _: () = assert!(
-    BULK_PIECE_BYTES_MIN * PULLS_SERVED_MAX as u64 * 1000
-        <= BULK_RATE_MIN * PULL_NO_PROGRESS_MS / 2
-);
-const _: () = assert!(UNWRITTEN_BYTES_MAX >= 2 * CHUNK_BYTES_MAX as u64);
-// The queues hold at most one chunk per stream. A disconnect discards them, and the source sends
-// their bytes again.
-const _: () = assert!(
-    2 * BULK_PIECE_BYTES_MAX * (BULK_QUEUE_MAX + PULL_STREAMS_DEFAULT)
-        <= CHUNK_BYTES_MIN as usize * PULL_STREAMS_DEFAULT
-);
-// The largest request fits in a frame. The three varints of a range take at most 26 bytes.
-const _: () = assert!(RANGES_PER_REQUEST_MAX * 32 + 128 <= BULK_FRAME_BYTES_MAX);
 const _: () = assert!(GRPC_MESSAGE_BYTES_MAX * 4 <= API_REQUEST_BYTES_MAX);
 const _: () = assert!(API_READ_BYTES * 32 <= API_ANSWER_BYTES_MAX);
 const _: () = assert!(CERTIFICATE_REQUEST_BYTES_MAX * 2 <= ENROLLMENT_MESSAGE_BYTES_MAX);

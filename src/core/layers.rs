@@ -4,18 +4,17 @@ use walkdir::WalkDir;
 
 /// From the bottom to the top.
 const LAYERS: &[&str] = &[
+    "limits",
     "messages",
     "types",
     "kv",
     "log",
-    "manifest",
     "pack",
     "proto",
+    "manifest",
     "codec",
     "raft",
     "storage",
-    "snapshots",
-    "transfer",
     "state",
     "health",
     "replica",

@@ -16,6 +16,7 @@ pub mod jobs;
 pub mod kv;
 #[cfg(test)]
 mod layers;
+pub mod limits;
 pub mod links;
 pub mod log;
 pub mod manifest;
@@ -27,10 +28,8 @@ pub mod raft;
 pub mod ranges;
 pub mod recovery;
 pub mod replica;
-pub mod snapshots;
 pub mod state;
 pub mod storage;
-pub mod transfer;
 pub mod types;
 
-pub use ratoon_api::{backoff, fault, limits, objects};
+pub use ratoon_api::{backoff, fault, objects};

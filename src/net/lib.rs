@@ -9,6 +9,7 @@ mod bootstrap;
 mod certificate;
 mod certificate_files;
 mod channel;
+#[cfg(test)]
 mod congestion;
 mod connection;
 mod cors;
@@ -27,6 +28,7 @@ mod slots;
 mod stream;
 mod tcp;
 mod tls;
+mod transport;
 
 pub use api_tls::{ApiCertificate, ClientCertificate, api_tls};
 pub use authority::CertificateAuthority;

@@ -11,8 +11,9 @@ use ratoon_core::proto::internal::v1::Envelope;
 use ratoon_core::raft::{Answer, Core, RaftStatus, RequestId};
 use ratoon_core::replica::calls::Forwarding;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task};
-use ratoon_core::transfer::receiver;
-use ratoon_core::types::{Failure, Index, Node, NodeId, SnapshotId, SnapshotOffer};
+use ratoon_core::types::{Failure, Index, Node, NodeId, SnapshotId};
+use ratoon_snapshot::SnapshotOffer;
+use ratoon_snapshot::proto::receiver;
 
 use super::calls;
 use super::peers::Class;

@@ -19,10 +19,10 @@ use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::LiveState;
 use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
 use ratoon_core::replica::timing::scrub_call_ms_max;
-use ratoon_core::transfer::receiver;
 use ratoon_core::types::{
     Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
 };
+use ratoon_snapshot::proto::receiver;
 use slog::Logger;
 
 use super::packs::NodePacks;

@@ -14,7 +14,7 @@ use super::inbox::{Clock, InboxReceiver, Item};
 use super::storage::NodeStorage;
 use ratoon_core::raft::{Core, Halt, Input};
 use ratoon_core::replica::Dispatcher;
-use ratoon_storage::snapshot_store::DiskSnapshotStore;
+use ratoon_snapshot::store::DiskSnapshotStore;
 
 pub(super) struct RaftThread {
     pub core: Core,

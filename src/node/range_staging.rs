@@ -6,9 +6,8 @@ use std::{fs, io};
 
 use ratoon_core::kv::{Batch, KvError, StoreFault, View};
 use ratoon_core::proto::internal::v1::RangePullRecord;
-use ratoon_core::snapshots::StoreError;
 use ratoon_core::storage::{RangeStaging, StagedState, StateStorage, StorageError};
-use ratoon_storage::snapshot_store::Staging;
+use ratoon_snapshot::store::{Staging, StoreError};
 use ratoon_storage::{DataDir, StateDb};
 
 use super::Handle;
@@ -62,11 +61,11 @@ impl RangeStaging for Handle {
     }
 
     fn record(&self) -> Option<RangePullRecord> {
-        self.shared.snapshots.staging.range_pull()
+        self.shared.snapshots.records.range_pull()
     }
 
     fn save_record(&self, record: &RangePullRecord) -> Result<(), StorageError> {
-        let saved = self.shared.snapshots.staging.save_range_pull(record);
+        let saved = self.shared.snapshots.records.save_range_pull(record);
         saved.map_err(|error| StorageError::io("saving a pull", io::Error::other(error)))
     }
 }

@@ -12,9 +12,9 @@ use ratoon_core::limits::SCRUB_RANGE_BYTES;
 use ratoon_core::raft::{Condition, LogStore};
 use ratoon_core::replica::admit_rebuild;
 use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
-use ratoon_core::snapshots::SnapshotStore;
 use ratoon_core::storage::{Generations, RangeStaging, StagedState, StateStorage, StorageError};
 use ratoon_core::types::Failure;
+use ratoon_snapshot::store::SnapshotStore;
 
 use super::Handle;
 use super::range_staging::remove_directory;

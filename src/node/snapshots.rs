@@ -19,13 +19,12 @@ use super::runner::Runner;
 use super::shared::Shared;
 use super::storage::NodeStorage;
 use crate::bulk::Transport;
-use crate::bulk::snapshot::{BulkReceiver, BulkSender};
 use ratoon_core::codec::peer::encode_envelope;
 use ratoon_core::fault::{self, Point};
 use ratoon_core::integrity::Cause;
 use ratoon_core::kv::{KvError, StoreFault};
 use ratoon_core::limits::BULK_RATE_MIN;
-use ratoon_core::manifest::Manifest;
+use ratoon_core::manifest::{self, is_immutable};
 use ratoon_core::proto::internal::v1::Envelope;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{self, Input, Offer};
@@ -33,16 +32,20 @@ use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
 use ratoon_core::replica::{self, Live, PrepareError};
 use ratoon_core::state::{State, StateError};
 use ratoon_core::storage::{StateStorage, StorageError};
-use ratoon_core::transfer::receiver::{self, Event, ReceiverOptions};
-use ratoon_core::types::{
-    Code, Failure, NodeId, SnapshotId, SnapshotOffer, TransferState, TransferStatus,
-};
+use ratoon_core::types::{Code, Failure, NodeId, SnapshotId};
 use ratoon_net::Identity;
-use ratoon_storage::StateDb;
-use ratoon_storage::snapshot_store::{
+use ratoon_snapshot::manifest::{Manifest, Part};
+use ratoon_snapshot::proto::receiver::{self, Event, ReceiverOptions};
+use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts, SenderHandle};
+use ratoon_snapshot::store::{
     BuildOptions, DiskOptions, DiskSnapshotStore, PinPolicy, SnapshotMeta, SnapshotStore, Staging,
-    StagingOptions, build_manifest, link_parts,
+    StagingOptions, link_parts,
 };
+use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
+use ratoon_storage::JoinRecords;
+use ratoon_storage::StateDb;
+use ratoon_storage::checkpoint::{build_manifest, live_file};
+use ratoon_storage::free_bytes;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -69,9 +72,10 @@ pub(super) struct Snapshots {
     live: Arc<Live<StateDb>>,
     store: Arc<DiskSnapshotStore>,
     pub staging: Staging,
+    pub records: JoinRecords,
     transport: Arc<Transport>,
-    receiver: BulkReceiver,
-    pub sender: BulkSender,
+    receiver: ReceiverHandle,
+    pub sender: SenderHandle,
     /// Taken by `run`, once.
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     memory: Mutex<Memory>,
@@ -103,8 +107,10 @@ impl Snapshots {
             ..PinPolicy::default()
         };
         let reserve_bytes = chosen.disk_reserve_bytes;
-        let disk_options = DiskOptions { policy, reserve_bytes, ..DiskOptions::default() };
-        let staging_options = StagingOptions { reserve_bytes, ..StagingOptions::default() };
+        let free_bytes = Arc::new(free_bytes);
+        let disk_options = DiskOptions { policy, reserve_bytes, free_bytes: free_bytes.clone() };
+        let staging_options =
+            StagingOptions { reserve_bytes, free_bytes, ..StagingOptions::default() };
         let store =
             DiskSnapshotStore::open(&storage.data.snapshots(), disk_options, logger.clone())?;
         let store = Arc::new(store);
@@ -114,23 +120,27 @@ impl Snapshots {
         }
         let receiver_options = ReceiverOptions {
             streams: chosen.streams,
-            ..ReceiverOptions::new(identity.node(), identity.cluster(), rand::random())
+            ..manifest::receiver_options(identity.node(), identity.cluster(), rand::random())
         };
-        let live_directory = {
+        let local_files = {
             let live = live.clone();
             let data = storage.data.clone();
-            Arc::new(move || live.current().map(|(generation, _)| data.generation(generation)))
+            Arc::new(move |part: &Part| {
+                let (generation, _) = live.current()?;
+                live_file(&data.generation(generation), part)
+            })
         };
-        let (receiver, events) = BulkReceiver::start(
-            receiver_options,
-            transport.clone(),
-            staging.clone(),
-            store.clone(),
-            live_directory,
-            logger.clone(),
-        )
-        .map_err(|error| NodeError::Thread("bulk disk", error.to_string()))?;
-        let sender = BulkSender::start(transport, store.clone(), logger.clone());
+        let parts = ReceiverParts {
+            connector: transport.clone(),
+            limiter: transport.receiving.clone(),
+            staging: staging.clone(),
+            store: store.clone(),
+            local_files,
+            logger: logger.clone(),
+        };
+        let (receiver, events) = ReceiverHandle::start(receiver_options, parts)
+            .map_err(|error| NodeError::Thread("bulk disk", error.to_string()))?;
+        let sender = SenderHandle::start(store.clone(), transport.sending.clone(), logger.clone());
         let replica = Arc::new(replica::Snapshots::new(
             (identity.cluster(), identity.node()),
             Arc::new(storage.clone()),
@@ -147,6 +157,7 @@ impl Snapshots {
             live: live.clone(),
             store,
             staging,
+            records: JoinRecords::new(&storage.data.incoming()),
             transport: transport.clone(),
             receiver,
             sender,
@@ -193,7 +204,7 @@ impl Snapshots {
     /// Starts to pull an offered snapshot.
     pub fn fetch(&self, from: NodeId, offer: SnapshotOffer) {
         let index = offer.index;
-        if !self.receiver.offer(offer) {
+        if !self.receiver.send(receiver::Input::Offer(offer)) {
             slog::warn!(self.logger, "dropped an offer: the receiver's queue is full";
                 "from" => from.0, "index" => index);
         }
@@ -222,8 +233,9 @@ impl Snapshots {
                         tokio::time::sleep(Duration::from_millis(PREPARE_PAUSE_MS)).await;
                     }
                     Ok(Err(PrepareError::Unusable(reason))) => {
-                        let rejected = shared.snapshots.receiver.rejected(id, reason.clone());
-                        shared.snapshots.log_if_dropped(rejected);
+                        shared
+                            .snapshots
+                            .tell_receiver(receiver::Input::Rejected(id, reason.clone()));
                         break Input::PrepareFailed { id, reason };
                     }
                     Ok(Err(PrepareError::Unsupported(error))) => return shared.fail(error),
@@ -240,22 +252,14 @@ impl Snapshots {
 
     /// Reports to the receiver what happened to a snapshot that it pulled.
     pub fn pulled(&self, input: receiver::Input) {
-        let (id, is_taken) = match input {
-            receiver::Input::Stepped(id) => return self.log_if_dropped(self.receiver.stepped(id)),
-            receiver::Input::Installed(id) => (id, self.receiver.installed(id)),
-            receiver::Input::Superseded(id) => (id, self.receiver.superseded(id)),
-            other => unreachable!("{other:?} does not come from the core"),
-        };
-        self.log_if_dropped(is_taken);
-        self.lock().durable.remove(&id);
+        if let receiver::Input::Installed(id) | receiver::Input::Superseded(id) = &input {
+            self.lock().durable.remove(id);
+        }
+        self.tell_receiver(input);
     }
 
     pub fn tell_receiver(&self, input: receiver::Input) {
-        self.log_if_dropped(self.receiver.send(input));
-    }
-
-    fn log_if_dropped(&self, sent: bool) {
-        if !sent {
+        if !self.receiver.send(input) {
             slog::warn!(self.logger, "dropped a message: the receiver's queue is full");
         }
     }
@@ -283,8 +287,8 @@ impl Snapshots {
 
     /// Reads and verifies every byte of a stored snapshot.
     pub async fn verify(&self, id: &str) -> Result<v1::VerifySnapshotResponse, Failure> {
-        let id: SnapshotId = id.parse().map_err(|problem: String| {
-            Failure::new(Code::InvalidArgument, problem)
+        let id: SnapshotId = id.parse().map_err(|error| {
+            Failure::new(Code::InvalidArgument, format!("{error}"))
                 .hint("`ratoon snapshot list` shows the ids")
         })?;
         if self.store.metadata(id).is_none() {
@@ -321,7 +325,7 @@ impl Snapshots {
                 "no transfer is in progress on this node",
             ));
         }
-        if !self.receiver.cancel() {
+        if !self.receiver.send(receiver::Input::Cancel) {
             return Err(Failure::new(Code::Overloaded, "the receiver is overloaded"));
         }
         Ok(())
@@ -335,10 +339,7 @@ impl Snapshots {
                 .hint(format!("the minimum is {BULK_RATE_MIN}; 0 removes the limit")));
         }
         self.transport.set_rate(bytes_per_second);
-        if self.receiver.limit(bytes_per_second) && self.sender.limit(bytes_per_second) {
-            return Ok(());
-        }
-        Err(Failure::new(Code::Overloaded, "the transfer tasks are overloaded").hint("try again"))
+        Ok(())
     }
 }
 
@@ -412,10 +413,11 @@ fn build_in(
         loaded.map_err(|e| text(&e))?
     };
     let options = BuildOptions {
-        cluster: facts.cluster(),
+        cluster: manifest::cluster_id(facts.cluster()),
         index: facts.applied(),
         term: facts.applied_term(),
-        conf_state: facts.conf_state().clone(),
+        metadata: manifest::metadata(facts.conf_state()),
+        is_immutable,
         chunk_bytes: snapshots.options.chunk_bytes,
         generation,
         created_unix_ms: unix_ms(),
@@ -452,7 +454,7 @@ fn prepare(shared: &Shared, id: SnapshotId) -> Result<u64, PrepareError> {
             .and_then(|()| std::fs::create_dir(&directory))
             .map_err(|e| PrepareError::Local(format!("{}: {e}", directory.display())))?;
         fault::point(Point::PrepareDirectoryMade);
-        link_parts(&parts, &manifest, &directory).map_err(|e| local(&e))?;
+        link_parts(&parts, &manifest, &directory, is_immutable).map_err(|e| local(&e))?;
         open_generation(shared, generation)
     })
 }
@@ -479,7 +481,7 @@ fn snapshot_to_proto(meta: &SnapshotMeta) -> v1::Snapshot {
         bytes: meta.bytes,
         parts: meta.parts,
         created_unix_ms: meta.created_unix_ms,
-        pinned_for: meta.pinned_for.iter().map(|node| node.0).collect(),
+        pinned_for: meta.pinned_for.clone(),
     }
 }
 
@@ -492,8 +494,8 @@ fn transfer_to_proto(status: &TransferStatus) -> v1::Transfer {
     };
     v1::Transfer {
         snapshot_id: status.snapshot.to_string(),
-        receiver: status.receiver.0,
-        source: status.source.0,
+        receiver: status.receiver,
+        source: status.source,
         state: status.state.name().to_owned(),
         total_bytes: status.total_bytes,
         done_bytes: status.done_bytes,

@@ -48,13 +48,13 @@ use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
 };
-use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::{self, Genesis, State, StateError};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
 use ratoon_core::types::{
     Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Release, ShownDuration,
 };
 use ratoon_net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
+use ratoon_snapshot::store::StoreError;
 use ratoon_storage::{DataDir, PinnedFiles, RaftLog, StateDb};
 
 /// Queued inbound frames and calls.
@@ -352,7 +352,7 @@ impl Node {
             failures,
             runtime: tokio::runtime::Handle::current(),
         });
-        shared.jobs.join.lock().restore(shared.snapshots.staging.pack_counters());
+        shared.jobs.join.lock().restore(shared.snapshots.records.pack_counters());
         let mut node = Node::without_threads(&shared, failures_receiver);
         node.start_threads(&shared, disk, core, inbox_receiver, runtimes)?;
         node.start_tasks(&shared, inbound_receiver, runtimes);

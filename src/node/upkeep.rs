@@ -50,8 +50,8 @@ pub(super) async fn keep_pack_counters(shared: Arc<Shared>) {
         if counters != saved
             && let Some(counters) = counters
         {
-            let staging = shared.snapshots.staging.clone();
-            let saving = tokio::task::spawn_blocking(move || staging.save_pack_counters(&counters));
+            let records = shared.snapshots.records.clone();
+            let saving = tokio::task::spawn_blocking(move || records.save_pack_counters(&counters));
             // It is repeated after a failure, such as a full disk.
             if let Ok(Ok(())) = saving.await {
                 saved = Some(counters);

@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     }
     if let Some(text) = std::env::var_os(VARIABLE) {
         match Plan::parse(&text.to_string_lossy()) {
-            Ok(plan) => fault::arm(move |point| carry_out(&plan, point)),
+            Ok(plan) => arm(plan),
             Err(problem) => {
                 // If stderr is closed, the message is lost; the exit code remains.
                 let _ignored = writeln!(io::stderr(), "error: {VARIABLE}: {problem}");
@@ -30,6 +30,14 @@ fn main() -> ExitCode {
         }
     }
     ratoon_cli::main(ratoon::commands::run)
+}
+
+fn arm(plan: Plan) {
+    fault::arm(move |point| carry_out(&plan, point));
+    ratoon_snapshot::failpoints::arm(|name| {
+        let point = Point::ALL.iter().find(|point| point.name() == name);
+        fault::fail(*point.expect("a test checks that all are listed"))
+    });
 }
 
 fn list() -> ExitCode {

@@ -5,10 +5,12 @@
 //! simulation. Their calls block and belong on the log, apply and blocking threads. This crate does
 //! not interpret the values of the state or the content of raft entries.
 
+pub mod checkpoint;
 pub mod damaged_log;
 mod data_dir;
 mod database_files;
 mod durable_file;
+mod join_records;
 mod log_records;
 mod log_size;
 mod newest_versions;
@@ -24,7 +26,6 @@ mod rocksdb_error;
 mod salvage;
 pub mod set_aside;
 mod shared_view;
-pub mod snapshot_store;
 mod state_db;
 mod state_view;
 mod wal_check;
@@ -34,6 +35,7 @@ mod witness;
 mod tests;
 
 pub use data_dir::{DataDir, free_bytes};
+pub use join_records::JoinRecords;
 pub use open_files::{open_files_max, raise_open_files_max};
 pub use options::{Options, Shared};
 pub use pinned_files::PinnedFiles;

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use ratoon_core::codec::bulk::{decode_pull_response, encode_pull_request};
 use ratoon_core::codec::peer::{decode_answer, encode_call, encode_envelope};
 use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::limits::{
@@ -14,10 +13,11 @@ use ratoon_core::proto::internal::v1::{
     Envelope, MembershipCall, PeerRequest, ProposeCall, SnapshotReport, envelope, peer_request,
 };
 use ratoon_core::types::{
-    Action, ByteRange, Code, CollectionName, Command, Condition, Digest, NodeId, PullRequest,
-    PullResponse, RefusalReason, Request, Write, WriteBatch,
+    Action, Code, CollectionName, Command, Condition, NodeId, Request, Write, WriteBatch,
 };
 use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
+use ratoon_snapshot::proto::wire::{decode_pull_response, encode_pull_request};
+use ratoon_snapshot::proto::{ByteRange, PullRequest, PullResponse, RefusalReason};
 
 use super::callers::{bind, field, runtime, wait_for};
 use super::{assert_unaffected, cluster_with_records, read_content};
@@ -236,7 +236,7 @@ async fn pull(connection: &Connection, request: &[u8]) -> Result<PullResponse, N
 }
 
 async fn request_snapshots(connection: &Connection) {
-    let snapshot = Digest([7; 32]);
+    let snapshot = ratoon_snapshot::Digest([7; 32]);
     let range = ByteRange { part: 0, offset: 0, bytes: 1 };
     let cases: [(&str, Vec<u8>, RefusalReason); 7] = [
         ("no bytes", Vec::new(), RefusalReason::Malformed),

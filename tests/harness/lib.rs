@@ -12,14 +12,12 @@ pub mod measure;
 mod node;
 mod pair;
 mod ports;
-pub mod proxy;
 mod small_disk;
-mod tcp;
 
 pub use cluster::{Cluster, is_voter};
 pub use launcher::{Launcher, Outcome, PROFILE, own_program};
 pub use node::{Addresses, Exit, Node, POLL_INTERVAL, watchdog};
 pub use pair::Pair;
 pub use ports::Ports;
+pub use ratoon_snapshot::testing::{tcp::TcpProxy, udp as proxy};
 pub use small_disk::SmallDisk;
-pub use tcp::TcpProxy;

@@ -1,6 +1,6 @@
 """Emulates a link between two tun devices, so that QUIC and the kernel's TCP meet the same one.
 
-The model is that of `Link::new` in tests/harness/proxy/link.rs: a rate, a delay, independent
+The model is that of `Link::new` in src/snapshot/testing/udp/link.rs: a rate, a delay, independent
 losses, and a queue of one round trip. netem could do this, but not every kernel has it.
 """
 

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{NodeId, PullRequest, SnapshotId, SnapshotReference};
+use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_snapshot::SnapshotReference;
+use ratoon_snapshot::proto::PullRequest;
 
 #[derive(Default)]
 pub struct Offered {
@@ -16,7 +18,7 @@ impl Offered {
     /// A node receives an offer of a snapshot.
     pub fn offers(&mut self, receiver: NodeId, reference: &SnapshotReference) {
         let known = self.sources.entry((receiver, reference.id)).or_default();
-        known.extend(reference.sources.iter().map(|source| source.node));
+        known.extend(reference.sources.iter().map(|source| NodeId(source.node)));
     }
 
     /// A node sends a request to a source.

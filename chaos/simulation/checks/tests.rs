@@ -9,15 +9,15 @@ use ratoon_core::raft::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_core::state::ContentDigest;
 use ratoon_core::types::{
     Action, Addresses, CollectionName, Command, Committed, Condition, Digest, Node, NodeId,
-    Payload, Pin, PullRequest, Reply, Request, SnapshotId, SnapshotReference, SnapshotSource,
-    TransferState, TransferStatus, Write, WriteBatch,
+    Payload, Pin, Reply, Request, SnapshotId, Write, WriteBatch,
 };
+use ratoon_snapshot::proto::PullRequest;
+use ratoon_snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
 
 use super::applied::Applied;
 use super::bounds::{self, Resource, Usage};
 use super::clock::Clock;
 use super::committed::CommittedLog;
-use super::compaction;
 use super::digests::Digests;
 use super::disk_space::DiskSpace;
 use super::elections::Elections;
@@ -30,7 +30,7 @@ use super::promises::Promises;
 use super::replay::Replay;
 use super::resent::Resent;
 use super::snapshots::Snapshots;
-use super::{history, leader_completeness, pins, transfers};
+use super::{compaction, history, leader_completeness, pins, transfers};
 use ratoon_history::{Effect, History, Outcome, linearizable};
 
 const ONE: NodeId = NodeId(1);
@@ -196,13 +196,13 @@ fn content(index: u64, bytes: &[u8]) -> ContentDigest {
 
 #[test]
 fn a_snapshot_that_differs_from_the_state_at_its_index_is_detected() {
-    let id = Digest::of(b"manifest");
+    let id = SnapshotId::of(b"manifest");
     let mut snapshots = Snapshots::default();
     snapshots.built(id, 9, &content(8, b"a")).unwrap_err();
     snapshots.built(id, 8, &content(8, b"a")).unwrap();
     snapshots.opened(TWO, id, &content(8, b"a")).unwrap();
     snapshots.opened(TWO, id, &content(8, b"b")).unwrap_err();
-    snapshots.opened(TWO, Digest::of(b"another"), &content(8, b"a")).unwrap_err();
+    snapshots.opened(TWO, ratoon_snapshot::Digest::of(b"another"), &content(8, b"a")).unwrap_err();
     let mut replay = Replay::default();
     snapshots.check_against(&replay).unwrap_err();
     replay.contents.insert(8, content(8, b"a"));
@@ -213,14 +213,14 @@ fn a_snapshot_that_differs_from_the_state_at_its_index_is_detected() {
 
 #[test]
 fn bytes_sent_again_without_a_fault_are_detected() {
-    let id: SnapshotId = Digest::of(b"manifest");
+    let id: SnapshotId = ratoon_snapshot::Digest::of(b"manifest");
     let mut resent = Resent::default();
     resent.arrives(ONE, id, (0, 0), 0, 100).unwrap();
     resent.arrives(ONE, id, (0, 0), 100, 50).unwrap();
     // Another chunk, receiver or snapshot: nothing was sent twice.
     resent.arrives(ONE, id, (0, 1), 0, 100).unwrap();
     resent.arrives(TWO, id, (0, 0), 0, 100).unwrap();
-    resent.arrives(ONE, Digest::of(b"another"), (0, 0), 0, 100).unwrap();
+    resent.arrives(ONE, ratoon_snapshot::Digest::of(b"another"), (0, 0), 0, 100).unwrap();
     resent.allow(ONE, id, 30);
     resent.arrives(ONE, id, (0, 0), 120, 40).unwrap();
     assert_eq!((resent.repeated, resent.delivered), (30, 490));
@@ -233,7 +233,7 @@ fn bytes_sent_again_without_a_fault_are_detected() {
 
 #[test]
 fn a_disconnect_permits_only_incomplete_chunks_to_be_sent_again() {
-    let id: SnapshotId = Digest::of(b"manifest");
+    let id: SnapshotId = ratoon_snapshot::Digest::of(b"manifest");
     let begin = || {
         let mut resent = Resent::default();
         resent.arrives(ONE, id, (0, 0), 0, 100).unwrap();
@@ -271,10 +271,10 @@ fn a_disconnect_permits_only_incomplete_chunks_to_be_sent_again() {
 
 fn status(state: TransferState) -> TransferStatus {
     TransferStatus {
-        snapshot: Digest::of(b"manifest"),
+        snapshot: ratoon_snapshot::Digest::of(b"manifest"),
         index: 8,
-        receiver: ONE,
-        source: TWO,
+        receiver: ONE.0,
+        source: TWO.0,
         state,
         total_bytes: 1,
         done_bytes: 0,
@@ -346,19 +346,19 @@ fn a_pin_that_is_released_too_early_is_detected() {
 
 #[test]
 fn a_request_to_a_source_that_did_not_offer_the_snapshot_is_detected() {
-    let source = |node| SnapshotSource { node, bulk_address: String::new() };
+    let source = |node| SnapshotSource { node, address: String::new() };
     let reference = |id, node| SnapshotReference {
-        id: Digest([id; 32]),
-        cluster: ratoon_core::types::ClusterId([7; 16]),
+        id: ratoon_snapshot::Digest([id; 32]),
+        cluster: ratoon_core::manifest::cluster_id(ratoon_core::types::ClusterId([7; 16])),
         total_bytes: 1,
         parts: 1,
         manifest_bytes: 1,
         sources: vec![source(node)],
     };
     let mut offered = Offered::default();
-    offered.offers(ONE, &reference(1, TWO));
-    offered.offers(ONE, &reference(2, NodeId(3)));
-    let manifest = |id| PullRequest::Manifest { snapshot: Digest([id; 32]) };
+    offered.offers(ONE, &reference(1, TWO.0));
+    offered.offers(ONE, &reference(2, 3));
+    let manifest = |id| PullRequest::Manifest { snapshot: ratoon_snapshot::Digest([id; 32]) };
     offered.asks(ONE, TWO, &manifest(1)).unwrap();
     offered.asks(ONE, NodeId(3), &manifest(1)).unwrap_err();
     offered.asks(ONE, TWO, &manifest(2)).unwrap_err();

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::checks::DIGEST_EVERY;
-use crate::cluster::workers::OPERATIONS_MAX;
-use crate::cluster::workers::Workers;
+use crate::cluster::workers::{OPERATIONS_MAX, Workers};
 use anyhow::{Context, Result, anyhow, ensure};
 use ratoon_core::integrity::{OpenedState, open_state};
 use ratoon_core::raft::{Config, Core, HardState, LogStart, LogStore};
@@ -14,15 +13,15 @@ use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, CommitClock, Dispatcher, LogWriter, MembershipWatch,
     SeedKeeper, Snapshots, Task,
 };
-use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore, PinPolicy};
 use ratoon_core::state::{self, Genesis, State};
 use ratoon_core::storage::Generations;
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
-use ratoon_core::transfer::{RateLimit, Sender, receiver, sender};
 use ratoon_core::types::{Addresses, Committed, Node, NodeId, NodeKey, Register};
+use ratoon_snapshot::proto::{RateLimit, Sender, receiver, sender};
+use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore, PinPolicy};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -284,7 +283,7 @@ impl Cluster {
             unwritten_bytes_max: settings.unwritten_bytes_max,
             run_bytes_min: settings.run_bytes,
             run_bytes_max: settings.run_bytes,
-            ..receiver::ReceiverOptions::new(node, self.id, seed)
+            ..ratoon_core::manifest::receiver_options(node, self.id, seed)
         };
         let last = self.machine(node).disk.staging.last.clone();
         let source = sender::SenderOptions {

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use ratoon_core::limits::{BULK_PIECE_BYTES_MAX, RAFT_QUEUE_MAX};
-use ratoon_core::snapshots::SnapshotStore;
 use ratoon_core::storage::Generations;
 use ratoon_core::storage::Storage;
 use ratoon_core::types::NodeId;
+use ratoon_snapshot::store::SnapshotStore;
 
 use super::Cluster;
 use crate::checks::bounds::{self, Resource, Usage};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use anyhow::Result;
 use bytes::Bytes;
 use ratoon_core::limits::BULK_IDLE_TIMEOUT_MS;
-use ratoon_core::transfer::{receiver, sender};
-use ratoon_core::types::{ByteRange, ChunkHeader, NodeId, PullRequest, PullResponse, SnapshotId};
+use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_snapshot::proto::{ByteRange, ChunkHeader, PullRequest, PullResponse, receiver, sender};
 
 use super::network::Channel;
 use super::{Cluster, Event};
@@ -259,7 +259,10 @@ impl Cluster {
         let is_back = before.is_some_and(|(known, before)| known == source && before != life);
         self.figures.sources_back += u64::from(is_back);
         self.push(KEEP_ALIVE_US, Event::Link(name, LinkEvent::KeepAlive));
-        self.handle_sender(source, sender::Input::Connected { connection: name, receiver })?;
+        self.handle_sender(
+            source,
+            sender::Input::Connected { connection: name, receiver: receiver.0 },
+        )?;
         match attempt {
             Some(attempt) => self.handle_receiver(receiver, receiver::Input::Connected { attempt }),
             None => Ok(()),

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::{Context, Result};
-use ratoon_core::transfer::receiver::{
+use ratoon_core::types::{NodeId, Now, SnapshotId};
+use ratoon_snapshot::proto::receiver::{
     DiskOperation, DiskResult, Event, HelpRequest, Input, Output, Receiver, ReceiverOptions,
 };
-use ratoon_core::transfer::staging::DiskQueue;
-use ratoon_core::types::{NodeId, Now, SnapshotId, SnapshotOffer, TransferState, TransferStatus};
+use ratoon_snapshot::proto::staging::DiskQueue;
+use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
 
 use super::Cluster;
 use super::machine::MachineEvent;
@@ -107,7 +108,9 @@ impl Cluster {
                 text
             });
             match output {
-                Output::Connect { attempt, source } => self.connect(node, attempt, source.node),
+                Output::Connect { attempt, source } => {
+                    self.connect(node, attempt, NodeId(source.node))
+                }
                 Output::Disconnect { attempt } => self.disconnect(node, attempt),
                 Output::Request { attempt, request, body } => {
                     self.request(node, attempt, request, body)?;
@@ -115,7 +118,11 @@ impl Cluster {
                 Output::AskHelper { helper, request, body } => {
                     // Some helpers are very slow.
                     let delay = self.random.magnitude(1_000, 60_000_000);
-                    self.machine_mut(node).alive().bulk.asked.insert(request, (helper, body));
+                    self.machine_mut(node)
+                        .alive()
+                        .bulk
+                        .asked
+                        .insert(request, (NodeId(helper), body));
                     self.push_machine(node, delay, MachineEvent::Helped(request));
                 }
                 Output::Abandon { request } => {
@@ -213,8 +220,8 @@ impl Cluster {
                 .extend(source.filter(|it| self.machines.contains_key(it)).map(|it| (*node, it)));
             let Some(status) = process.bulk.receiver.status(machine.now(now_us)) else { continue };
             let ended = status.state.is_final() || status.state == TransferState::Durable;
-            if !ended && self.machines.contains_key(&status.source) {
-                running.push((*node, status.source));
+            if !ended && self.machines.contains_key(&NodeId(status.source)) {
+                running.push((*node, NodeId(status.source)));
             }
         }
         running

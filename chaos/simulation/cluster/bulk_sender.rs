@@ -5,9 +5,11 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::Bytes;
 use ratoon_core::raft;
-use ratoon_core::snapshots::SnapshotStore;
-use ratoon_core::transfer::sender::{Input, OpenFailure, OpenSnapshot, Output, Sender, cut_frame};
-use ratoon_core::types::{ByteRange, ChunkHeader, Digest, NodeId, SnapshotId};
+use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_snapshot::Digest;
+use ratoon_snapshot::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, Sender, cut_frame};
+use ratoon_snapshot::proto::{ByteRange, ChunkHeader};
+use ratoon_snapshot::store::SnapshotStore;
 
 use super::Cluster;
 use super::bulk_link::Piece;

@@ -4,7 +4,8 @@ use anyhow::Result;
 use ratoon_core::host::FileOptions;
 use ratoon_core::raft::{ClientRequest, Input};
 use ratoon_core::storage::Storage;
-use ratoon_core::types::{NodeId, Role, SnapshotId, SnapshotOffer};
+use ratoon_core::types::{NodeId, Role, SnapshotId};
+use ratoon_snapshot::SnapshotOffer;
 
 use super::calls::Origin;
 use super::staging::StagedChunk;

@@ -10,8 +10,8 @@ use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_core::replica::timing::scrub_call_ms_max;
 use ratoon_core::replica::{ApplyOutput, calls};
-use ratoon_core::transfer::receiver;
 use ratoon_core::types::{self, Code, Failure, Index, NodeId, Role};
+use ratoon_snapshot::proto::receiver;
 
 use super::calls::Origin;
 use super::machine::CallFor;

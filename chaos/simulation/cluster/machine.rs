@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use ratoon_core::admin::{CertificateCache, Issued};
 use ratoon_core::integrity::ScrubAnswer;
-use ratoon_core::manifest::Manifest;
 use ratoon_core::raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_core::replica::calls::{Forwarding, Known};
 use ratoon_core::replica::{
     AddressBook, CommitClock, Dialler, Dispatcher, Live, MembershipWatch, PeerChannels, SeedKeeper,
     Snapshots, Task,
 };
-use ratoon_core::snapshots::{DigestCache, MemorySnapshotStore};
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
-use ratoon_core::transfer::staging::DiskQueue;
 use ratoon_core::types::{Index, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
+use ratoon_snapshot::manifest::Manifest;
+use ratoon_snapshot::proto::staging::DiskQueue;
+use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;

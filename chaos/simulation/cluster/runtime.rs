@@ -12,10 +12,9 @@ use ratoon_core::state::read;
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
-use ratoon_core::transfer::receiver;
-use ratoon_core::types::{
-    Code, Failure, Index, Moment, Node, NodeId, Payload, Role, SnapshotId, SnapshotOffer,
-};
+use ratoon_core::types::{Code, Failure, Index, Moment, Node, NodeId, Payload, Role, SnapshotId};
+use ratoon_snapshot::SnapshotOffer;
+use ratoon_snapshot::proto::receiver;
 
 use super::calls::Origin;
 use super::clients::{Response, collection};

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::codec::manifest::encode_manifest;
 use ratoon_core::kv::{Family, View};
-use ratoon_core::manifest::{Manifest, Part};
 use ratoon_core::raft::{ClientRequest, Input, LogStore};
-use ratoon_core::snapshots::{DigestCache, FileIdentity, SnapshotStore, Sums, sum_bytes};
 use ratoon_core::state::{State, content_digest};
 use ratoon_core::storage::Storage;
 use ratoon_core::types::{Digest, NodeId, Role};
+use ratoon_snapshot::manifest::{Manifest, Part, encode_manifest};
+use ratoon_snapshot::store::{DigestCache, FileIdentity, SnapshotStore, Sums, sum_bytes};
 
 use super::Cluster;
 use super::machine::{MachineEvent, Stored};
@@ -72,10 +71,10 @@ impl Cluster {
         let described =
             described.map(|(at, part)| describe(at, part, generation, chunk_bytes, digests));
         let manifest = Manifest {
-            cluster,
+            cluster: ratoon_core::manifest::cluster_id(cluster),
             index: state.applied(),
             term: state.applied_term(),
-            conf_state: state.conf_state().clone(),
+            metadata: ratoon_core::manifest::metadata(state.conf_state()),
             chunk_bytes,
             parts: described.collect(),
             created_unix_ms: now.unix_ms,

@@ -8,11 +8,15 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::manifest::{self, Manifest};
-use ratoon_core::snapshots::{Sums, sum_bytes};
-use ratoon_core::transfer::receiver::{DiskOperation, DiskResult, Finding, Origin, StagedSnapshot};
-use ratoon_core::transfer::staging::{StagedFiles, check_part, inspect_part};
-use ratoon_core::types::{Digest, NodeId, PullRecord, SnapshotId, TransferState, TransferStatus};
+use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_snapshot::manifest::{self, Manifest};
+use ratoon_snapshot::proto::PullRecord;
+use ratoon_snapshot::proto::receiver::{
+    DiskOperation, DiskResult, Finding, Origin, StagedSnapshot,
+};
+use ratoon_snapshot::proto::staging::{StagedFiles, check_part, inspect_part};
+use ratoon_snapshot::store::{Sums, sum_bytes};
+use ratoon_snapshot::{Digest, TransferState, TransferStatus};
 
 use super::Cluster;
 use super::machine::{Disk, Stored};

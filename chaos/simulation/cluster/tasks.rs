@@ -10,8 +10,8 @@ use ratoon_core::storage::Generations;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::transfer::receiver::Input as ReceiverInput;
 use ratoon_core::types::{Index, NodeId, SnapshotId};
+use ratoon_snapshot::proto::receiver::Input as ReceiverInput;
 
 use super::Cluster;
 use super::machine::{Disk, MachineEvent};

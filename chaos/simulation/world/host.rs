@@ -22,13 +22,13 @@ use ratoon_core::ranges;
 use ratoon_core::recovery;
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
-use ratoon_core::snapshots::{MemorySnapshotStore, SnapshotStore};
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_core::storage::{
     Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError,
 };
-use ratoon_core::transfer::receiver;
 use ratoon_core::types::{Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
+use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot::store::{MemorySnapshotStore, SnapshotStore};
 use slog::Logger;
 
 use super::objects::{FaultyObjects, Location};

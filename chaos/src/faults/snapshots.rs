@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::types::SnapshotId;
+use ratoon_client::SnapshotId;
 use ratoon_harness::files::{files_ending, flip_bit};
 
 use super::test_cluster::{TIMEOUT, TestCluster, start_with_failpoint, wait_for_crash};

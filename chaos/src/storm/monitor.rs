@@ -11,9 +11,9 @@ use std::time::Duration;
 use ratoon_client::Client;
 use ratoon_core::proto::v1;
 use ratoon_core::replica::Method;
-use ratoon_core::types::TransferState;
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::measure::{memory, shown};
+use ratoon_snapshot::TransferState;
 use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use ratoon_core::proto::v1;
-use ratoon_core::types::TransferState;
 use ratoon_harness::POLL_INTERVAL;
+use ratoon_snapshot::TransferState;
 
 use super::cluster::{ANSWER_TIMEOUT, ChaosCluster};
 use super::monitor::Transfer;

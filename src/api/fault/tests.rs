@@ -61,15 +61,17 @@ fn an_impossible_plan_is_refused_with_a_hint() {
 #[test]
 fn every_point_is_used_and_fails_only_where_it_can() {
     let source = source_outside(Path::new(".."));
+    let library = source_outside(Path::new("../snapshot"));
     for point in Point::ALL {
         let name = point.name();
         let variant = point.variant();
         let mentioned = |call: &str| {
             let text = format!("{call}Point::{variant}");
-            source.match_indices(&text).any(|(at, _)| {
+            let by_variant = source.match_indices(&text).any(|(at, _)| {
                 let next = source[at + text.len()..].chars().next();
                 !next.is_some_and(|c| c.is_alphanumeric())
-            })
+            });
+            by_variant || library.contains(&format!("{call}at!(\"{name}\""))
         };
         assert!(mentioned(""), "{name} is not used");
         if point.can_fail() {
@@ -83,6 +85,19 @@ fn every_point_is_used_and_fails_only_where_it_can() {
                 "{name} is declared without can_fail, but its caller can fail"
             );
         }
+    }
+}
+
+/// The library depends on nothing of ours, so it passes its points by name.
+#[test]
+fn every_point_of_the_snapshot_library_is_listed() {
+    let library = source_outside(Path::new("../snapshot"));
+    // The prefixes keep `format!` out.
+    let calls = ["(at!(\"", " at!(\""].into_iter().flat_map(|start| library.split(start).skip(1));
+    let names: Vec<&str> = calls.filter_map(|call| call.split('"').next()).collect();
+    assert!(names.len() > 20, "{names:?}");
+    for name in names {
+        assert!(Point::ALL.iter().any(|point| point.name() == name), "{name}");
     }
 }
 

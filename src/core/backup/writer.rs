@@ -25,6 +25,8 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_snapshot::manifest::Part;
+use ratoon_snapshot::store::PartReader;
 
 use super::BackupError;
 use super::packs::{Difference, StoredPacks};
@@ -33,22 +35,19 @@ use super::store::{
 };
 use super::timeline::{Point, Timeline, restore_points};
 use super::uploader::Uploader;
-use crate::fault;
 use crate::files::PackId;
 use crate::host::{Host, Route};
 use crate::kv::View;
 use crate::limits::MIB;
-use crate::manifest::Part;
 use crate::objects::{Listing, PutMode};
 use crate::proto::internal::v1::{
     BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
 };
 use crate::proto::v1::Backup;
 use crate::raft::{Answer, ClientRequest, logged_entry};
-use crate::recovery;
-use crate::snapshots::PartReader;
 use crate::state::{backups, files, read};
 use crate::types::{Code, Failure, FeatureLevel, Index};
+use crate::{fault, recovery};
 
 /// The parts of a snapshot are cut into objects of this many chunks.
 const PIECE_CHUNKS: usize = 8;

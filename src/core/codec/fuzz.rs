@@ -2,34 +2,41 @@
 #![allow(clippy::unwrap_used)]
 
 mod rows;
+mod transfers;
 
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use ratoon_snapshot::manifest::{Manifest, Part, decode_manifest, encode_manifest};
+use ratoon_snapshot::proto::record::*;
+use ratoon_snapshot::proto::wire::{
+    CHUNK_HEADER_BYTES, decode_chunk_header, decode_pull_response, encode_chunk_header,
+    encode_pull_request, encode_pull_response,
+};
+use ratoon_snapshot::proto::{
+    ByteRange, ChunkHeader, ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord,
+    PullRequest, PullResponse, RefusalReason,
+};
+use ratoon_snapshot::store::digest_file::*;
+use ratoon_snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
 
 use super::bulk::*;
-use super::digest_cache::*;
-use super::manifest::*;
 use super::peer::*;
-use super::pull_record::*;
 use super::*;
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::log::{HardState, InstallPlan, LogStart};
-use crate::manifest::{Manifest, Part};
+use crate::manifest::{decode_reference, metadata};
 use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
 use crate::types::{
-    Action, Addresses, ByteRange, ChunkHeader, ChunkSet, CloneCollection, ClusterId,
-    CollectionName, Command, Condition, ConfState, CopyBelow, CreateTag, DeleteRange, Dependants,
-    Digest, Expiry, Grants, IncompletePart, Moment, Name, NodeId, OpenLease, PartialChunk,
-    PullCounters, PullRecord, PullRequest, PullResponse, Purge, RefusalReason, Reply, Request,
-    SessionSequence, SettingsChange, SnapshotReference, SnapshotSource, TokenId, TransferState,
-    TransferStatus, Write, WriteBatch,
+    Action, Addresses, CloneCollection, CollectionName, Command, Condition, ConfState, CopyBelow,
+    CreateTag, DeleteRange, Dependants, Expiry, Grants, Moment, Name, NodeId, OpenLease, Purge,
+    Reply, Request, SessionSequence, SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };
 use ratoon_fuzz::{Target, Verdict, bounded, canonical, round_trips};
 
-fn id() -> Digest {
-    Digest::of(b"manifest")
+fn id() -> SnapshotId {
+    SnapshotId::of(b"manifest")
 }
 
 #[test]
@@ -96,14 +103,14 @@ fn manifest() -> Manifest {
     let part = |name: &str, bytes: u64| Part {
         name: name.to_owned(),
         bytes,
-        digest: Digest::of(if bytes == 0 { b"" } else { name.as_bytes() }),
+        digest: ratoon_snapshot::Digest::of(if bytes == 0 { b"" } else { name.as_bytes() }),
         chunk_crc32c: (0..bytes.div_ceil(chunk) as u32).collect(),
     };
     Manifest {
-        cluster: ClusterId([7; 16]),
+        cluster: ratoon_snapshot::ClusterId([7; 16]),
         index: 42,
         term: 3,
-        conf_state: conf_state(),
+        metadata: metadata(&conf_state()),
         chunk_bytes: CHUNK_BYTES_MIN,
         parts: vec![
             part("000012.sst", 3 * chunk + 5),
@@ -117,8 +124,8 @@ fn manifest() -> Manifest {
 #[test]
 fn manifests() {
     let mut joint = manifest();
-    joint.conf_state.voters_outgoing = vec![4];
-    joint.conf_state.auto_leave = true;
+    joint.metadata =
+        metadata(&ConfState { voters_outgoing: vec![4], auto_leave: true, ..conf_state() });
     joint.parts.drain(1..);
     let (name, plain) = encode_manifest(&manifest()).unwrap();
     let examples =
@@ -126,7 +133,10 @@ fn manifests() {
     Target::new("manifest", examples).run(|input| {
         // Only the unmodified manifest matches its id.
         assert!(decode_manifest(name, input).is_err() || *input == *plain);
-        let decode = |bytes: &[u8]| decode_manifest(Digest::of(bytes), bytes);
+        let decode = |bytes: &[u8]| {
+            let manifest = decode_manifest(SnapshotId::of(bytes), bytes)?;
+            crate::manifest::check(&manifest).map(|()| manifest)
+        };
         let verdict = round_trips(input, decode, |it| encode_manifest(it).unwrap().1);
         if let Ok(manifest) = decode(input) {
             manifest.validate().unwrap();
@@ -142,11 +152,10 @@ fn manifests() {
 }
 
 fn reference() -> SnapshotReference {
-    let source =
-        |node| SnapshotSource { node: NodeId(node), bulk_address: format!("n{node}:7401") };
+    let source = |node| SnapshotSource { node, address: format!("n{node}:7401") };
     SnapshotReference {
         id: id(),
-        cluster: ClusterId([7; 16]),
+        cluster: ratoon_snapshot::ClusterId([7; 16]),
         total_bytes: 10 << 30,
         parts: 170,
         manifest_bytes: 60_000,
@@ -156,9 +165,9 @@ fn reference() -> SnapshotReference {
 
 #[test]
 fn snapshot_references() {
-    let examples = vec![("two-sources", encode_reference(&reference()).unwrap().to_vec())];
+    let examples = vec![("two-sources", reference().encode().unwrap().to_vec())];
     Target::new("snapshot-reference", examples)
-        .run(|input| round_trips(input, decode_reference, |it| encode_reference(it).unwrap()));
+        .run(|input| round_trips(input, decode_reference, |it| it.encode().unwrap()));
 }
 
 #[test]
@@ -550,8 +559,8 @@ fn statuses_of_pulls() {
     let status = |state| TransferStatus {
         snapshot: id(),
         index: 2,
-        receiver: NodeId(3),
-        source: NodeId(4),
+        receiver: 3,
+        source: 4,
         state,
         total_bytes: 5,
         done_bytes: 6,

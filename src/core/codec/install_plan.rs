@@ -2,7 +2,6 @@
 
 use super::frame::{self, FrameError};
 use crate::log::{HardState, InstallPlan, LogStart};
-use crate::types::Digest;
 
 const VERSION: u8 = 1;
 const NAME: &[u8] = b"install plan";
@@ -26,7 +25,7 @@ pub fn decode_install_plan(bytes: &[u8]) -> Result<InstallPlan, FrameError> {
         *bytes = integer.to_le_bytes();
     }
     Ok(InstallPlan {
-        id: Digest(id),
+        id: ratoon_snapshot::Digest(id),
         start: LogStart { index: start_index, term: start_term },
         hard_state: HardState { term, vote, commit },
         generation,
@@ -42,7 +41,7 @@ mod tests {
 
     fn example() -> InstallPlan {
         InstallPlan {
-            id: Digest([7; 32]),
+            id: ratoon_snapshot::Digest([7; 32]),
             start: LogStart { index: 1000, term: 3 },
             hard_state: HardState { term: 4, vote: 2, commit: 1000 },
             generation: 5,

@@ -2,16 +2,13 @@
 //! node. Decoding never trusts lengths and never panics.
 
 pub mod bulk;
-pub mod digest_cache;
 mod entry;
 pub mod frame;
 mod install_plan;
 pub mod keys;
 pub mod local;
-pub mod manifest;
 mod outcome;
 pub mod peer;
-pub mod pull_record;
 pub mod stored;
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use ratoon_snapshot::store::SnapshotStore;
+
 use crate::kv::{KvError, View};
 use crate::log::LogStore;
 use crate::proto::internal::v1::Damage;
-use crate::snapshots::SnapshotStore;
 use crate::storage::{RangeStaging, StagedState, StorageError};
 use crate::types::Failure;
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use ratoon_snapshot::proto::receiver;
 use slog::Logger;
 
 pub use disk::{Disk, LostFile};
@@ -31,7 +32,6 @@ use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input};
 use crate::replica::{LiveState, StateView, calls};
 use crate::state::{read, require_level};
-use crate::transfer::receiver;
 use crate::types::{
     Code, Command, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Release, Reply,
     Request,

@@ -36,8 +36,7 @@ use crate::proto::internal::v1::{OpenedView, RowRange};
 use crate::proto::v1;
 use crate::raft::Input;
 use crate::storage::StagedState;
-use crate::types::REPAIR_COMPLETED;
-use crate::types::{Code, Command, Digest, Failure, Index, NodeId, ScrubCommand};
+use crate::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
 const POLL_MS: u64 = 250;
 const INSTALL_POLL_MS: u64 = 20;
@@ -251,7 +250,10 @@ impl Running {
     async fn install(&self, index: Index, staged: Arc<dyn StagedState>) -> Result<(), Failure> {
         let host = &self.host;
         let live = host.live();
-        let meta = describe(Digest::of(format!("a repair at index {index}").as_bytes()), &*staged)?;
+        let meta = describe(
+            ratoon_snapshot::Digest::of(format!("a repair at index {index}").as_bytes()),
+            &*staged,
+        )?;
         fault::point(Point::RepairStaged);
         let generation = live.generation();
         // The last reference stays here, because closing a database would stall the raft thread.

@@ -9,6 +9,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_snapshot::manifest::{Manifest, Part};
+use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
 use slog::Logger;
 
 use super::machine::Parts;
@@ -22,20 +25,17 @@ use crate::host::{
 use crate::kv::{Batch, KvError, View};
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::log::{HardState, LogStart, LogStore, LogWrite};
-use crate::manifest::{Manifest, Part};
 use crate::objects::Objects;
 use crate::proto::internal::v1::{Damage, RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
 use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input, normal_entry};
 use crate::replica::{Live, LiveState, RangeOptions};
-use crate::snapshots::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use crate::state::{Genesis, State, StepSizes, genesis, read};
 use crate::storage::memory::{MemoryState, MemoryStorage};
 use crate::storage::{
     Generations, LogStorage, RangeStaging, StagedState, StateStorage, Storage, StorageError,
 };
-use crate::transfer::receiver;
 use crate::types::{
     Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
     NodeId, Now, Payload, RegisteredClient, Release, Reply,
@@ -266,10 +266,10 @@ impl MemoryHost {
         states.push(MemoryState::from_checkpoint(&self.db.checkpoint()?));
         let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, CHUNK_BYTES_MIN);
         let manifest = Manifest {
-            cluster: state.cluster(),
+            cluster: crate::manifest::cluster_id(state.cluster()),
             index: state.applied(),
             term: state.applied_term(),
-            conf_state: state.conf_state().clone(),
+            metadata: crate::manifest::metadata(state.conf_state()),
             chunk_bytes: CHUNK_BYTES_MIN,
             parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
             created_unix_ms: self.now().unix_ms,

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
+use ratoon_snapshot::{EmbeddedSnapshot, SnapshotSource};
 use slog::Logger;
 
 use super::applying::Applying;
@@ -40,8 +41,8 @@ use super::{
 };
 use crate::codec::decode_request;
 use crate::types::{
-    Code, Command, CommitTime, ConfState, EmbeddedSnapshot, Failure, Index, Node, NodeId, Now, Pin,
-    Reply, Role, ShownDuration, SnapshotSource, Term,
+    Code, Command, CommitTime, ConfState, Failure, Index, Node, NodeId, Now, Pin, Reply, Role,
+    ShownDuration, Term,
 };
 
 pub struct Core {
@@ -77,8 +78,7 @@ impl Core {
         let hard_state = check_boot(&boot, &*store)?;
         let raft_config = raft_config(&config, boot.applied);
         let mut view = LogView::new(store.into(), hard_state, boot.conf_state.clone());
-        let source =
-            SnapshotSource { node: config.node, bulk_address: config.bulk_address.clone() };
+        let source = SnapshotSource { node: config.node.0, address: config.bulk_address.clone() };
         view.offering.source = Some((config.cluster, source));
         view.offering.offer = boot.offer;
         let raw = unless_the_log_fails(|| {

@@ -6,12 +6,12 @@
 
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use raft::{Ready, StateRole};
+use ratoon_snapshot::{EmbeddedSnapshot, SnapshotOffer};
 
 use super::context::Context;
 use super::wire::{conf_state_from_raft, conf_state_to_raft};
 use super::{HardState, InstallPlan, LogStart, Output, SnapshotMeta};
-use crate::codec;
-use crate::types::{EmbeddedSnapshot, Index, NodeId, SnapshotId, SnapshotOffer};
+use crate::types::{Index, NodeId, SnapshotId};
 
 /// Installs one snapshot at a time.
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl Install {
         heartbeat.to = message.to;
         heartbeat.term = message.term;
         cx.step(heartbeat);
-        match codec::manifest::decode_reference(&message.get_snapshot().data) {
+        match crate::manifest::decode_reference(&message.get_snapshot().data) {
             Ok(reference) => {
                 let message_bytes = message_bytes as u64;
                 let offer = SnapshotOffer { reference, index, message_bytes, embedded };

@@ -4,13 +4,14 @@
 //! The server and the simulation are such runtimes.
 
 use bytes::Bytes;
+use ratoon_snapshot::manifest::Manifest;
+use ratoon_snapshot::{EmbeddedSnapshot, SnapshotOffer};
 
 use super::{LogEntry, LogStart, LogWrite};
 use crate::log::InstallPlan;
-use crate::manifest::Manifest;
 use crate::types::{
-    Code, CommitTime, Committed, ConfState, EmbeddedSnapshot, Failure, Index, MembershipChange,
-    Name, Node, NodeId, Pin, Reply, Role, SnapshotId, SnapshotOffer, Term,
+    Code, CommitTime, Committed, ConfState, Failure, Index, MembershipChange, Name, Node, NodeId,
+    Pin, Reply, Role, SnapshotId, Term,
 };
 
 /// A client whose permissions a node has checked.
@@ -378,9 +379,10 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
+    /// The manifest must have passed `manifest::check`, as every pulled one has.
     pub fn of(id: SnapshotId, manifest: &Manifest) -> SnapshotMeta {
-        let Manifest { index, term, conf_state, .. } = manifest;
-        SnapshotMeta { id, index: *index, term: *term, conf_state: conf_state.clone() }
+        let conf_state = crate::manifest::conf_state(manifest).expect("it was checked");
+        SnapshotMeta { id, index: manifest.index, term: manifest.term, conf_state }
     }
 }
 

@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, StorageError};
+use ratoon_snapshot::{SnapshotReference, SnapshotSource};
 
 use super::wire::{conf_state_to_raft, decode_entry};
 use super::{HardState, LogEntry, LogError, LogStart, LogStore, Offer};
-use crate::codec;
 use crate::kv::StoreFault;
 use crate::limits::ENTRY_CACHE_BYTES_MAX;
-use crate::types::{ClusterId, ConfState, Index, NodeId, SnapshotReference, SnapshotSource};
+use crate::types::{ClusterId, ConfState, Index, NodeId};
 
 /// An asynchronous read of entries before the tail, requested by raft-rs.
 struct ColdRead {
@@ -385,15 +385,14 @@ impl raft::Storage for LogView {
         }
         let reference = SnapshotReference {
             id: meta.id,
-            cluster: *cluster,
+            cluster: crate::manifest::cluster_id(*cluster),
             total_bytes: offer.total_bytes,
             parts: offer.parts,
             manifest_bytes: offer.manifest_bytes,
             sources: vec![source.clone()],
         };
         let mut snapshot = Snapshot::default();
-        snapshot.data =
-            codec::manifest::encode_reference(&reference).expect("one source fits a reference");
+        snapshot.data = reference.encode().expect("one source fits a reference");
         let metadata = snapshot.mut_metadata();
         metadata.index = meta.index;
         metadata.term = meta.term;

@@ -7,6 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
+use ratoon_snapshot::TransferState;
+use ratoon_snapshot::proto::receiver;
 
 use super::Stop;
 use super::job::Running;
@@ -18,8 +20,7 @@ use crate::proto::internal::v1::SourceView;
 use crate::proto::v1::Transfer;
 use crate::raft::Input;
 use crate::state::read;
-use crate::transfer::receiver;
-use crate::types::{Code, Failure, Index, TransferState};
+use crate::types::{Code, Failure, Index};
 
 /// `Transfer::method`.
 pub(super) const METHOD: &str = "backup";

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::{Either, pending, select};
 use parking_lot::Mutex;
+use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
 use slog::{info, warn};
 
 use super::plan::Plan;
@@ -32,8 +34,7 @@ use crate::proto::v1::Transfer;
 use crate::raft::Input;
 use crate::replica::{Choice, Method};
 use crate::storage::StagedState;
-use crate::transfer::receiver;
-use crate::types::{Code, Failure, NodeId, Retry, SnapshotOffer, TransferState, TransferStatus};
+use crate::types::{Code, Failure, NodeId, Retry};
 
 const IDLE_MS: u64 = 1_000;
 /// Ranges are no better than files for a new node unless it has this many sources.
@@ -147,7 +148,7 @@ impl RangePull {
         let first_offer = host.live().transfer().notes().offer.clone()?;
         let has_several_sources = views::others(host).len() >= SEVERAL_SOURCES;
         let view = match first_offer.reference.sources.first() {
-            Some(source) if has_several_sources && is_far(host, source.node).await => {
+            Some(source) if has_several_sources && is_far(host, NodeId(source.node)).await => {
                 // Whatever keeps the members from opening a view, the files can still be pulled.
                 views::open_shared(host, SEVERAL_SOURCES).await.ok()
             }
@@ -202,7 +203,7 @@ impl RangePull {
         Transfer {
             snapshot_id: offer.reference.id.to_string(),
             receiver: self.host.id().0,
-            source: offer.reference.sources.first().map_or(0, |source| source.node.0),
+            source: offer.reference.sources.first().map_or(0, |source| source.node),
             state: TransferState::Offered.name().to_owned(),
             total_bytes: offer.reference.total_bytes,
             message_bytes: offer.message_bytes,
@@ -372,7 +373,7 @@ async fn is_far(host: &Arc<dyn Host>, node: NodeId) -> bool {
 fn knows_source_of_offer(host: &Arc<dyn Host>) -> bool {
     let offer = host.live().transfer().notes().offer.clone();
     let source = offer.and_then(|offer| Some(offer.reference.sources.first()?.node));
-    source.is_none_or(|source| host.nodes().contains(&source))
+    source.is_none_or(|source| host.nodes().contains(&NodeId(source)))
 }
 
 /// What remains is the beginning of the next pull, or is removed at the next start.

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ratoon_snapshot::TransferState;
+use ratoon_snapshot::proto::RateMeter;
 use slog::warn;
 
 use super::plan::Plan;
@@ -13,8 +15,7 @@ use crate::backup::Download;
 use crate::host::Host;
 use crate::proto::internal::v1::{RangePullRecord, SourceView};
 use crate::proto::v1::Transfer;
-use crate::transfer::RateMeter;
-use crate::types::{NodeId, TransferState};
+use crate::types::NodeId;
 
 /// A pull has stalled after this time without a received byte or a finished range.
 const STALL_MS: u64 = 3_000;

@@ -15,7 +15,10 @@ use crate::state::testing::*;
 use crate::state::{read, scrub};
 use crate::storage::StateStorage;
 use crate::storage::memory::Flip;
-use crate::transfer::receiver::{self, Event};
+use ratoon_snapshot::proto::receiver::{self, Event};
+use ratoon_snapshot::{
+    SnapshotOffer, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
+};
 
 const RECORDS: usize = 2_000;
 const VALUE_BYTES: usize = 200;
@@ -70,12 +73,12 @@ impl Return {
 
     fn offer_of(&self, source: NodeId, own_bytes: u64, total_bytes: u64) -> Method {
         let reference = SnapshotReference {
-            id: Digest::of(b"files"),
-            cluster: ClusterId([1; 16]),
+            id: ratoon_snapshot::Digest::of(b"files"),
+            cluster: ratoon_snapshot::ClusterId([1; 16]),
             total_bytes,
             parts: 1,
             manifest_bytes: 1,
-            sources: vec![SnapshotSource { node: source, bulk_address: String::new() }],
+            sources: vec![SnapshotSource { node: source.0, address: "unused".to_owned() }],
         };
         let index = read::applied(&*self.cluster.view()).unwrap();
         let offer = SnapshotOffer { reference, index, message_bytes: 0, embedded: None };
@@ -338,10 +341,10 @@ fn files_give_way_only_if_they_are_slow_and_have_just_begun_and_several_members_
         test.until_offer_is_passed_on();
         test.receiver.told_receiver.lock().clear();
         let status = TransferStatus {
-            snapshot: Digest::of(b"files"),
+            snapshot: ratoon_snapshot::Digest::of(b"files"),
             index: 1,
-            receiver: NodeId(nodes),
-            source: NodeId(1),
+            receiver: nodes,
+            source: 1,
             state: TransferState::Pulling,
             total_bytes: TOTAL,
             done_bytes,

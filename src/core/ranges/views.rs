@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use ratoon_snapshot::SnapshotOffer;
 
 use super::Stop;
 use crate::host::{Host, Route};
@@ -14,10 +15,7 @@ use crate::integrity::{self, CallKind, ScrubCall};
 use crate::proto::internal::v1::SourceView;
 use crate::raft::Answer;
 use crate::replica::calls;
-use crate::types::{
-    Code, Command, Digest, Failure, Index, NodeId, RANGE_SNAPSHOTS, Retry, SnapshotId,
-    SnapshotOffer,
-};
+use crate::types::{Code, Command, Failure, Index, NodeId, RANGE_SNAPSHOTS, Retry, SnapshotId};
 
 /// The time that a member gets to apply the entry.
 const PATIENCE_MS: u64 = 3_000;
@@ -29,7 +27,7 @@ impl SourceView {
     }
 
     pub(super) fn snapshot_id(self) -> SnapshotId {
-        Digest::of(format!("key ranges at index {}", self.index).as_bytes())
+        ratoon_snapshot::Digest::of(format!("key ranges at index {}", self.index).as_bytes())
     }
 }
 
@@ -58,7 +56,7 @@ pub async fn open_stale(host: &Arc<dyn Host>, offer: &SnapshotOffer) -> Result<S
     let source =
         offer.reference.sources.first().ok_or_else(|| unavailable("the offer has no source"))?;
     let unopened = SourceView { index: 0, stale_name: host.local_time().unix_ms.max(1) };
-    match touch(host, source.node, unopened).await? {
+    match touch(host, NodeId(source.node), unopened).await? {
         index if index >= offer.index => Ok(SourceView { index, ..unopened }),
         _ => Err(unavailable("the source has not applied the entries of its snapshot again")),
     }

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use ratoon_snapshot::SnapshotOffer;
+use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot::store::SnapshotStore;
+
 use super::calls::Forwarding;
 use super::{AddressBook, ApplyJob, LogJob, Method, RangeOptions, Snapshots, Task, frames};
 use crate::proto::internal::v1::{Envelope, envelope};
 use crate::raft::{Answer, Output, RaftStatus, RequestId};
-use crate::snapshots::SnapshotStore;
 use crate::storage::Storage;
-use crate::transfer::receiver;
-use crate::types::{Failure, Index, Node, NodeId, Now, SnapshotId, SnapshotOffer};
+use crate::types::{Failure, Index, Node, NodeId, Now, SnapshotId};
 
 /// Operations that the server and the simulation implement differently. None may wait for a disk or
 /// the network.

@@ -1,12 +1,13 @@
 //! Frames between nodes: raft messages, and reports about snapshots. They may be lost.
 
 use bytes::Bytes;
+use ratoon_snapshot::EmbeddedSnapshot;
 
 use crate::codec::DecodeError;
 use crate::health::Health;
 use crate::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
 use crate::raft::{Input, PeerReport};
-use crate::types::{Digest, Index, NodeId, SnapshotId};
+use crate::types::{Index, NodeId, SnapshotId};
 
 /// The result of a snapshot that a leader had offered.
 pub(super) fn report(index: Index, id: SnapshotId, ok: bool, reason: String) -> envelope::Body {
@@ -34,7 +35,9 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
         Some(envelope::Body::Raft(bytes)) => {
             let report =
                 PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, is_intact };
-            let embedded = frame.embedded;
+            let embedded = frame
+                .embedded
+                .map(|all| EmbeddedSnapshot { manifest: all.manifest, parts: all.parts });
             Some(Input::Message { from, bytes, report, embedded })
         }
         Some(envelope::Body::SnapshotReport(report)) => {
@@ -54,5 +57,5 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
 fn snapshot_id(bytes: &[u8]) -> Result<SnapshotId, DecodeError> {
     let bytes = <[u8; 32]>::try_from(bytes)
         .map_err(|_| DecodeError::malformed("snapshot id", "it does not have 32 bytes"))?;
-    Ok(Digest(bytes))
+    Ok(ratoon_snapshot::Digest(bytes))
 }

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use ratoon_snapshot::TransferState;
+use ratoon_snapshot::proto::{PullCounters, RateMeter};
+
 use crate::kv::View;
 use crate::proto::v1::{NodeStatus, Transfer};
 use crate::state::{StateError, files, read};
-use crate::transfer::RateMeter;
-use crate::types::{Node, NodeId, Now, Pin, PullCounters, ShownDuration, TransferState};
+use crate::types::{Node, NodeId, Now, Pin, ShownDuration};
 
 /// The packs that this node has fetched to join.
 #[derive(Debug, Default)]

@@ -1,19 +1,20 @@
 //! Reports about the pull of a snapshot to the raft core.
 
+use ratoon_snapshot::TransferStatus;
+use ratoon_snapshot::proto::receiver::Event;
+
 use crate::raft::{Input, SnapshotMeta};
-use crate::transfer::receiver::Event;
-use crate::types::TransferStatus;
 
 impl From<Event> for Input {
     fn from(event: Event) -> Input {
         let pulling = |status: &TransferStatus, wants_new_offer| {
             let TransferStatus { snapshot: id, index, source, .. } = *status;
-            Input::Pulling { id, index, source, wants_new_offer }
+            Input::Pulling { id, index, source: crate::types::NodeId(source), wants_new_offer }
         };
         match event {
             Event::Progress(status) => pulling(&status, false),
             Event::WantsNewOffer(status) => pulling(&status, true),
-            Event::Failed { id, index, reason } => Input::PullFailed { id, index, reason },
+            Event::Failed { id, index, reason, .. } => Input::PullFailed { id, index, reason },
             Event::Durable { id, manifest } => {
                 Input::SnapshotDurable(SnapshotMeta::of(id, &manifest))
             }

@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use ratoon_snapshot::store::{Retained, SnapshotStore, StoreError};
 use slog::{Logger, debug, info};
 
 use super::{Live, Prepared};
-use crate::limits::EMBEDDED_BYTES_MAX;
 use crate::proto::internal::v1::{EmbeddedSnapshot, Envelope};
 use crate::raft::{Offer, SnapshotMeta};
-use crate::snapshots::{Retained, SnapshotStore, StoreError};
 use crate::state::{StateError, load_supported};
 use crate::storage::{Generations, StateStorage, Storage, StorageError};
 use crate::types::{ClusterId, Index, NodeId, Pin, SnapshotId};
@@ -58,6 +57,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
     pub fn offer(&self, id: SnapshotId) -> Option<Offer> {
         let stored = self.store.manifest(id).ok()?;
         let manifest = &stored.manifest;
+        crate::manifest::check(manifest).ok()?;
         Some(Offer {
             meta: SnapshotMeta::of(id, manifest),
             total_bytes: manifest.total_bytes(),
@@ -68,21 +68,8 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
 
     /// Adds a stored snapshot to the frame that offers it. Fails if it is too large.
     pub fn embed(&self, id: SnapshotId, frame: &mut Envelope) -> Result<(), StoreError> {
-        let stored = self.store.manifest(id)?;
-        let bytes = stored.manifest.total_bytes() + stored.encoded.len() as u64;
-        let limit = EMBEDDED_BYTES_MAX as u64;
-        if bytes > limit {
-            return Err(StoreError::TooLarge { bytes, limit });
-        }
-        let mut parts = Vec::with_capacity(stored.manifest.parts.len());
-        for (position, part) in (0..).zip(&stored.manifest.parts) {
-            let content =
-                self.store.open_part(id, position)?.read_at(0, part.bytes as usize).map_err(
-                    |cause| StoreError::io(format!("reading part {}", part.name), cause),
-                )?;
-            parts.push(content);
-        }
-        frame.embedded = Some(EmbeddedSnapshot { manifest: stored.encoded, parts });
+        let ratoon_snapshot::EmbeddedSnapshot { manifest, parts } = self.store.embed(id)?;
+        frame.embedded = Some(EmbeddedSnapshot { manifest, parts });
         Ok(())
     }
 
@@ -101,11 +88,11 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         let mut pinned = self.pinned.lock();
         for receiver in std::mem::take(&mut *pinned) {
             if !wanted.contains_key(&receiver) {
-                self.store.unpin(receiver);
+                self.store.unpin(receiver.0);
             }
         }
         for (receiver, id) in wanted {
-            match self.store.pin(id, receiver, now_ms) {
+            match self.store.pin(id, receiver.0, now_ms) {
                 Ok(()) => {
                     pinned.insert(receiver);
                 }
@@ -194,12 +181,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::limits::CHUNK_BYTES_MIN;
-    use crate::manifest::{Manifest, Part};
+    use crate::limits::{CHUNK_BYTES_MIN, EMBEDDED_BYTES_MAX};
     use crate::raft::{HardState, LogStart};
-    use crate::snapshots::{MemorySnapshotStore, PinPolicy, Sums, sum_bytes};
     use crate::storage::memory::MemoryStorage;
-    use crate::types::ConfState;
+    use ratoon_snapshot::manifest::{Manifest, Part};
+    use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, Sums, sum_bytes};
 
     #[test]
     fn only_a_small_snapshot_is_embedded() {
@@ -221,10 +207,10 @@ mod tests {
             let name = "000012.sst".to_owned();
             let bytes = bytes as u64;
             let manifest = Manifest {
-                cluster,
+                cluster: crate::manifest::cluster_id(cluster),
                 index: bytes,
                 term: 1,
-                conf_state: ConfState { voters: vec![1], ..ConfState::default() },
+                metadata: Bytes::new(),
                 chunk_bytes,
                 parts: vec![Part { name, bytes, digest, chunk_crc32c }],
                 created_unix_ms: 1,

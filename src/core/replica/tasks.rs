@@ -1,9 +1,10 @@
 //! Tasks of a node that may block.
 
+use ratoon_snapshot::store::SnapshotStore;
+
 use super::flushes::{flush_beyond, flush_deletions};
 use super::{Live, ReplicaError, Snapshots};
 use crate::raft::{Input, LogError, LogStore};
-use crate::snapshots::SnapshotStore;
 use crate::storage::{Generations, Storage};
 use crate::types::{Index, SnapshotId};
 

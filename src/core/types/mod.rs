@@ -1,4 +1,4 @@
-//! Types that all modules share: commands, membership, keys, pulls, and everything of `ratoon_api::types`.
+//! Types that all modules share: commands, membership, keys, and everything of `ratoon_api::types`.
 //!
 //! Plain data with its validation. `proto/` and `codec/` encode it.
 
@@ -7,13 +7,13 @@ mod command;
 mod guests;
 mod keyring;
 mod membership;
-mod pull;
 mod register;
 mod slot;
-mod snapshot;
 mod time;
 
 pub use ratoon_api::types::*;
+pub use ratoon_snapshot::SnapshotId;
+pub use ratoon_snapshot::proto::Now;
 
 pub use access::{AccessToken, Credential, Principal, RegisteredClient, S3KeyHash};
 pub use command::{
@@ -22,11 +22,6 @@ pub use command::{
 pub use guests::{GuestRights, Invitations};
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
 pub use membership::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
-pub use pull::{
-    ByteRange, ChunkHeader, ChunkSet, EmbeddedSnapshot, IncompletePart, PartialChunk, PullCounters,
-    PullRecord, PullRequest, PullResponse, RefusalReason, SnapshotOffer,
-};
 pub use register::Register;
 pub use slot::SetSlot;
-pub use snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
-pub use time::{CommitTime, Now, RunningTime};
+pub use time::{CommitTime, RunningTime};

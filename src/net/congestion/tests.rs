@@ -8,9 +8,9 @@ use quinn_proto::congestion::CubicConfig;
 use ratoon_harness::proxy::{Bottleneck, Link};
 
 use super::simulation::{Network, Outcome};
-use super::*;
 use crate::Channel;
 use ratoon_core::limits::PULL_STREAMS_DEFAULT;
+use std::sync::Arc;
 
 const SECONDS: f64 = 20.0;
 
@@ -214,38 +214,4 @@ fn three_sources_share_a_link_without_flooding_it() {
         let is_fair = outcomes.iter().all(|flow| flow.share > 0.1 && flow.queue < ms(50));
         assert!(share > 0.85 && sent < 1.2 * share && is_fair, "{outcomes:?}");
     }
-}
-
-#[test]
-fn heartbeats_alone_never_change_the_window() {
-    let began = Instant::now();
-    let mut control = Control::new(began, 1200);
-    for number in 0..1000 {
-        let sent = began + number * ms(20);
-        let round_trip = ms(1 + u64::from(number % 50));
-        let ack = Ack { sent, bytes: 100, is_app_limited: true, smoothed_round_trip: round_trip };
-        control.handle_ack(sent + round_trip, ack);
-        control.handle_end_of_acks(sent + round_trip);
-    }
-    assert_eq!(Control::window(&control), INITIAL_WINDOW_BYTES);
-}
-
-#[test]
-fn a_mark_of_ecn_lowers_the_window_without_any_loss() {
-    let window_after = |is_marked| {
-        let began = Instant::now();
-        let mut control = Control::new(began, 1200);
-        for number in 0..4 {
-            let sent = began + number * ms(50);
-            let now = began + (number + 1) * ms(50);
-            let ack = Ack { sent, bytes: 1200, is_app_limited: false, smoothed_round_trip: ms(50) };
-            (0..32).for_each(|_| control.handle_ack(now, ack));
-            if is_marked && number == 3 {
-                control.handle_mark(sent);
-            }
-            control.handle_end_of_acks(now);
-        }
-        Control::window(&control)
-    };
-    assert!(window_after(true) < 32 * 1200 && window_after(false) > 32 * 1200);
 }

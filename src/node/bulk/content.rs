@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::pool::Patience;
 use super::{Transport, TransportError};
@@ -15,9 +15,7 @@ use ratoon_core::codec::bulk::{
 use ratoon_core::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, PACK_WRITE_BYTES_MAX};
 use ratoon_core::types::{Failure, NodeId};
 use ratoon_net::{NetError, RecvStream, SendStream};
-
-/// An incomplete piece is passed on after this time, to limit what a crash loses on a slow link.
-const PIECE_WAIT: Duration = Duration::from_millis(250);
+use ratoon_snapshot::transport::fill_piece;
 
 /// What the requests to and from one node share.
 pub(super) struct Peer {
@@ -117,7 +115,8 @@ impl Transport {
             peer.note_progress();
             self.receiving.admit(content.len() - before).await;
         }
-        result
+        // Without an error of the stream, it has ended early.
+        result.map_err(|error| error.downcast().unwrap_or(NetError::Truncated { missing }))
     }
 }
 
@@ -129,30 +128,6 @@ pub(super) async fn read_response(
         ContentResponse::Failed(failure) => Err(TransportError::Answered(failure)),
         response => Ok(response),
     }
-}
-
-/// Reads until the piece has `wanted` bytes, or until it has some bytes and `PIECE_WAIT` has
-/// passed. After an error the piece contains the bytes read before it.
-pub(super) async fn fill_piece(
-    stream: &mut RecvStream,
-    piece: &mut BytesMut,
-    wanted: usize,
-) -> Result<(), NetError> {
-    let mut deadline = None;
-    while piece.len() < wanted {
-        let next = stream.read_chunk(wanted - piece.len());
-        let chunk = match deadline {
-            None => next.await?,
-            Some(deadline) => match timeout_at(deadline, next).await {
-                Ok(chunk) => chunk?,
-                Err(_) => return Ok(()),
-            },
-        };
-        let chunk = chunk.ok_or(NetError::Truncated { missing: wanted - piece.len() })?;
-        piece.extend_from_slice(&chunk);
-        deadline.get_or_insert_with(|| Instant::now() + PIECE_WAIT);
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -2,10 +2,10 @@
 
 use thiserror::Error;
 
-use ratoon_core::codec::bulk::BulkError;
 use ratoon_core::limits::BULK_NO_PROGRESS_MS;
 use ratoon_core::types::{Code, Failure, NodeId};
 use ratoon_net::NetError;
+use ratoon_snapshot::proto::wire::WireError;
 
 #[derive(Debug, Error)]
 pub enum TransportError {
@@ -23,7 +23,7 @@ pub enum TransportError {
     Stalled,
     /// Ask another node: this one breaks the protocol.
     #[error(transparent)]
-    Malformed(#[from] BulkError),
+    Malformed(#[from] WireError),
     /// The channel works, and the other node has answered with this failure.
     #[error("{0}")]
     Answered(Failure),
@@ -32,7 +32,7 @@ pub enum TransportError {
 impl TransportError {
     pub(super) fn unexpected_response() -> Self {
         let problem = "it does not fit the request".to_owned();
-        TransportError::Malformed(BulkError::Malformed { what: "response", problem })
+        TransportError::Malformed(WireError::Malformed { what: "response", problem })
     }
 
     /// The failure for a client. `address`: that of the node, if it is known.

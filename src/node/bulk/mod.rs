@@ -4,14 +4,12 @@
 //! limit in each direction. Time limits count the time without progress, never the total time. The
 //! transport does not know where content is stored: the node passes it a [`Holder`].
 
-mod clock;
 mod content;
 mod error;
-mod limiter;
 mod pool;
 mod read;
 mod serve;
-pub mod snapshot;
+mod snapshot;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -27,13 +25,13 @@ use ratoon_core::files::Partials;
 use ratoon_core::replica::{AddressBook, ChannelSample};
 use ratoon_core::types::NodeId;
 
-use clock::BulkClock;
 use content::Peer;
 pub use error::TransportError;
-use limiter::Limiter;
 use pool::Pool;
 use ratoon_net::Endpoint;
+use ratoon_snapshot::Limiter;
 pub use serve::Holder;
+use tokio::time::Instant;
 
 /// One for each node.
 pub struct Transport {
@@ -42,9 +40,9 @@ pub struct Transport {
     endpoint: Endpoint,
     addresses: Arc<AddressBook>,
     pool: Pool,
-    clock: BulkClock,
-    sending: Limiter,
-    receiving: Limiter,
+    started: Instant,
+    pub sending: Limiter,
+    pub receiving: Limiter,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     /// Those of a write belong to the node that writes, and those of a read to this node.
     partials: Mutex<Partials<NodeId>>,
@@ -61,15 +59,14 @@ impl Transport {
         addresses: Arc<AddressBook>,
         bytes_per_second: u64,
     ) -> Arc<Transport> {
-        let clock = BulkClock::new();
         Arc::new(Transport {
             node,
             pool: Pool::new(endpoint.clone()),
             endpoint,
             addresses,
-            clock,
-            sending: Limiter::new(clock, bytes_per_second),
-            receiving: Limiter::new(clock, bytes_per_second),
+            started: Instant::now(),
+            sending: Limiter::new(bytes_per_second),
+            receiving: Limiter::new(bytes_per_second),
             peers: Mutex::default(),
             partials: Mutex::default(),
             streams: AtomicU32::new(0),
@@ -82,7 +79,7 @@ impl Transport {
         self.pool.keep(&others);
         let is_in_use = |peer: &Arc<Peer>| Arc::strong_count(peer) > 1;
         self.peers.lock().retain(|node, peer| others.contains_key(node) || is_in_use(peer));
-        self.partials.lock().expire(self.clock.now().monotonic_ms);
+        self.partials.lock().expire(self.elapsed_ms());
     }
 
     /// The condition of the channel to a node at its bulk address.
@@ -99,7 +96,7 @@ impl Transport {
 
     /// 0: no limit.
     pub fn bytes_per_second(&self) -> u64 {
-        self.sending.rate_limit().bytes_per_second()
+        self.sending.bytes_per_second()
     }
 
     /// Waits until this node may send a message that cannot be cut into pieces, on another path.
@@ -110,6 +107,10 @@ impl Transport {
     pub async fn close(&self) {
         self.pool.keep(&BTreeMap::new());
         self.endpoint.close().await;
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
     }
 
     fn others(&self) -> BTreeMap<NodeId, String> {

@@ -133,9 +133,9 @@ impl Drop for Resumable<'_> {
         if bytes.is_empty() {
             return;
         }
-        let Transport { node, partials, clock, .. } = self.transport;
+        let Transport { node, partials, .. } = self.transport;
         let piece = Piece { digest: self.key, size, offset: 0, bytes: bytes.freeze() };
         // If it is refused, the next read starts at the beginning.
-        let _kept = partials.lock().add(node, piece, clock.now().monotonic_ms);
+        let _kept = partials.lock().add(node, piece, self.transport.elapsed_ms());
     }
 }

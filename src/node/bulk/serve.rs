@@ -9,7 +9,6 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::snapshot::BulkSender;
 use super::{Transport, TransportError};
 use ratoon_core::codec::bulk::{
     BulkFile, BulkRequest, ContentResponse, ReadRequest, decode_bulk_request,
@@ -18,8 +17,9 @@ use ratoon_core::codec::bulk::{
 use ratoon_core::files::PackId;
 use ratoon_core::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, CHUNKS_READ_BYTES_MAX};
 use ratoon_core::proto::internal::v1::RowsRequest;
-use ratoon_core::types::{Code, Failure};
+use ratoon_core::types::{Code, Failure, NodeId};
 use ratoon_net::{Connection, NetError, RecvStream, SendStream};
+use ratoon_snapshot::runtime::{SenderHandle, Session};
 
 /// Outlines and sums overtake the rows of ranges, so that the next calls are ready in time.
 const URGENT_RANGE_BYTES_MAX: u64 = 16 * 1024;
@@ -46,13 +46,13 @@ pub trait Holder: Send + Sync {
 #[derive(Clone)]
 struct Server {
     transport: Arc<Transport>,
-    snapshots: BulkSender,
+    snapshots: SenderHandle,
     holder: Arc<dyn Holder>,
 }
 
 impl Transport {
     /// Serves until the endpoint is closed. Dropping the future ends all requests for content.
-    pub async fn serve(self: Arc<Self>, snapshots: BulkSender, holder: Arc<dyn Holder>) {
+    pub async fn serve(self: Arc<Self>, snapshots: SenderHandle, holder: Arc<dyn Holder>) {
         let server = Server { transport: self.clone(), snapshots, holder };
         let mut connections = JoinSet::new();
         while let Some(connection) = self.endpoint.accept().await {
@@ -65,10 +65,16 @@ impl Transport {
 
 impl Server {
     async fn serve_connection(self, connection: Connection) {
+        let session = self.snapshots.session(Arc::new(connection.clone()));
         let mut streams = JoinSet::new();
         while let Ok((send, stream)) = connection.accept_bi().await {
             while streams.try_join_next().is_some() {}
-            streams.spawn(self.clone().serve_stream(connection.clone(), send, stream));
+            streams.spawn(self.clone().serve_stream(
+                connection.peer(),
+                session.clone(),
+                send,
+                stream,
+            ));
         }
         // Writes keep the bytes that have arrived before the end.
         while streams.join_next().await.is_some() {}
@@ -77,7 +83,8 @@ impl Server {
     /// An error resets the stream, which the caller sees.
     async fn serve_stream(
         self,
-        connection: Connection,
+        peer: NodeId,
+        session: Session,
         mut send: SendStream,
         mut stream: RecvStream,
     ) -> Result<(), NetError> {
@@ -90,12 +97,12 @@ impl Server {
             _ => CHUNKS_READ_BYTES_MAX,
         };
         let (response, content) = match request {
-            Ok(BulkRequest::Pull { request, accepts_zstd }) => {
-                self.snapshots.serve(connection, send, Ok(request), accepts_zstd).await;
+            Ok(BulkRequest::Pull(request)) => {
+                session.serve(Box::new(send), Ok(request)).await;
                 return Ok(());
             }
             Err(error) => {
-                self.snapshots.serve(connection, send, Err(error.to_string()), false).await;
+                session.serve(Box::new(send), Err(error)).await;
                 return Ok(());
             }
             Ok(BulkRequest::Read(request)) => unless_disk_hangs(self.read(request)).await,
@@ -103,9 +110,8 @@ impl Server {
                 unless_disk_hangs(async { follows(self.holder.read_rows(request).await, 0) }).await
             }
             Ok(BulkRequest::Write(request)) => {
-                let writer = connection.peer();
                 let streams = (&mut send, &mut stream);
-                match self.transport.receive_write(&*self.holder, writer, request, streams).await {
+                match self.transport.receive_write(&*self.holder, peer, request, streams).await {
                     Ok(response) => (response, Bytes::new()),
                     Err(TransportError::Answered(failure)) => failed(failure),
                     Err(_) => return Err(NetError::Closed),

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::snapshot::BulkSender;
 use super::{Holder, Transport};
 use ratoon_core::files::PackId;
 use ratoon_core::proto::internal::v1::RowsRequest;
@@ -22,13 +21,13 @@ use ratoon_core::replica::AddressBook;
 use ratoon_core::types::{Addresses, Digest, Failure, NodeId};
 use ratoon_net::testing::{endpoint, identity, logger};
 use ratoon_net::{Channel, Identity};
-use ratoon_storage::snapshot_store::{DiskOptions, DiskSnapshotStore};
+use ratoon_snapshot::runtime::SenderHandle;
+use ratoon_snapshot::store::{DiskOptions, DiskSnapshotStore};
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct TestNode {
     pub transport: Arc<Transport>,
-    pub sender: BulkSender,
     pub store: Arc<DiskSnapshotStore>,
     pub packs: Arc<MemoryPacks>,
     _serving: AbortOnDropHandle<()>,
@@ -46,10 +45,10 @@ impl TestNode {
         let endpoint = endpoint(Channel::Bulk, &identity(founder, node));
         let addresses = AddressBook::new(NodeId(node), Addresses::default(), &[]);
         let transport = Transport::new(NodeId(node), endpoint, addresses.into(), 0);
-        let sender = BulkSender::start(&transport, store.clone(), logger());
+        let sender = SenderHandle::start(store.clone(), transport.sending.clone(), logger());
         let packs = Arc::new(MemoryPacks::default());
-        let serving = tokio::spawn(transport.clone().serve(sender.clone(), packs.clone()));
-        TestNode { transport, sender, store, packs, _serving: AbortOnDropHandle::new(serving) }
+        let serving = tokio::spawn(transport.clone().serve(sender, packs.clone()));
+        TestNode { transport, store, packs, _serving: AbortOnDropHandle::new(serving) }
     }
 
     pub fn id(&self) -> NodeId {

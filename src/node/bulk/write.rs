@@ -203,7 +203,7 @@ impl Transport {
             let result = self.receive_piece(peer, stream, &mut bytes, size - offset).await;
             let bytes = bytes.freeze();
             let piece = Piece { digest: pack.digest, size, offset, bytes: bytes.clone() };
-            let added = self.partials.lock().add(&writer, piece, self.clock.now().monotonic_ms);
+            let added = self.partials.lock().add(&writer, piece, self.elapsed_ms());
             let Ok(complete) = added else { return Ok(None) };
             offset += bytes.len();
             if let Some(relay) = relay {

@@ -9,13 +9,13 @@ use std::io;
 
 use ratoon_core::kv::StoreFault;
 use ratoon_core::raft::Halt;
-use ratoon_core::snapshots::StoreError;
 use ratoon_core::state::StateError;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{Code, Failure};
 use ratoon_frontend::ListenError;
 use ratoon_net::NetError;
 use ratoon_node::NodeError;
+use ratoon_snapshot::store::StoreError;
 
 /// Lost or damaged data on this node.
 const REBUILD: &str = "this node's data is damaged: while the other nodes run, replace it with \

@@ -35,7 +35,9 @@ use ratoon_core::state::epochs::Tail;
 use ratoon_core::state::lost_time::LostTime;
 use ratoon_core::state::{State, StateError, files};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
-use ratoon_core::types::{ClusterId, Code, CollectionName, Digest, Failure, Index, Moment, NodeId};
+use ratoon_core::types::{
+    ClusterId, Code, CollectionName, Failure, Index, Moment, NodeId, SnapshotId,
+};
 use ratoon_net::Identity;
 use ratoon_node::create_joiner;
 use ratoon_storage::objects::{Encrypted, PackDirectory, Store};
@@ -434,7 +436,7 @@ impl<'a> BackupReader<'a> {
         let hard_state = HardState { term, vote: 0, commit: index };
         data.raise_feature_level(state.feature_level()).map_err(of_storage)?;
         // The start of the node completes the install.
-        let id = Digest::of(format!("backup at index {index}").as_bytes());
+        let id = SnapshotId::of(format!("backup at index {index}").as_bytes());
         data.begin_install(&InstallPlan { id, start, hard_state, generation })
             .map_err(of_storage)?;
         Ok(Some(index))

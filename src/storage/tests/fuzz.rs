@@ -1,5 +1,7 @@
 //! Fuzz targets for records of the raft log and the small files of the data directory.
 
+mod staging;
+
 use std::fs;
 
 use bytes::Bytes;
@@ -10,7 +12,6 @@ use ratoon_core::codec::{encode_install_plan, frame, local, stored};
 use ratoon_core::raft::{HardState, InstallPlan, LogEntry, LogStart};
 use ratoon_core::storage::Generations;
 use ratoon_core::storage::StorageError;
-use ratoon_core::types::Digest;
 use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 
 #[test]
@@ -51,7 +52,7 @@ fn files_of_the_data_directory() {
     let root = tempfile::tempdir().unwrap();
     let directory = DataDir::open(root.path()).unwrap();
     let plan = InstallPlan {
-        id: Digest([7; 32]),
+        id: ratoon_snapshot::Digest([7; 32]),
         start: LogStart { index: 1000, term: 3 },
         hard_state: HardState { term: 4, vote: 2, commit: 1000 },
         generation: 5,

@@ -8,7 +8,6 @@ use crate::{DataDir, RaftLog, StateDb};
 use ratoon_core::kv::{Batch, Family, View};
 use ratoon_core::raft::{HardState, InstallPlan, LogStart, LogStore};
 use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
-use ratoon_core::types::Digest;
 
 const OLD_HARD: HardState = HardState { term: 3, vote: 1, commit: 4 };
 const NEW_START: LogStart = LogStart { index: 100, term: 5 };
@@ -50,7 +49,12 @@ fn prepared(path: &Path) -> InstallPlan {
 
     let generation = directory.next_generation().unwrap();
     make_state(&directory.generation(generation), "new");
-    InstallPlan { id: Digest([9; 32]), start: NEW_START, hard_state: NEW_HARD, generation }
+    InstallPlan {
+        id: ratoon_snapshot::Digest([9; 32]),
+        start: NEW_START,
+        hard_state: NEW_HARD,
+        generation,
+    }
 }
 
 fn open_log(directory: &DataDir) -> RaftLog {

@@ -3,7 +3,7 @@
 use bincode::{BorrowDecode, Encode};
 
 use super::{CommitTime, LagGuard};
-use crate::types::{self, Digest, NodeId};
+use crate::types::{self, NodeId};
 
 /// How far the log has been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
@@ -204,7 +204,9 @@ impl Pin {
         types::Pin {
             receiver,
             index: self.index,
-            snapshot: self.snapshot.map(|(id, source)| (Digest(id), NodeId(source))),
+            snapshot: self
+                .snapshot
+                .map(|(id, source)| (ratoon_snapshot::Digest(id), NodeId(source))),
             renewed_ms: self.renewed_ms,
         }
     }

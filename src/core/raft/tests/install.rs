@@ -1,29 +1,26 @@
 //! Installing a snapshot on its receiver.
 
 use raft::eraftpb::{Message, MessageType};
+use ratoon_snapshot::{SnapshotReference, SnapshotSource};
 
 use super::{Tester, entry, members, message, snapshot_at};
-use crate::codec::manifest::encode_reference;
 use crate::raft::wire::conf_state_to_raft;
 use crate::raft::{Condition, Input, InstallPlan, InstalledState, Output, SnapshotMeta};
 use crate::storage::LogStorage as _;
-use crate::types::{
-    ClusterId, Code, CommitTime, Digest, NodeId, Role, SnapshotId, SnapshotReference,
-    SnapshotSource,
-};
+use crate::types::{Code, CommitTime, NodeId, Role, SnapshotId};
 
 fn offer(meta: &SnapshotMeta, term: u64) -> Message {
-    let source = SnapshotSource { node: NodeId(1), bulk_address: "node1:7002".to_owned() };
+    let source = SnapshotSource { node: 1, address: "node1:7002".to_owned() };
     let reference = SnapshotReference {
         id: meta.id,
-        cluster: ClusterId([7; 16]),
+        cluster: ratoon_snapshot::ClusterId([7; 16]),
         total_bytes: 1 << 40,
         parts: 9,
         manifest_bytes: 900,
         sources: vec![source],
     };
     let mut offer = message(MessageType::MsgSnapshot, 1, 2, term);
-    offer.mut_snapshot().data = encode_reference(&reference).unwrap();
+    offer.mut_snapshot().data = reference.encode().unwrap();
     let metadata = offer.mut_snapshot().mut_metadata();
     metadata.index = meta.index;
     metadata.term = meta.term;
@@ -217,7 +214,10 @@ fn a_snapshot_older_than_the_log_is_discarded() {
 fn the_result_of_a_snapshot_is_reported_after_a_restart() {
     // The node crashed during the install, and completed it at boot.
     let mut node = Tester::new(2);
-    node.input(Input::SnapshotDurable(SnapshotMeta { id: Digest([7; 32]), ..snapshot_at(5) }));
+    node.input(Input::SnapshotDurable(SnapshotMeta {
+        id: ratoon_snapshot::Digest([7; 32]),
+        ..snapshot_at(5)
+    }));
     assert!(node.reports().is_empty(), "it knows no leader");
     node.deliver(message(MessageType::MsgHeartbeat, 1, 2, 2));
     assert_eq!(node.reports(), [false]);

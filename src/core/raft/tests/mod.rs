@@ -35,7 +35,7 @@ use crate::codec::stored::{Applied, ClockSteps};
 use crate::storage::LogStorage as _;
 use crate::storage::memory::MemoryLog;
 use crate::types::{
-    Addresses, ClusterId, Code, Command, CommitTime, Committed, ConfState, Digest, Failure, Index,
+    Addresses, ClusterId, Code, Command, CommitTime, Committed, ConfState, Failure, Index,
     MembershipChange, Node, NodeId, Now, Payload, Pin, Reply, Role, Term,
 };
 
@@ -273,7 +273,7 @@ impl Tester {
                 let index = pin.index;
                 // A pin without a snapshot has an empty id.
                 let id = <[u8; 32]>::try_from(&pin.snapshot_id[..]).ok();
-                let snapshot = id.map(|id| (Digest(id), NodeId(pin.source)));
+                let snapshot = id.map(|id| (ratoon_snapshot::Digest(id), NodeId(pin.source)));
                 self.pins.retain(|pin| pin.receiver != receiver);
                 self.pins.push(Pin { receiver, index, snapshot, renewed_ms });
             }
@@ -424,7 +424,7 @@ fn entry(index: Index, term: Term, data: Vec<u8>) -> Entry {
 }
 
 fn snapshot_at(index: Index) -> SnapshotMeta {
-    let id = Digest::of(&index.to_be_bytes());
+    let id = ratoon_snapshot::Digest::of(&index.to_be_bytes());
     SnapshotMeta { id, index, term: 2, conf_state: members() }
 }
 

@@ -2,13 +2,14 @@
 
 use raft::eraftpb::MessageType;
 use raft::{ProgressState, Storage as _};
+use ratoon_snapshot::SnapshotSource;
 
 use super::{LEASE_MS, START, TICK_MS, Tester, message, offer_at, snapshot_at};
 use crate::limits::{BUILD_RETRY_MS, OFFER_PAUSE_MS_MAX};
 use crate::raft::log_view::LogView;
 use crate::raft::{Answer, ClientRequest, Condition, HardState, Input, Output, SnapshotMeta};
 use crate::storage::memory::MemoryLog;
-use crate::types::{ClusterId, MembershipChange, NodeId, SnapshotSource};
+use crate::types::{ClusterId, MembershipChange, NodeId};
 
 pub(super) const LEASE_TICKS: usize = (LEASE_MS / TICK_MS) as usize;
 
@@ -198,7 +199,7 @@ fn without_an_offer_snapshots_are_temporarily_unavailable() {
     let log = MemoryLog::create(START, hard_state);
     let mut view = LogView::new(std::sync::Arc::new(log), hard_state, snapshot_at(5).conf_state);
     let unavailable = Err(raft::Error::Store(raft::StorageError::SnapshotTemporarilyUnavailable));
-    let source = SnapshotSource { node: NodeId(1), bulk_address: "node1:7002".to_owned() };
+    let source = SnapshotSource { node: 1, address: "node1:7002".to_owned() };
     view.offering.source = Some((ClusterId([7; 16]), source));
     assert_eq!(view.snapshot(0, 2), unavailable, "none is built");
     view.offering.offer = Some(offer_at(9));

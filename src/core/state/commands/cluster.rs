@@ -3,8 +3,7 @@
 use bytes::Bytes;
 
 use super::{Effect, Plan, Rules, hash_from, known};
-use crate::limits::PRIORITY_MAX;
-use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX};
+use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX, PRIORITY_MAX};
 use crate::proto::internal::v1 as internal;
 use crate::proto::keyring::decode_keyring;
 use crate::proto::{DecodeError, addresses_from, node_id, v1};
@@ -130,7 +129,9 @@ pub fn set_pin(message: internal::SetPin) -> Result<Plan, DecodeError> {
     let snapshot = match (&message.snapshot_id[..], message.source) {
         ([], 0) => None,
         ([], _) => return Err(DecodeError::refused("a pin names a source but no snapshot")),
-        (id, source) => Some((Digest(hash_from("snapshot id", id)?), node_id(source)?)),
+        (id, source) => {
+            Some((ratoon_snapshot::Digest(hash_from("snapshot id", id)?), node_id(source)?))
+        }
     };
     Ok(Rules::admin().call(move |execution| execution.set_pin(receiver, index, snapshot)))
 }

@@ -1,11 +1,84 @@
-//! Runs the state machines of `ratoon_core::transfer` over the bulk transport.
+//! The bulk transport as the connector of `ratoon_snapshot`.
 
-mod disk;
-mod receiver;
-mod request;
-mod sender;
 #[cfg(test)]
 mod tests;
 
-pub use receiver::BulkReceiver;
-pub use sender::BulkSender;
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use ratoon_core::codec::bulk::BulkFile;
+use ratoon_core::types::NodeId;
+use ratoon_snapshot::SnapshotSource;
+use ratoon_snapshot::proto::ByteRange;
+use ratoon_snapshot::proto::receiver::HelpRequest;
+use ratoon_snapshot::transport::{Connection, Connector, RecvStream, Stream};
+
+use super::Transport;
+use super::content::Peer;
+use super::pool::Patience;
+
+#[async_trait]
+impl Connector for Transport {
+    async fn connect(&self, _: u64, source: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
+        let SnapshotSource { node, address } = source;
+        let node = NodeId(*node);
+        match self.pool.connect(node, address, Patience::Handshake).await {
+            Ok(connection) => Ok(Arc::new(Pooled { connection, peer: self.peer(node) })),
+            Err(error) => Err(io::Error::other(format!("UDP {address}: {error}"))),
+        }
+    }
+
+    async fn ask_helper(&self, helper: u64, chunk: HelpRequest) -> io::Result<Option<Bytes>> {
+        let HelpRequest { name, range: ByteRange { offset, bytes, .. }, crc32c, .. } = chunk;
+        let file = BulkFile::State { name, crc32c };
+        let answer = self.read(NodeId(helper), file, offset..offset + bytes, drop).await;
+        answer.map_err(|failure| io::Error::other(failure.message))
+    }
+}
+
+/// A connection that a pull shares with other requests. Those wait behind the snapshot, so its bytes
+/// must count as their progress. If the pull closes it, the pool connects again, and they resume.
+struct Pooled {
+    connection: ratoon_net::Connection,
+    peer: Arc<Peer>,
+}
+
+#[async_trait]
+impl Connection for Pooled {
+    fn peer(&self) -> u64 {
+        self.connection.peer().0
+    }
+
+    async fn open(&self) -> io::Result<Stream> {
+        let (send, stream) = self.connection.open().await?;
+        Ok((send, Box::new(Noting { stream, peer: self.peer.clone() })))
+    }
+
+    async fn accept(&self) -> io::Result<Stream> {
+        self.connection.accept().await
+    }
+
+    fn close(&self, reason: &str) {
+        self.connection.close(reason);
+    }
+
+    async fn closed(&self) -> String {
+        self.connection.closed().await.to_string()
+    }
+}
+
+struct Noting {
+    stream: Box<dyn RecvStream>,
+    peer: Arc<Peer>,
+}
+
+#[async_trait]
+impl RecvStream for Noting {
+    async fn read(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let chunk = self.stream.read(bytes_max).await?;
+        self.peer.note_progress();
+        Ok(chunk)
+    }
+}

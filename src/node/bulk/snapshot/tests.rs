@@ -13,21 +13,24 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::BulkReceiver;
 use crate::bulk::testing::{PATIENCE, TestNode, content, pack_id};
 use ratoon_core::codec::bulk::{BulkFile, BulkRequest, encode_bulk_request};
 use ratoon_core::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
+use ratoon_core::manifest::{self, is_immutable};
 use ratoon_core::proto::internal::v1::RowsRequest;
-use ratoon_core::transfer::receiver::{Event, ReceiverOptions};
-use ratoon_core::types::{
-    ByteRange, ClusterId, ConfState, NodeId, PullRequest, SnapshotId, SnapshotOffer,
-    SnapshotReference, SnapshotSource, TransferState,
-};
+use ratoon_core::types::{ClusterId, ConfState, NodeId, SnapshotId};
 use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
-use ratoon_storage::snapshot_store::{
-    BuildOptions, SnapshotStore, Staging, StagingOptions, build_manifest,
+use ratoon_snapshot::manifest::Part;
+use ratoon_snapshot::proto::receiver::{Event, Input};
+use ratoon_snapshot::proto::wire::Request;
+use ratoon_snapshot::proto::{ByteRange, PullRequest};
+use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts};
+use ratoon_snapshot::store::{BuildOptions, SnapshotStore, Staging, StagingOptions};
+use ratoon_snapshot::{
+    SnapshotOffer, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
+use ratoon_storage::checkpoint::{build_manifest, live_file};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 
@@ -53,10 +56,11 @@ impl Source {
         fs::write(directory.join("CURRENT"), b"MANIFEST-000005\n").unwrap();
         fs::write(directory.join("OPTIONS-000007"), b"").unwrap();
         let options = BuildOptions {
-            cluster: CLUSTER,
+            cluster: ratoon_core::manifest::cluster_id(CLUSTER),
             index: 40,
             term: 2,
-            conf_state: ConfState { voters: vec![1], ..Default::default() },
+            metadata: manifest::metadata(&ConfState { voters: vec![1], ..Default::default() }),
+            is_immutable,
             chunk_bytes: CHUNK_BYTES_MIN,
             generation: 1,
             created_unix_ms: 1,
@@ -69,12 +73,12 @@ impl Source {
     fn reference(&self, sources: &[(u64, &Source)]) -> SnapshotReference {
         let meta = self.node.store.metadata(self.id).unwrap();
         let source = |(node, source): &(u64, &Source)| SnapshotSource {
-            node: NodeId(*node),
-            bulk_address: source.node.address().to_string(),
+            node: *node,
+            address: source.node.address().to_string(),
         };
         SnapshotReference {
             id: meta.id,
-            cluster: CLUSTER,
+            cluster: ratoon_core::manifest::cluster_id(CLUSTER),
             total_bytes: meta.bytes,
             parts: meta.parts,
             manifest_bytes: meta.manifest_bytes,
@@ -88,7 +92,7 @@ impl Source {
 }
 
 struct Sink {
-    receiver: BulkReceiver,
+    receiver: ReceiverHandle,
     events: mpsc::Receiver<Event>,
     incoming: PathBuf,
     node: TestNode,
@@ -104,14 +108,18 @@ fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     let incoming = root.join("incoming");
     let staging = Staging::open(&incoming, options, logger()).unwrap();
     let node = TestNode::start(founder, 9, &root.join("snapshots"));
-    let mut options = ReceiverOptions::new(NodeId(9), CLUSTER, 1);
+    let mut options = manifest::receiver_options(NodeId(9), CLUSTER, 1);
     options.disk_retry_ms = 50;
-    let transport = node.transport.clone();
-    let store = node.store.clone();
     let live = root.join("live");
-    let live_directory = Arc::new(move || Some(live.clone()));
-    let (receiver, events) =
-        BulkReceiver::start(options, transport, staging, store, live_directory, logger()).unwrap();
+    let parts = ReceiverParts {
+        connector: node.transport.clone(),
+        limiter: node.transport.receiving.clone(),
+        staging,
+        store: node.store.clone(),
+        local_files: Arc::new(move |part: &Part| live_file(&live, part)),
+        logger: logger(),
+    };
+    let (receiver, events) = ReceiverHandle::start(options, parts).unwrap();
     Sink { receiver, events, incoming, node }
 }
 
@@ -122,7 +130,7 @@ fn plenty() -> Arc<AtomicU64> {
 impl Sink {
     fn offer(&self, reference: SnapshotReference) -> bool {
         let offer = SnapshotOffer { reference, index: 40, message_bytes: 300, embedded: None };
-        self.receiver.offer(offer)
+        self.receiver.send(Input::Offer(offer))
     }
 
     /// Waits until the pull is durable; returns where its parts are.
@@ -142,7 +150,7 @@ impl Sink {
     }
 
     /// Waits until the status satisfies the predicate.
-    async fn until(&self, holds: impl Fn(&ratoon_core::types::TransferStatus) -> bool) {
+    async fn until(&self, holds: impl Fn(&TransferStatus) -> bool) {
         let wait = async {
             while !self.receiver.status().is_some_and(|status| holds(&status)) {
                 sleep(Duration::from_millis(2)).await;
@@ -165,7 +173,7 @@ async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
     assert_eq!(fs::read(parts.join("OPTIONS-000007")).unwrap(), b"");
     sink.until(|status| status.state == TransferState::Durable).await;
     assert_eq!(sink.receiver.status().unwrap().resent_bytes, 0);
-    assert!(sink.receiver.installed(source.id));
+    assert!(sink.receiver.send(Input::Installed(source.id)));
     sink.until(|status| status.state == TransferState::Installed).await;
     let gone = async {
         while parts.exists() {
@@ -216,9 +224,12 @@ async fn chunks_are_compressed_only_for_a_receiver_that_accepts_it() {
         let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 500_000 }];
         let request = PullRequest::Ranges { snapshot: source.id, ranges };
         let (mut send, mut answer) = connection.open_bi().await.unwrap();
-        send.write_frame(&encode_bulk_request(&BulkRequest::Pull { request, accepts_zstd }))
-            .await
-            .unwrap();
+        send.write_frame(&encode_bulk_request(&BulkRequest::Pull(Request {
+            body: request,
+            accepts_zstd,
+        })))
+        .await
+        .unwrap();
         let mut wire_bytes = 0;
         while let Some(bytes) = answer.read_chunk(MIB).await.unwrap() {
             wire_bytes += bytes.len();
@@ -234,10 +245,10 @@ async fn a_compressed_snapshot_continues_within_a_chunk_after_a_disconnect() {
     let source = Source::with_content(&founder, 1, text(6));
     let root = TempDir::new().unwrap();
     let mut sink = start_sink(&founder, root.path(), &plenty());
-    assert!(source.node.sender.limit(MIB as u64 / 4));
+    source.node.transport.sending.set_rate(MIB as u64 / 4);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     disconnect(&sink, &source, 1).await;
-    assert!(source.node.sender.limit(0));
+    source.node.transport.sending.set_rate(0);
     let parts = sink.durable().await;
     assert!(fs::read(parts.join("000012.sst")).unwrap() == source.content);
     sink.until(|status| status.state == TransferState::Durable).await;
@@ -262,7 +273,7 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
     let root = TempDir::new().unwrap();
     let sink = start_sink(&founder, root.path(), &plenty());
     // Slow enough that the disconnects happen during the pull.
-    assert!(source.node.sender.limit(4 * MIB as u64));
+    source.node.transport.sending.set_rate(4 * MIB as u64);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     for cuts in 1..=2 {
         sink.until(|status| status.done_bytes > cuts * 4 * MIB as u64).await;
@@ -323,7 +334,7 @@ async fn damaged_staged_data_is_fetched_again_after_a_restart() {
     let source = Source::start(&founder, 1, 12 * MIB);
     let root = TempDir::new().unwrap();
     let sink = start_sink(&founder, root.path(), &plenty());
-    assert!(sink.receiver.limit(6 * MIB as u64));
+    sink.node.transport.receiving.set_rate(6 * MIB as u64);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     sink.until(|status| status.done_bytes > 4 * MIB as u64).await;
     sleep(Duration::from_millis(1_200)).await;
@@ -371,12 +382,12 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
     let source = Source::start(&founder, 1, 4 * MIB);
     let root = TempDir::new().unwrap();
     let mut sink = start_sink(&founder, root.path(), &plenty());
-    assert!(source.node.sender.limit(BULK_RATE_MIN));
+    source.node.transport.sending.set_rate(BULK_RATE_MIN);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     for cuts in 1..=CONNECTIONS_PER_IDENTITY_MAX as u64 + 2 {
         disconnect(&sink, &source, cuts).await;
     }
-    assert!(source.node.sender.limit(0));
+    source.node.transport.sending.set_rate(0);
     let parts = sink.durable().await;
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
 }

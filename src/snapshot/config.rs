@@ -1,0 +1,108 @@
+//! The settings of [`Transfers`](crate::Transfers).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use slog::{Discard, Logger, o};
+
+use crate::limits::{
+    CHUNK_BYTES_DEFAULT, DISK_RESERVE_BYTES_DEFAULT, PULL_NO_PROGRESS_MS, PULL_STREAMS_DEFAULT,
+    SOURCE_GRACE_MS,
+};
+use crate::store::PinPolicy;
+use crate::{ClusterId, Limiter, NodeId};
+
+/// How the data of a snapshot reaches its receiver.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum TransferMode {
+    /// The receiver pulls it. An offer is under 4 KiB.
+    #[default]
+    Streaming,
+    /// A snapshot of up to 4 MiB travels inside its offer. Larger ones are still pulled.
+    Embedded,
+}
+
+/// The settings of one node in one Raft group. Begin with [`Config::new`], and change its fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// This node.
+    pub node: NodeId,
+    /// Where other nodes reach this one. Their connectors get it with each offer.
+    pub address: String,
+    /// For stored snapshots and unfinished pulls. It is created, and must not be shared. It belongs
+    /// to the Raft log: if you delete that, delete this too.
+    pub directory: PathBuf,
+    /// Offers with another id are refused. Set it if groups could be mixed up.
+    pub cluster: ClusterId,
+    /// Default: streaming.
+    pub mode: TransferMode,
+    /// Whether the state machine never changes the file with this name, like an SST file. Such files
+    /// are hard-linked instead of copied, and hashed once. Default: none is.
+    pub is_immutable: fn(&str) -> bool,
+    /// The live state. Its files are not pulled if their names and contents match.
+    pub reuse_from: Option<PathBuf>,
+    /// Limits what this node sends. Default: no limit.
+    pub sending: Limiter,
+    /// Limits what this node receives. Default: no limit.
+    pub receiving: Limiter,
+    /// Default: the two newest snapshots, and those that were pulled in the last ten minutes.
+    pub retention: PinPolicy,
+    /// Disk space to leave free, bytes. Default: 256 MiB.
+    pub reserve_bytes: u64,
+    /// The unit of checksums in new snapshots, 1 to 4 MiB. Default: 1 MiB.
+    pub chunk_bytes: u32,
+    /// Parallel streams of a pull, 1 to 16. Default: 4.
+    pub streams: usize,
+    /// A silent connection is replaced after this time. Default: 15 s.
+    pub stall_timeout: Duration,
+    /// How long a pull waits for an unreachable source before it takes another offer. Default: 60 s.
+    pub source_timeout: Duration,
+    /// Default: nothing is logged.
+    pub logger: Logger,
+}
+
+impl Config {
+    /// The defaults, for a node that others reach at `address`.
+    pub fn new(node: NodeId, address: impl Into<String>, directory: impl Into<PathBuf>) -> Config {
+        Config {
+            node,
+            address: address.into(),
+            directory: directory.into(),
+            cluster: ClusterId::default(),
+            mode: TransferMode::default(),
+            is_immutable: |_| false,
+            reuse_from: None,
+            sending: Limiter::default(),
+            receiving: Limiter::default(),
+            retention: PinPolicy { pinned_bytes_max: u64::MAX, ..PinPolicy::default() },
+            reserve_bytes: DISK_RESERVE_BYTES_DEFAULT,
+            chunk_bytes: CHUNK_BYTES_DEFAULT,
+            streams: PULL_STREAMS_DEFAULT,
+            stall_timeout: Duration::from_millis(PULL_NO_PROGRESS_MS),
+            source_timeout: Duration::from_millis(SOURCE_GRACE_MS),
+            logger: Logger::root(Discard, o!()),
+        }
+    }
+
+    /// Names the first setting that is out of range.
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        use crate::limits::{
+            ADDRESS_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, PULL_STREAMS_MAX,
+        };
+        let timeouts = Duration::from_millis(100)..=Duration::from_secs(365 * 24 * 3600);
+        if !(1..=ADDRESS_BYTES_MAX).contains(&self.address.len()) {
+            Err("address must have 1 to 255 bytes")
+        } else if !(CHUNK_BYTES_MIN..=CHUNK_BYTES_MAX).contains(&self.chunk_bytes) {
+            Err("chunk_bytes must be 1 to 4 MiB")
+        } else if !(1..=PULL_STREAMS_MAX).contains(&self.streams) {
+            Err("streams must be 1 to 16")
+        } else if !timeouts.contains(&self.stall_timeout)
+            || !timeouts.contains(&self.source_timeout)
+        {
+            Err("a timeout must be between 100 ms and a year")
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! One rate limit for all bulk data of a node in one direction.
+//!
+//! Each user has a [`Throttle`]. It moves a piece, and then waits until the limit has paid for that piece
+//! and for the earlier pieces of all users. So the users take turns, and none can starve another.
+//! All users of a limit must read the same clock.
+
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::limits::{PIECE_BYTES_MAX, PIECE_BYTES_MIN};
+
+/// An unused limit saves up the bytes of this time.
+const BURST_MS: i128 = 100;
+
+/// A token bucket. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct RateLimit(Arc<Mutex<Bucket>>);
+
+#[derive(Debug, Default)]
+struct Bucket {
+    /// 0: no limit.
+    bytes_per_second: u64,
+    /// Thousandths of a byte, so that one millisecond adds `bytes_per_second`. Negative: a debt, which
+    /// lets pieces pass that are larger than the bucket.
+    tokens: i128,
+    filled_at_ms: u64,
+}
+
+/// One user of a [`RateLimit`].
+#[derive(Debug)]
+pub struct Throttle {
+    limit: RateLimit,
+    ready_ms: u64,
+}
+
+impl RateLimit {
+    /// 0: no limit.
+    pub fn new(bytes_per_second: u64) -> Self {
+        RateLimit(Arc::new(Mutex::new(Bucket { bytes_per_second, ..Bucket::default() })))
+    }
+
+    pub fn bytes_per_second(&self) -> u64 {
+        self.bucket().bytes_per_second
+    }
+
+    /// Drops the old debt: at a lower rate, it would take too long to repay.
+    pub fn set_rate(&self, now_ms: u64, bytes_per_second: u64) {
+        *self.bucket() = Bucket { bytes_per_second, tokens: 0, filled_at_ms: now_ms };
+    }
+
+    /// A reasonable size for one piece: a quarter of a second's bytes, within limits.
+    pub fn piece_bytes(&self) -> u64 {
+        match self.bytes_per_second() {
+            0 => PIECE_BYTES_MAX as u64,
+            rate => (rate / 4).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX as u64),
+        }
+    }
+
+    pub fn throttle(&self) -> Throttle {
+        Throttle { limit: self.clone(), ready_ms: 0 }
+    }
+
+    fn bucket(&self) -> MutexGuard<'_, Bucket> {
+        self.0.lock()
+    }
+}
+
+impl Bucket {
+    /// Returns when the bytes are paid for.
+    fn take(&mut self, now_ms: u64, bytes: u64) -> u64 {
+        let rate = i128::from(self.bytes_per_second);
+        if rate == 0 {
+            return now_ms;
+        }
+        let elapsed_ms = i128::from(now_ms.saturating_sub(self.filled_at_ms));
+        self.filled_at_ms = self.filled_at_ms.max(now_ms);
+        self.tokens = (self.tokens + rate * elapsed_ms).min(rate * BURST_MS);
+        self.tokens -= i128::from(bytes) * 1000;
+        let debt = (-self.tokens).max(0);
+        now_ms.saturating_add(((debt + rate - 1) / rate) as u64)
+    }
+}
+
+impl Throttle {
+    /// Changes the limit for all its users.
+    pub(super) fn set_rate(&mut self, now_ms: u64, bytes_per_second: u64) {
+        self.limit.set_rate(now_ms, bytes_per_second);
+        self.ready_ms = now_ms;
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.limit.bytes_per_second() > 0
+    }
+
+    pub(super) fn piece_bytes(&self) -> u64 {
+        self.limit.piece_bytes()
+    }
+
+    pub fn take(&mut self, now_ms: u64, bytes: u64) {
+        self.ready_ms = self.limit.bucket().take(now_ms, bytes);
+    }
+
+    /// When this user may move its next piece; None: now.
+    pub fn ready_at_ms(&self, now_ms: u64) -> Option<u64> {
+        (self.ready_ms > now_ms).then_some(self.ready_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bytes that each user moves in ten seconds, if all want as much as they can get.
+    fn moved<const USERS: usize>(limit: &RateLimit, start_ms: u64) -> [u64; USERS] {
+        let mut throttles = [(); USERS].map(|()| limit.throttle());
+        let mut moved = [0; USERS];
+        for now_ms in start_ms..start_ms + 10_000 {
+            for (throttle, moved) in throttles.iter_mut().zip(&mut moved) {
+                while throttle.ready_at_ms(now_ms).is_none() {
+                    throttle.take(now_ms, 50_000);
+                    *moved += 50_000;
+                }
+            }
+        }
+        moved
+    }
+
+    #[test]
+    fn the_limit_holds_for_the_sum_of_its_users() {
+        let [alone] = moved(&RateLimit::new(1_000_000), 0);
+        let together: u64 = moved::<3>(&RateLimit::new(1_000_000), 0).iter().sum();
+        for sum in [alone, together] {
+            assert!((10_000_000..=10_150_000).contains(&sum), "{sum}");
+        }
+    }
+
+    #[test]
+    fn a_user_that_always_asks_last_gets_an_equal_share() {
+        let [first, _, last] = moved(&RateLimit::new(1_000_000), 0);
+        assert!(first - last <= 50_000, "{first} {last}");
+    }
+
+    #[test]
+    fn an_idle_time_saves_up_only_a_small_burst() {
+        let [sum] = moved(&RateLimit::new(1_000_000), 3_600_000);
+        assert!(sum <= 10_150_000, "{sum}");
+    }
+
+    #[test]
+    fn a_new_rate_drops_the_old_debt() {
+        let limit = RateLimit::new(1_000_000);
+        limit.throttle().take(0, 250_000);
+        limit.set_rate(0, 1_000);
+        let mut throttle = limit.throttle();
+        throttle.take(0, 100);
+        assert_eq!(throttle.ready_at_ms(0), Some(100));
+    }
+
+    #[test]
+    fn no_limit_never_waits() {
+        let mut throttle = RateLimit::new(0).throttle();
+        throttle.take(0, u64::MAX);
+        assert_eq!(throttle.ready_at_ms(0), None);
+    }
+}

@@ -1,0 +1,381 @@
+//! The disk operations of a pull: planning, writes, records, verification, publication.
+//!
+//! ```text
+//! open staging ──► plan ──► write chunks ──► verify each part's digest ──► publish
+//!                               └──► sync, then replace the pull record
+//! ```
+//!
+//! The *pull record* lists the staged chunks. It is replaced only after they are synced, so it never claims
+//! more than a power loss leaves. Without a usable record, planning compares the staged bytes with the CRCs
+//! of the manifest. An operation that finds the disk full is kept and retried.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::limits::{BITMAP_BYTES_INTERVAL, BITMAP_MS_INTERVAL, PIECE_BYTES_MAX};
+use crate::proto::{ByteRange, Now, PullRecord};
+use crate::{FailureKind, TransferState};
+
+use super::chunk_tracker::{ChunkOutcome, ChunkTracker};
+use super::machine::Context;
+use super::pull::{Pull, Stop};
+use super::{DiskOperation, DiskResult, Finding, Origin, Output, PartCheck, RecordedPart};
+
+const INSPECTIONS_MAX: usize = 32;
+/// Parts that are verified concurrently, while the pull continues.
+const VERIFICATIONS_MAX: usize = 2;
+/// A pull fails after this many wrong digests of one part.
+const MISMATCHES_MAX: u8 = 3;
+
+/// Pending disk operations, and when the next ones are due.
+#[derive(Debug, Default)]
+pub(super) struct DiskWork {
+    pending: BTreeMap<u64, Purpose>,
+    /// Operations that found the disk full.
+    full: BTreeSet<u64>,
+    full_reason: String,
+    retry_due_ms: u64,
+    /// The pull record in the staging directory; None once the pull is planned.
+    record: Option<Box<PullRecord>>,
+    pub(super) next_inspect: u32,
+    persist_due_ms: Option<u64>,
+    /// A counter changed that must survive a crash.
+    pub(super) persist_soon: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    Open,
+    Inspect(u32),
+    CheckSpace,
+    Write,
+    Persist,
+    Verify(u32),
+    Finish,
+    /// The result has no effect.
+    Other,
+}
+
+impl DiskWork {
+    pub(super) fn start(
+        &mut self,
+        context: &mut Context,
+        purpose: Purpose,
+        operation: DiskOperation,
+    ) -> u64 {
+        let ticket = context.next_id();
+        self.pending.insert(ticket, purpose);
+        context.outputs.push_back(Output::Disk { ticket, operation });
+        ticket
+    }
+
+    /// Ignores the results of pending operations.
+    pub(super) fn forget_pending(&mut self, context: &mut Context) {
+        self.pending.clear();
+        let full = std::mem::take(&mut self.full).into_iter();
+        context.outputs.extend(full.map(|ticket| Output::DropDisk { ticket }));
+    }
+
+    pub(super) fn is_pending(&self, ticket: u64) -> bool {
+        self.pending.contains_key(&ticket)
+    }
+
+    fn is_busy_with(&self, purpose: Purpose) -> bool {
+        self.pending.values().any(|pending| *pending == purpose)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    pub(super) fn full_reason(&self) -> Option<&str> {
+        self.is_full().then_some(self.full_reason.as_str())
+    }
+
+    pub(super) fn next_timer_ms(&self) -> Option<u64> {
+        let persist = if self.is_busy_with(Purpose::Persist) { None } else { self.persist_due_ms };
+        let retry = self.is_full().then_some(self.retry_due_ms);
+        persist.into_iter().chain(retry).min()
+    }
+
+    pub(super) fn retry_full(&mut self, context: &mut Context, now: Now) {
+        if self.is_full() && self.retry_due_ms <= now.monotonic_ms {
+            self.retry_due_ms = now.monotonic_ms + context.options.disk_retry_ms;
+            let retries = self.full.iter().map(|ticket| Output::RetryDisk { ticket: *ticket });
+            context.outputs.extend(retries);
+        }
+    }
+}
+
+impl Pull {
+    pub(super) fn handle_disk(
+        &mut self,
+        context: &mut Context,
+        now: Now,
+        ticket: u64,
+        result: DiskResult,
+    ) -> Result<(), Stop> {
+        let Some(purpose) = self.disk.pending.get(&ticket).copied() else { return Ok(()) };
+        if let DiskResult::Full { reason } = result {
+            self.disk.full.insert(ticket);
+            self.disk.full_reason = reason;
+            self.disk.retry_due_ms = now.monotonic_ms + context.options.disk_retry_ms;
+            return Ok(());
+        }
+        self.disk.full.remove(&ticket);
+        self.disk.pending.remove(&ticket);
+        match (purpose, result) {
+            (Purpose::Other, _) | (Purpose::Persist, DiskResult::Done) => {}
+            (_, DiskResult::Failed { reason }) => {
+                // After an error, the disk may also have damaged earlier writes.
+                return Err(Stop::Failed {
+                    kind: FailureKind::Disk,
+                    reason: format!("disk: {reason}"),
+                    remove: true,
+                });
+            }
+            (Purpose::Open, DiskResult::Opened { record }) => {
+                self.handle_opened(record);
+                // A snapshot without files has nothing to inspect.
+                self.end_planning_if_inspected(context);
+            }
+            (Purpose::Inspect(part), DiskResult::Inspected(finding)) => {
+                self.source.last_progress_ms = now.monotonic_ms;
+                self.handle_inspected(context, part, finding);
+            }
+            (Purpose::CheckSpace, DiskResult::Done) => self.begin_pulling(context),
+            (Purpose::Write, DiskResult::Done) => self.tracker().handle_written(ticket),
+            (Purpose::Verify(part), DiskResult::Checked(check)) => {
+                self.handle_checked(part, &check)?;
+            }
+            (Purpose::Finish, DiskResult::Done) => {
+                self.enter(TransferState::Durable);
+                self.tracker = None;
+                self.report_durable(context);
+            }
+            (purpose, result) => unreachable!("{result:?} is no result of {purpose:?}"),
+        }
+        Ok(())
+    }
+
+    /// Starts the disk operations that have become possible.
+    pub(super) fn advance_disk(&mut self, context: &mut Context, now: Now) {
+        if self.tracker.is_none() {
+            return;
+        }
+        match self.state {
+            TransferState::Planning => self.inspect_parts(context),
+            TransferState::Pulling | TransferState::Verifying => {
+                self.stage_embedded(context);
+                self.verify_parts(context);
+                self.finish_if_complete(context);
+                self.persist_if_due(context, now);
+            }
+            _ => {}
+        }
+    }
+
+    // ---- Planning.
+
+    fn handle_opened(&mut self, record: Option<Box<PullRecord>>) {
+        let manifest = self.manifest.clone().expect("the manifest was stored");
+        // Without a record that matches the manifest, the CRCs show which chunks are staged.
+        let parts = manifest.parts.len() as u32;
+        self.disk.record = record.filter(|record| {
+            record.complete.len() == parts
+                && record.verified.len() == parts
+                && record.incomplete.iter().all(|entry| {
+                    entry.part < parts && entry.chunks.len() == manifest.chunks(entry.part)
+                })
+        });
+        self.tracker = Some(ChunkTracker::new(manifest));
+    }
+
+    fn inspect_parts(&mut self, context: &mut Context) {
+        let parts = self.tracker().manifest().parts.len() as u32;
+        let snapshot = self.offer.reference.id;
+        let disk = &mut self.disk;
+        while disk.pending.len() < INSPECTIONS_MAX && disk.next_inspect < parts {
+            let part = disk.next_inspect;
+            disk.next_inspect += 1;
+            let recorded = disk.record.as_ref().map(|record| recorded_part(record, part));
+            let recorded = recorded.unwrap_or_default();
+            let operation = DiskOperation::Inspect { snapshot, part, recorded };
+            disk.start(context, Purpose::Inspect(part), operation);
+        }
+    }
+
+    fn handle_inspected(&mut self, context: &mut Context, part: u32, finding: Finding) {
+        let (Finding::Verified(origin) | Finding::Staged { origin, .. }) = finding;
+        let before = self.staged_bytes();
+        self.tracker().handle_inspected(part, finding);
+        let bytes = self.staged_bytes() - before;
+        let counters = &mut self.progress.counters;
+        if origin != Origin::Here {
+            counters.reused += bytes;
+        }
+        if origin == Origin::OtherPartial {
+            counters.discarded = counters.discarded.saturating_sub(bytes);
+        }
+        self.end_planning_if_inspected(context);
+    }
+
+    fn end_planning_if_inspected(&mut self, context: &mut Context) {
+        if self.tracker().is_inspected() {
+            // All reusable parts of other staged snapshots are in this one now.
+            let keep = Some(self.offer.reference.id);
+            self.disk.start(context, Purpose::Other, DiskOperation::RemoveOthers { keep });
+            let bytes = self.tracker().wanted_bytes();
+            self.disk.start(context, Purpose::CheckSpace, DiskOperation::CheckSpace { bytes });
+        }
+    }
+
+    fn begin_pulling(&mut self, context: &mut Context) {
+        if self.disk.record.take().is_some() && self.staged_bytes() > 0 {
+            self.note_resumed();
+        }
+        if self.tracker().wanted_bytes() > 0 {
+            self.enter(TransferState::Pulling);
+        } else {
+            self.enter(TransferState::Verifying);
+            self.close_connection(context);
+        }
+        self.persist(context, Purpose::Persist);
+    }
+
+    /// Writes parts that came with the offer, until too many bytes wait for the disk. If a chunk
+    /// does not match the manifest, the rest of the snapshot is pulled from the source.
+    fn stage_embedded(&mut self, context: &mut Context) {
+        let unwritten_max = self.unwritten_max(context);
+        let tracker = self.tracker.as_mut().expect("a pull that receives bytes has a tracker");
+        while let Some(parts) = &self.embedded
+            && tracker.unwritten_bytes() < unwritten_max
+        {
+            // `take` rounds up to the end of the chunk.
+            let [range] = *tracker.take(1) else {
+                self.embedded = None;
+                return;
+            };
+            let piece = ByteRange { bytes: range.bytes.min(PIECE_BYTES_MAX as u64), ..range };
+            let part = piece.part;
+            let offset = piece.offset;
+            let end = piece.offset + piece.bytes;
+            let bytes = parts[part as usize].slice(offset as usize..end as usize);
+            let snapshot = self.offer.reference.id;
+            let operation = DiskOperation::Write { snapshot, part, offset, bytes: bytes.clone() };
+            let ticket = self.disk.start(context, Purpose::Write, operation);
+            self.progress.counters.received += piece.bytes;
+            self.progress.counters.resent += tracker.receive(ticket, piece, &bytes);
+            if piece != range {
+                let rest = ByteRange { part, offset: end, bytes: range.bytes - piece.bytes };
+                tracker.give_back([rest].into());
+                continue;
+            }
+            let chunk = tracker.manifest().chunk_at(offset);
+            if tracker.end_chunk(part, chunk, true) != ChunkOutcome::Good {
+                tracker.retry_chunk(part, chunk);
+                self.embedded = None;
+            }
+        }
+    }
+
+    // ---- Verification.
+
+    fn verify_parts(&mut self, context: &mut Context) {
+        let snapshot = self.offer.reference.id;
+        let is_verification = |purpose: &&Purpose| matches!(purpose, Purpose::Verify(_));
+        while self.disk.pending.values().filter(is_verification).count() < VERIFICATIONS_MAX {
+            let Some(part) = self.tracker().take_to_verify() else { return };
+            let operation = DiskOperation::Verify { snapshot, part };
+            self.disk.start(context, Purpose::Verify(part), operation);
+        }
+    }
+
+    fn handle_checked(&mut self, part: u32, check: &PartCheck) -> Result<(), Stop> {
+        let failures = self.tracker().handle_checked(part, check);
+        if failures >= MISMATCHES_MAX {
+            let name = &self.tracker().manifest().parts[part as usize].name;
+            let reason = format!("part {name} was staged {failures} times with a wrong digest");
+            return Err(Stop::Failed { kind: FailureKind::BadSource, reason, remove: true });
+        }
+        if failures > 0 && self.state == TransferState::Verifying {
+            self.enter(TransferState::Pulling);
+        }
+        Ok(())
+    }
+
+    /// Pulling ends when no byte is missing, and verifying when every digest matches.
+    fn finish_if_complete(&mut self, context: &mut Context) {
+        let has_requests = self.has_requests();
+        let tracker = self.tracker();
+        let is_staged = tracker.wanted_bytes() == 0 && tracker.unwritten_bytes() == 0;
+        let is_verified = tracker.is_verified();
+        if self.state == TransferState::Pulling && is_staged && !has_requests {
+            self.enter(TransferState::Verifying);
+            self.close_connection(context);
+        }
+        let is_busy =
+            self.disk.is_busy_with(Purpose::Finish) || self.disk.is_busy_with(Purpose::Persist);
+        if self.state == TransferState::Verifying && is_verified && !is_busy {
+            let record = Box::new(PullRecord { state: TransferState::Durable, ..self.record() });
+            let snapshot = self.offer.reference.id;
+            let operation = DiskOperation::Finish { snapshot, record };
+            self.disk.start(context, Purpose::Finish, operation);
+        }
+    }
+
+    // ---- The pull record.
+
+    fn persist_if_due(&mut self, context: &mut Context, now: Now) {
+        let tracker = self.tracker();
+        let is_dirty = tracker.is_dirty();
+        let dirty_bytes = tracker.dirty_bytes();
+        let disk = &mut self.disk;
+        if !is_dirty && !disk.persist_soon {
+            return;
+        }
+        let due_ms = *disk.persist_due_ms.get_or_insert(now.monotonic_ms + BITMAP_MS_INTERVAL);
+        let is_due =
+            disk.persist_soon || due_ms <= now.monotonic_ms || dirty_bytes >= BITMAP_BYTES_INTERVAL;
+        if is_due && !disk.is_busy_with(Purpose::Persist) && !disk.is_busy_with(Purpose::Finish) {
+            self.persist(context, Purpose::Persist);
+        }
+    }
+
+    /// Syncs all writes since the last pull record, and then replaces that record.
+    pub(super) fn persist(&mut self, context: &mut Context, purpose: Purpose) {
+        self.disk.persist_due_ms = None;
+        self.disk.persist_soon = false;
+        let record = Box::new(self.record());
+        let snapshot = record.reference.id;
+        let parts = self.tracker().take_dirty();
+        let operation = DiskOperation::Persist { snapshot, parts, record };
+        self.disk.start(context, purpose, operation);
+    }
+
+    fn record(&self) -> PullRecord {
+        let tracker = self.tracker.as_ref().expect("a pull with a record has a tracker");
+        let (complete, verified, incomplete) = tracker.staged_parts();
+        PullRecord {
+            reference: self.offer.reference.clone(),
+            index: self.offer.index,
+            message_bytes: self.offer.message_bytes,
+            counters: self.progress.counters,
+            state: self.state.clone(),
+            finished_unix_ms: self.progress.finished_unix_ms,
+            complete,
+            verified,
+            incomplete,
+            partial: tracker.partial_chunks(),
+        }
+    }
+}
+
+fn recorded_part(record: &PullRecord, part: u32) -> RecordedPart {
+    let incomplete = record.incomplete.binary_search_by_key(&part, |entry| entry.part);
+    RecordedPart {
+        verified: record.verified.contains(part),
+        complete: record.complete.contains(part),
+        chunks: incomplete.ok().map(|position| record.incomplete[position].chunks.clone()),
+        partial: record.partial.iter().filter(|entry| entry.part == part).copied().collect(),
+    }
+}

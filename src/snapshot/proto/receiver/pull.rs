@@ -1,0 +1,391 @@
+//! A single pull: state, counters and status.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::manifest::Manifest;
+use crate::proto::timing::RateMeter;
+use crate::proto::{Now, PullCounters};
+use crate::{
+    EmbeddedSnapshot, FailureKind, NodeId, SnapshotOffer, SnapshotReference, TransferState,
+    TransferStatus,
+};
+
+use super::chunk_tracker::ChunkTracker;
+use super::disk::{DiskWork, Purpose};
+use super::helpers::Helpers;
+use super::machine::Context;
+use super::requests::Requests;
+use super::source::{Connection, SourceLink};
+use super::{DiskOperation, Event, Input, may_follow};
+
+/// Interval of progress reports to the node, ms.
+const PROGRESS_MS: u64 = 1_000;
+
+#[derive(Debug)]
+pub(super) struct Pull {
+    pub(super) offer: SnapshotOffer,
+    pub(super) state: TransferState,
+    pub(super) manifest: Option<Arc<Manifest>>,
+    /// Set from the opening of the staging directory until the snapshot is durable.
+    pub(super) tracker: Option<ChunkTracker>,
+    /// Parts that came with the offer, until they are staged.
+    pub(super) embedded: Option<Vec<Bytes>>,
+    pub(super) source: SourceLink,
+    pub(super) requests: Requests,
+    pub(super) helpers: Helpers,
+    pub(super) disk: DiskWork,
+    pub(super) progress: Progress,
+}
+
+#[derive(Debug)]
+pub(super) struct Progress {
+    pub(super) counters: PullCounters,
+    pub(super) rate: RateMeter,
+    pub(super) finished_unix_ms: u64,
+    report_due_ms: u64,
+    /// Bytes received and parts inspected at the last report.
+    reported: (u64, u32),
+}
+
+/// Why a pull ends early.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// `remove`: the staged data cannot be reused.
+    Failed { kind: FailureKind, reason: String, remove: bool },
+    /// There is an offer of another snapshot, which is pulled instead.
+    Replaced,
+}
+
+impl Pull {
+    pub(super) fn new(now: Now, offer: SnapshotOffer, counters: PullCounters) -> Self {
+        Pull {
+            source: SourceLink::new(now, &offer.reference.sources),
+            offer,
+            state: TransferState::Offered,
+            manifest: None,
+            tracker: None,
+            embedded: None,
+            requests: Requests::default(),
+            helpers: Helpers::default(),
+            disk: DiskWork::default(),
+            progress: Progress {
+                counters,
+                rate: RateMeter::default(),
+                finished_unix_ms: 0,
+                report_due_ms: now.monotonic_ms + PROGRESS_MS,
+                reported: (0, 0),
+            },
+        }
+    }
+
+    pub(super) fn handle(
+        &mut self,
+        context: &mut Context,
+        now: Now,
+        input: Input,
+    ) -> Result<(), Stop> {
+        match input {
+            Input::Connected { attempt } => self.handle_connected(now, attempt),
+            Input::Disconnected { attempt, reason } => {
+                self.handle_disconnected(context, now, attempt, reason);
+            }
+            Input::Disk { ticket, result } => self.handle_disk(context, now, ticket, result)?,
+            Input::Helped { request, answer } => self.handle_helped(context, now, request, answer),
+            Input::Stepped(id) => {
+                if self.offer.reference.id == id && self.state == TransferState::Durable {
+                    self.enter(TransferState::Stepped);
+                }
+            }
+            Input::Rejected(id, reason) => {
+                if self.offer.reference.id == id {
+                    return Err(Stop::Failed { kind: FailureKind::Rejected, reason, remove: true });
+                }
+            }
+            input => self.handle_response(context, now, input)?,
+        }
+        Ok(())
+    }
+
+    /// The same snapshot was offered again, perhaps by a new leader or with other sources.
+    pub(super) fn renew_offer(&mut self, context: &mut Context, now: Now, offer: SnapshotOffer) {
+        if self.state == TransferState::Durable {
+            return self.report_durable(context);
+        }
+        // The record of the pull contains the reference, so it must stay within its limit.
+        let renewed =
+            SnapshotReference { sources: offer.reference.sources, ..self.offer.reference };
+        if renewed.encode().is_ok() {
+            self.source.renew(now, &renewed.sources);
+            self.offer.message_bytes = offer.message_bytes;
+            self.offer.reference = renewed;
+        }
+    }
+
+    /// Uses data that came with the offer. If it does not match, the snapshot is pulled from the
+    /// source.
+    pub(super) fn use_embedded(&mut self, context: &mut Context, embedded: EmbeddedSnapshot) {
+        if let Err(reason) = self.accept_manifest(context, embedded.manifest) {
+            self.source.last_error = reason;
+            return;
+        }
+        let parts = self.manifest.iter().flat_map(|manifest| &manifest.parts);
+        if parts.map(|part| part.bytes).eq(embedded.parts.iter().map(|part| part.len() as u64)) {
+            self.embedded = Some(embedded.parts);
+        }
+    }
+
+    /// Continues with data that was staged before a restart.
+    pub(super) fn resume(
+        &mut self,
+        context: &mut Context,
+        encoded: Bytes,
+        durable: bool,
+    ) -> Result<(), Stop> {
+        if !durable {
+            // A damaged manifest is requested again.
+            if let Err(reason) = self.accept_manifest(context, encoded) {
+                self.source.last_error = reason;
+            }
+            return Ok(());
+        }
+        let manifest =
+            context.decode_manifest(self.offer.reference.id, &encoded).map_err(|error| {
+                let reason = format!("its stored manifest is damaged: {error}");
+                Stop::Failed { kind: FailureKind::Disk, reason, remove: true }
+            })?;
+        self.manifest = Some(Arc::new(manifest));
+        self.enter(TransferState::Durable);
+        self.report_durable(context);
+        Ok(())
+    }
+
+    pub(super) fn report_durable(&self, context: &mut Context) {
+        let manifest = self.manifest.clone().expect("a durable snapshot has a manifest");
+        context.emit(Event::Durable { id: self.offer.reference.id, manifest });
+    }
+
+    /// Stores the manifest and opens the staging directory. Err: it is not the offered manifest.
+    pub(super) fn accept_manifest(
+        &mut self,
+        context: &mut Context,
+        encoded: Bytes,
+    ) -> Result<(), String> {
+        let reference = &self.offer.reference;
+        let id = reference.id;
+        let manifest = context.decode_manifest(id, &encoded).map_err(|error| error.to_string())?;
+        let offered = (reference.cluster, self.offer.index, reference.total_bytes);
+        let found = (manifest.cluster, manifest.index, manifest.total_bytes());
+        if offered != found || reference.parts as usize != manifest.parts.len() {
+            return Err(format!("the manifest says {found:?}, but the offer said {offered:?}"));
+        }
+        self.helpers = Helpers::of(&manifest, &context.options);
+        let manifest = Arc::new(manifest);
+        self.enter(TransferState::Planning);
+        self.manifest = Some(Arc::clone(&manifest));
+        let operation = DiskOperation::Open { snapshot: id, encoded, manifest };
+        self.disk.start(context, Purpose::Open, operation);
+        Ok(())
+    }
+
+    /// Ends the pull in a final state. Its staged data is removed, or kept because its parts may be
+    /// reused.
+    pub(super) fn end(
+        &mut self,
+        context: &mut Context,
+        now: Now,
+        state: TransferState,
+        remove: bool,
+    ) {
+        self.close_connection(context);
+        self.drop_helpers(context, now);
+        self.enter(state);
+        self.progress.finished_unix_ms = now.unix_ms;
+        self.disk.forget_pending(context);
+        if remove {
+            let snapshot = self.offer.reference.id;
+            self.disk.start(context, Purpose::Other, DiskOperation::Remove { snapshot });
+        } else if self.tracker.is_some() {
+            self.persist(context, Purpose::Other);
+        }
+    }
+
+    // ---- Time.
+
+    pub(super) fn next_timer_ms(&self, context: &Context, now: Now) -> Option<u64> {
+        let timers = [
+            Some(self.progress.report_due_ms),
+            self.disk.next_timer_ms(),
+            self.helpers.due_ms(),
+            self.source_timer_ms(context, now),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    pub(super) fn handle_timer(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
+        self.disk.retry_full(context, now);
+        if self.helpers.due_ms().is_some_and(|due_ms| due_ms <= now.monotonic_ms) {
+            self.drop_helpers(context, now);
+        }
+        self.handle_source_timer(context, now)?;
+        if self.progress.report_due_ms <= now.monotonic_ms {
+            self.progress.report_due_ms = now.monotonic_ms + PROGRESS_MS;
+            if self.is_alive(context, now) {
+                context.emit(Event::Progress(Box::new(self.status(context, now))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether to report progress. A report renews the lease and the pins, so a stalled pull must
+    /// not report, for example while its disk is full. A pull that waits for its turn at the source
+    /// or for the rate limit is not stalled.
+    fn is_alive(&mut self, context: &Context, now: Now) -> bool {
+        let done = (self.progress.counters.received, self.disk.next_inspect);
+        let has_moved = std::mem::replace(&mut self.progress.reported, done) != done;
+        // At a low rate limit, the next read may be far in the future.
+        let waits_for_rate = context.throttle.ready_at_ms(now.monotonic_ms).is_some();
+        has_moved || self.has_all_bytes() || self.source.queued_ahead.is_some() || waits_for_rate
+    }
+
+    /// See `Receiver::reads_at_ms`.
+    pub(super) fn reads_at_ms(&self, context: &Context, now: Now) -> Option<u64> {
+        let unwritten = self.tracker.as_ref().map_or(0, ChunkTracker::unwritten_bytes);
+        if context.paused || self.disk.is_full() || unwritten >= self.unwritten_max(context) {
+            return None;
+        }
+        Some(context.throttle.ready_at_ms(now.monotonic_ms).unwrap_or(now.monotonic_ms))
+    }
+
+    /// Maximum of received bytes that wait for the disk: up to half a chunk per stream. The queue
+    /// between the network and the receiver may hold the other half. A crash loses both.
+    pub(super) fn unwritten_max(&self, context: &Context) -> u64 {
+        self.manifest.as_ref().map_or(u64::MAX, |manifest| {
+            let half = u64::from(manifest.chunk_bytes) * context.options.streams as u64 / 2;
+            half.min(context.options.unwritten_bytes_max)
+        })
+    }
+
+    // ---- Status.
+
+    pub(super) fn status(&self, context: &Context, now: Now) -> TransferStatus {
+        let reference = &self.offer.reference;
+        let counters = &self.progress.counters;
+        let is_whole = matches!(
+            self.state,
+            TransferState::Durable | TransferState::Stepped | TransferState::Installed
+        );
+        TransferStatus {
+            snapshot: reference.id,
+            index: self.offer.index,
+            receiver: context.options.receiver,
+            source: self.source.node(),
+            state: self.state.clone(),
+            total_bytes: reference.total_bytes,
+            done_bytes: if is_whole { reference.total_bytes } else { self.staged_bytes() },
+            bytes_per_second: self.progress.rate.bytes_per_second(now.monotonic_ms),
+            resumed_from_bytes: counters.resumed_from,
+            resumes: counters.resumes,
+            resent_bytes: counters.resent,
+            discarded_bytes: counters.discarded,
+            reused_bytes: counters.reused,
+            received_bytes: counters.received,
+            stall_reason: self.stall_reason(context, now),
+            message_bytes: self.offer.message_bytes,
+            started_unix_ms: counters.started_unix_ms,
+            finished_unix_ms: self.progress.finished_unix_ms,
+        }
+    }
+
+    fn stall_reason(&self, context: &Context, now: Now) -> String {
+        if self.state.is_final() {
+            return String::new();
+        }
+        if let Some(reason) = self.disk.full_reason() {
+            return format!("disk full: {reason}");
+        }
+        if !self.needs_source() {
+            return String::new();
+        }
+        if context.paused {
+            return "paused".to_owned();
+        }
+        let node: NodeId = self.source.node();
+        let error = &self.source.last_error;
+        match self.source.connection {
+            Connection::Unavailable => format!("no source can serve the snapshot: {error}"),
+            Connection::Up { .. } => match self.source.queued_ahead {
+                Some(ahead) => {
+                    format!("waiting for source {node}, which serves {ahead} other receivers first")
+                }
+                None => {
+                    let silent_ms = now.monotonic_ms.saturating_sub(self.source.last_progress_ms);
+                    if silent_ms < 2_000 {
+                        return String::new();
+                    }
+                    format!("no data from source {node} for {} s", silent_ms / 1000)
+                }
+            },
+            _ if error.is_empty() => format!("connecting to source {node}"),
+            _ => format!("source {node} is unreachable: {error}"),
+        }
+    }
+
+    // ---- State.
+
+    pub(super) fn enter(&mut self, state: TransferState) {
+        let from = self.state.name();
+        let to = state.name();
+        assert!(may_follow(&self.state, &state), "{to} cannot follow {from}");
+        self.state = state;
+    }
+
+    pub(super) fn staged_bytes(&self) -> u64 {
+        self.tracker.as_ref().map_or(0, ChunkTracker::staged_bytes)
+    }
+
+    /// Missing bytes that still have to be requested.
+    fn wanted_bytes(&self) -> u64 {
+        self.tracker.as_ref().map_or(0, ChunkTracker::wanted_bytes)
+    }
+
+    /// Counts that the pull has continued after an interruption.
+    pub(super) fn note_resumed(&mut self) {
+        self.progress.counters.resumes += 1;
+        self.progress.counters.resumed_from = self.staged_bytes();
+    }
+
+    /// Whether bytes may still be missing. To save time, the pull already connects while it plans.
+    pub(super) fn needs_source(&self) -> bool {
+        match self.state {
+            TransferState::Offered | TransferState::FetchingManifest => true,
+            TransferState::Planning | TransferState::Pulling if self.embedded.is_some() => false,
+            TransferState::Planning => true,
+            TransferState::Pulling => self.has_requests() || self.wanted_bytes() > 0,
+            _ => false,
+        }
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        !self.requests.is_empty() || !self.helpers.is_idle()
+    }
+
+    pub(super) fn has_all_bytes(&self) -> bool {
+        !self.needs_source() && !self.state.is_final()
+    }
+
+    /// Whether to switch to a newer snapshot immediately. This is so if no source can serve this
+    /// snapshot. It is also so if the source is unreachable and the pull has no manifest yet.
+    pub(super) fn has_nothing_to_lose(&self) -> bool {
+        let has_begun =
+            !matches!(self.state, TransferState::Offered | TransferState::FetchingManifest);
+        let is_stuck = matches!(self.source.connection, Connection::Unavailable)
+            || (self.source.gone_since_ms.is_some() && !has_begun);
+        is_stuck && !self.has_all_bytes()
+    }
+
+    pub(super) fn tracker(&mut self) -> &mut ChunkTracker {
+        self.tracker.as_mut().expect("a pull that receives bytes has a tracker")
+    }
+}

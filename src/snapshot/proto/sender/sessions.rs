@@ -1,0 +1,116 @@
+//! Connected receivers, and the slots for those that are served.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{NodeId, SnapshotId};
+
+/// A receiver without requests for longer than this loses its slot.
+const SLOT_IDLE_MS: u64 = 3_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Sessions {
+    by_connection: BTreeMap<u64, Session>,
+    next_position: u64,
+}
+
+/// A slot is a field of its session, so that no error path can leak it.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) receiver: NodeId,
+    pub(super) streams: BTreeSet<u64>,
+    /// The last requested snapshot, which stays open between two requests.
+    pub(super) snapshot: Option<SnapshotId>,
+    pub(super) has_slot: bool,
+    /// Position in the queue; smaller is earlier.
+    waits_at: Option<u64>,
+    idle_since_ms: u64,
+    /// When the receiver last took data on any stream. On a slow link, the streams take turns, so a
+    /// single one may be silent for long.
+    pub(super) last_progress_ms: u64,
+}
+
+impl Sessions {
+    pub(super) fn open(&mut self, now_ms: u64, connection: u64, receiver: NodeId) {
+        let session = Session {
+            receiver,
+            streams: BTreeSet::new(),
+            snapshot: None,
+            has_slot: false,
+            waits_at: None,
+            idle_since_ms: now_ms,
+            last_progress_ms: now_ms,
+        };
+        self.by_connection.insert(connection, session);
+    }
+
+    pub(super) fn close(&mut self, connection: u64) -> Option<Session> {
+        self.by_connection.remove(&connection)
+    }
+
+    pub(super) fn get(&self, connection: u64) -> Option<&Session> {
+        self.by_connection.get(&connection)
+    }
+
+    pub(super) fn get_mut(&mut self, connection: u64) -> Option<&mut Session> {
+        self.by_connection.get_mut(&connection)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Session)> {
+        self.by_connection.iter().map(|(connection, session)| (*connection, session))
+    }
+
+    pub(super) fn slots_taken(&self) -> usize {
+        self.by_connection.values().filter(|session| session.has_slot).count()
+    }
+
+    /// Queues a receiver for a slot, unless it has one or is already queued.
+    pub(super) fn queue(&mut self, connection: u64) {
+        let Some(session) = self.by_connection.get_mut(&connection) else { return };
+        if !session.has_slot && session.waits_at.is_none() {
+            session.waits_at = Some(self.next_position);
+            self.next_position += 1;
+        }
+    }
+
+    /// Gives free slots to the receivers that have waited longest.
+    pub(super) fn admit(&mut self, slots: usize) {
+        while self.slots_taken() < slots {
+            let waiting = self.by_connection.values_mut().filter(|it| it.waits_at.is_some());
+            let Some(first) = waiting.min_by_key(|session| session.waits_at) else { return };
+            first.has_slot = true;
+            first.waits_at = None;
+        }
+    }
+
+    /// The number of receivers queued before this one; None if it is not queued.
+    pub(super) fn ahead(&self, connection: u64) -> Option<u32> {
+        let position = self.get(connection)?.waits_at?;
+        let waiting = self.by_connection.values().filter_map(|session| session.waits_at);
+        Some(waiting.filter(|other| *other < position).count() as u32)
+    }
+
+    /// When the next idle receiver loses its slot.
+    pub(super) fn next_timer_ms(&self) -> Option<u64> {
+        let sessions = self.by_connection.values();
+        let idle = sessions.filter(|session| session.has_slot && session.streams.is_empty());
+        idle.map(|session| session.idle_since_ms + SLOT_IDLE_MS).min()
+    }
+
+    pub(super) fn free_idle_slots(&mut self, now_ms: u64) {
+        for session in self.by_connection.values_mut() {
+            if session.streams.is_empty() && session.idle_since_ms + SLOT_IDLE_MS <= now_ms {
+                session.has_slot = false;
+            }
+        }
+    }
+}
+
+impl Session {
+    pub(super) fn end_stream(&mut self, now_ms: u64, stream: u64) {
+        self.streams.remove(&stream);
+        self.idle_since_ms = now_ms;
+        if self.streams.is_empty() {
+            self.waits_at = None;
+        }
+    }
+}

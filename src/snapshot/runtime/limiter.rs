@@ -1,0 +1,131 @@
+//! Lets tasks wait for the rate limit of one direction. `crate::proto::RateLimit` decides.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep_until;
+
+use super::clock::Clock;
+use crate::limits::RATE_MIN;
+use crate::proto::{RateLimit, Throttle};
+
+/// A rate limit for one direction. All transfers that get a clone of it share it, and take turns.
+///
+/// The default has no limit.
+///
+/// ```
+/// use ratoon_snapshot::{Config, Limiter};
+///
+/// let uplink = Limiter::new(20_000_000);
+/// for group in 1..=3 {
+///     let mut config = Config::new(1, "10.0.0.1:7000", format!("/var/lib/app/{group}"));
+///     config.sending = uplink.clone();
+/// }
+/// uplink.set_rate(5_000_000); // takes effect at once, for all three
+/// ```
+#[derive(Clone, Debug)]
+pub struct Limiter(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    clock: Clock,
+    limit: RateLimit,
+    /// All callers of `admit` together are one user of the limit, and queue for it.
+    throttle: Mutex<Throttle>,
+    /// Held until the last whole message is paid for.
+    message_turn: Arc<Mutex<()>>,
+    rate: watch::Sender<u64>,
+}
+
+impl Default for Limiter {
+    fn default() -> Self {
+        Limiter::new(0)
+    }
+}
+
+impl Limiter {
+    /// 0: no limit. A rate below 16 KiB/s is raised to that, or transfers would time out.
+    pub fn new(bytes_per_second: u64) -> Self {
+        let limit = RateLimit::new(usable(bytes_per_second));
+        Limiter(Arc::new(Shared {
+            clock: Clock::new(),
+            throttle: Mutex::new(limit.throttle()),
+            message_turn: Arc::default(),
+            rate: watch::Sender::new(limit.bytes_per_second()),
+            limit,
+        }))
+    }
+
+    /// 0: no limit.
+    pub fn bytes_per_second(&self) -> u64 {
+        self.0.limit.bytes_per_second()
+    }
+
+    /// See [`new`](Self::new). It also applies to transfers that are running.
+    pub fn set_rate(&self, bytes_per_second: u64) {
+        let rate = usable(bytes_per_second);
+        self.0.limit.set_rate(self.0.clock.now().monotonic_ms, rate);
+        self.0.rate.send_replace(rate);
+    }
+
+    pub(super) fn rate_limit(&self) -> RateLimit {
+        self.0.limit.clone()
+    }
+
+    pub(super) fn clock(&self) -> Clock {
+        self.0.clock
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+        self.0.rate.subscribe()
+    }
+
+    /// The largest piece to pass to `admit`.
+    pub fn piece_bytes(&self) -> usize {
+        self.0.limit.piece_bytes() as usize
+    }
+
+    /// Lets other traffic share the limit: waits until a piece may be moved.
+    ///
+    /// Cancellation safe: a caller that gives up uses nothing of the rate.
+    pub async fn admit(&self, bytes: usize) {
+        let Shared { clock, limit, throttle, .. } = &*self.0;
+        if limit.bytes_per_second() == 0 {
+            return;
+        }
+        let mut throttle = throttle.lock().await;
+        let mut changes = self.changes();
+        if let Some(ready_ms) = throttle.ready_at_ms(clock.now().monotonic_ms) {
+            tokio::select! {
+                () = sleep_until(clock.instant(ready_ms)) => {}
+                _ = changes.changed() => {}
+            }
+        }
+        throttle.take(clock.now().monotonic_ms, bytes as u64);
+    }
+
+    /// Like `admit`, for a message of any size. It passes with its first piece, and the next message waits
+    /// until the rest is paid for. A debt for all of it would stop the other users for too long.
+    pub async fn admit_whole(&self, bytes: usize) {
+        if self.0.limit.bytes_per_second() == 0 {
+            return;
+        }
+        let turn = self.0.message_turn.clone().lock_owned().await;
+        let first = bytes.min(self.piece_bytes());
+        self.admit(first).await;
+        let limiter = self.clone();
+        tokio::spawn(async move {
+            let mut left = bytes - first;
+            while left > 0 {
+                let piece = left.min(limiter.piece_bytes());
+                limiter.admit(piece).await;
+                left -= piece;
+            }
+            drop(turn);
+        });
+    }
+}
+
+fn usable(bytes_per_second: u64) -> u64 {
+    if bytes_per_second == 0 { 0 } else { bytes_per_second.max(RATE_MIN) }
+}

@@ -1,0 +1,377 @@
+//! Runs the snapshot receiver: one task drives the state machine, other tasks connect and read,
+//! threads write to disk.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use slog::{Logger, debug, error, info, warn};
+use tokio::select;
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+use tokio::time::sleep_until;
+use tokio_util::task::TaskTracker;
+
+use super::clock::Clock;
+use super::disk::{Disk, LocalFiles};
+use super::{Limiter, request};
+use crate::limits::QUEUE_MAX;
+use crate::proto::receiver::{DiskResult, Event, HelpRequest, Input, Output, ReceiverOptions};
+use crate::proto::{Now, PullRequest, Receiver};
+use crate::store::{SnapshotStore, Staging};
+use crate::transport::{Connection, Connector};
+use crate::{NodeId, SnapshotSource, TransferStatus};
+
+type Connected = (u64, io::Result<Arc<dyn Connection>>);
+
+/// Queued messages from the node to the driver.
+const COMMANDS_MAX: usize = 1_024;
+/// Queued events for the node. When the queue is full, progress events are dropped; all others
+/// wait.
+const EVENTS_MAX: usize = 256;
+/// How often the published status is updated, ms.
+const STATUS_MS: u64 = 100;
+
+/// What a receiver works with.
+pub struct ReceiverParts {
+    /// Opens the connections to sources.
+    pub connector: Arc<dyn Connector>,
+    /// Takes the place of [`ReceiverOptions::rate_limit`].
+    pub limiter: Limiter,
+    /// Where the data goes.
+    pub staging: Staging,
+    /// Files of these snapshots are not pulled again.
+    pub store: Arc<dyn SnapshotStore>,
+    /// Nor are these.
+    pub local_files: LocalFiles,
+    /// Gets one line for each result of a pull.
+    pub logger: Logger,
+}
+
+impl fmt::Debug for ReceiverParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReceiverParts").field("staging", &self.staging).finish_non_exhaustive()
+    }
+}
+
+/// A running [`Receiver`]. It stops when the last clone of its handle is dropped.
+#[derive(Clone, Debug)]
+pub struct ReceiverHandle {
+    commands: mpsc::Sender<Input>,
+    status: Arc<Mutex<Option<TransferStatus>>>,
+}
+
+impl ReceiverHandle {
+    /// Starts the receiver, and resumes a snapshot that is already staged. Keep reading the events.
+    ///
+    /// # Errors
+    ///
+    /// The threads for the disk cannot be started.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime, or if the number of streams is out of range.
+    pub fn start(
+        options: ReceiverOptions,
+        parts: ReceiverParts,
+    ) -> io::Result<(Self, mpsc::Receiver<Event>)> {
+        let ReceiverParts { connector, limiter, staging, store, local_files, logger } = parts;
+        let last = staging.last_status();
+        let (disk, disk_results) =
+            Disk::start(staging.clone(), store, local_files, logger.clone())?;
+        let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
+        let (events, event_queue) = mpsc::channel(EVENTS_MAX);
+        let (data, data_queue) = mpsc::channel(QUEUE_MAX);
+        let (connected, connected_queue) = mpsc::channel(QUEUE_MAX);
+        let status = Arc::new(Mutex::new(last.clone()));
+        let clock = limiter.clock();
+        let options = ReceiverOptions { rate_limit: limiter.rate_limit(), ..options };
+        let driver = Driver {
+            node: options.receiver,
+            receiver: Receiver::new(options, last, clock.now()),
+            clock,
+            connector,
+            limiter: limiter.clone(),
+            helped_bytes: 0,
+            disk,
+            links: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            data,
+            connected,
+            events,
+            unsent_events: VecDeque::new(),
+            status: Arc::clone(&status),
+            status_due_ms: 0,
+            is_status_old: false,
+            logger,
+        };
+        let queues = Queues {
+            commands: command_queue,
+            disk_results,
+            connected: connected_queue,
+            data: data_queue,
+            rates: limiter.changes(),
+        };
+        tokio::spawn(driver.run(staging, queues));
+        Ok((ReceiverHandle { commands, status }, event_queue))
+    }
+
+    /// The current pull, or the last one; survives restarts.
+    pub fn status(&self) -> Option<TransferStatus> {
+        self.status.lock().clone()
+    }
+
+    /// Passes on an offer, or says what has become of a durable snapshot. Returns false if the
+    /// queue is full, or the runtime has ended.
+    #[must_use]
+    pub fn send(&self, input: Input) -> bool {
+        self.commands.try_send(input).is_ok()
+    }
+
+    pub(crate) async fn stopped(&self) {
+        self.commands.closed().await;
+    }
+
+    /// Like `send`, but waits for room in the queue.
+    pub(crate) async fn deliver(&self, input: Input) -> bool {
+        self.commands.send(input).await.is_ok()
+    }
+}
+
+struct Link {
+    connection: Option<Arc<dyn Connection>>,
+    connecting: Option<AbortHandle>,
+    /// Tasks that read from this connection.
+    readers: TaskTracker,
+}
+
+struct Driver {
+    node: NodeId,
+    receiver: Receiver,
+    clock: Clock,
+    connector: Arc<dyn Connector>,
+    limiter: Limiter,
+    /// From helpers, since the last durable snapshot.
+    helped_bytes: usize,
+    disk: Disk,
+    links: BTreeMap<u64, Link>,
+    requests: BTreeMap<u64, AbortHandle>,
+    data: mpsc::Sender<Input>,
+    connected: mpsc::Sender<Connected>,
+    events: mpsc::Sender<Event>,
+    unsent_events: VecDeque<Event>,
+    status: Arc<Mutex<Option<TransferStatus>>>,
+    status_due_ms: u64,
+    /// The status may have changed since it was published.
+    is_status_old: bool,
+    logger: Logger,
+}
+
+struct Queues {
+    commands: mpsc::Receiver<Input>,
+    disk_results: mpsc::Receiver<(u64, DiskResult)>,
+    connected: mpsc::Receiver<Connected>,
+    /// Data from the sources; read only when the receiver permits it.
+    data: mpsc::Receiver<Input>,
+    rates: watch::Receiver<u64>,
+}
+
+impl Driver {
+    async fn run(mut self, staging: Staging, mut queues: Queues) {
+        let events = self.events.clone();
+        // Recovery reads every byte of a durable snapshot. Offers wait until it is done.
+        let staged = tokio::task::spawn_blocking(move || staging.found().into_iter().next()).await;
+        if let Ok(Some(staged)) = staged {
+            info!(self.logger, "resuming a staged snapshot";
+                "snapshot" => %staged.record.reference.id, "durable" => staged.durable);
+            self.handle(Input::Resume(Box::new(staged)));
+        }
+        loop {
+            let now = self.clock.now();
+            let reads_at_ms = self.receiver.reads_at_ms(now);
+            let may_read = reads_at_ms.is_some_and(|at| at <= now.monotonic_ms);
+            let timers = [
+                self.receiver.next_timer_ms(now),
+                if may_read { None } else { reads_at_ms },
+                self.is_status_old.then_some(self.status_due_ms),
+            ];
+            let due_ms = timers.into_iter().flatten().min();
+            let wake = self.clock.instant(due_ms.unwrap_or(now.monotonic_ms + 60_000));
+            select! {
+                            biased;
+                            command = queues.commands.recv() => match command {
+                                Some(input) => {
+             // Its effect is published at once.
+             self.status_due_ms = 0;
+             self.handle(input);
+            }
+                                // The last handle was dropped: the node is shutting down.
+                                None => return self.close(),
+                            },
+                            Some((ticket, result)) = queues.disk_results.recv() => {
+                                self.handle(Input::Disk { ticket, result });
+                            }
+                            Some((attempt, result)) = queues.connected.recv() => match result {
+                                Ok(connection) => self.handle_connected(attempt, connection),
+                                Err(error) => {
+                                    self.handle(Input::Disconnected { attempt, reason: error.to_string() });
+                                }
+                            },
+                            Ok(()) = queues.rates.changed() => {
+                                self.handle(Input::Limit(self.limiter.bytes_per_second()));
+                            }
+                            Ok(permit) = events.reserve(), if !self.unsent_events.is_empty() => {
+                                if let Some(event) = self.unsent_events.pop_front() {
+                                    permit.send(event);
+                                }
+                            }
+                            () = sleep_until(wake) => {
+                                let now = self.clock.now();
+                                self.receiver.handle_timer(now);
+                                self.execute_outputs(now);
+                            }
+                            Some(input) = queues.data.recv(), if may_read => self.handle(input),
+                        }
+        }
+    }
+
+    fn handle(&mut self, input: Input) {
+        if let Input::RequestEnded { request, failure } = &input {
+            self.requests.remove(request);
+            if let Some(failure) = failure {
+                debug!(self.logger, "a pull request failed"; "reason" => failure);
+            }
+        }
+        if let Input::Helped { request, answer } = &input {
+            self.requests.remove(request);
+            self.helped_bytes += answer.iter().flatten().map(|it| it.len()).sum::<usize>();
+        }
+        if let Input::Disconnected { attempt, .. } = &input {
+            self.links.remove(attempt);
+        }
+        let now = self.clock.now();
+        self.receiver.handle(now, input);
+        self.execute_outputs(now);
+    }
+
+    fn execute_outputs(&mut self, now: Now) {
+        let mut has_events = false;
+        while let Some(output) = self.receiver.poll_output() {
+            match output {
+                Output::Connect { attempt, source } => self.connect(attempt, source),
+                Output::Disconnect { attempt } => self.disconnect(attempt),
+                Output::Request { attempt, request, body } => {
+                    self.request(attempt, request, body);
+                }
+                Output::AskHelper { helper, request, body } => self.ask(helper, request, body),
+                Output::Abandon { request } => {
+                    if let Some(task) = self.requests.remove(&request) {
+                        task.abort();
+                    }
+                }
+                Output::Disk { ticket, operation } => self.disk.execute(ticket, operation),
+                Output::RetryDisk { ticket } => self.disk.decide(ticket, true),
+                Output::DropDisk { ticket } => self.disk.decide(ticket, false),
+                Output::Event(event) => {
+                    has_events = true;
+                    self.report(event);
+                }
+            }
+        }
+        // Publish at most once per interval, unless there are events. A change in between is
+        // published when the interval ends, even if no other change follows.
+        self.is_status_old = !has_events && self.status_due_ms > now.monotonic_ms;
+        if !self.is_status_old {
+            self.status_due_ms = now.monotonic_ms + STATUS_MS;
+            let status = self.receiver.status(now);
+            *self.status.lock() = status;
+        }
+    }
+
+    fn connect(&mut self, attempt: u64, source: SnapshotSource) {
+        let connector = self.connector.clone();
+        let node = self.node;
+        let connected = self.connected.clone();
+        let task = tokio::spawn(async move {
+            let result = connector.connect(node, &source).await;
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = connected.send((attempt, result)).await;
+        });
+        let connecting = Some(task.abort_handle());
+        let link = Link { connection: None, connecting, readers: TaskTracker::new() };
+        self.links.insert(attempt, link);
+    }
+
+    fn handle_connected(&mut self, attempt: u64, connection: Arc<dyn Connection>) {
+        let Some(link) = self.links.get_mut(&attempt) else { return };
+        link.connection = Some(connection.clone());
+        link.connecting = None;
+        let readers = link.readers.clone();
+        let data = self.data.clone();
+        tokio::spawn(async move {
+            let reason = connection.closed().await;
+            // Deliver the data that was read before reporting the end.
+            readers.close();
+            readers.wait().await;
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = data.send(Input::Disconnected { attempt, reason }).await;
+        });
+        self.handle(Input::Connected { attempt });
+    }
+
+    /// Closing ends the session at the source.
+    fn disconnect(&mut self, attempt: u64) {
+        let Some(link) = self.links.remove(&attempt) else { return };
+        if let Some(connection) = link.connection {
+            connection.close("the receiver no longer needs it");
+        }
+        if let Some(task) = link.connecting {
+            task.abort();
+        }
+    }
+
+    fn request(&mut self, attempt: u64, request: u64, body: PullRequest) {
+        let Some(link) = self.links.get(&attempt) else { return };
+        let Some(connection) = link.connection.clone() else { return };
+        let task = request::run(connection, request, body, self.limiter.clone(), self.data.clone());
+        self.requests.insert(request, link.readers.spawn(task).abort_handle());
+    }
+
+    fn ask(&mut self, helper: NodeId, request: u64, body: HelpRequest) {
+        let connector = self.connector.clone();
+        let data = self.data.clone();
+        let task = tokio::spawn(async move {
+            let answer =
+                connector.ask_helper(helper, body).await.map_err(|error| error.to_string());
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = data.send(Input::Helped { request, answer }).await;
+        });
+        self.requests.insert(request, task.abort_handle());
+    }
+
+    fn report(&mut self, event: Event) {
+        match &event {
+            Event::Progress(_) if self.unsent_events.len() >= EVENTS_MAX => return,
+            Event::Progress(_) => {}
+            Event::Durable { id, .. } => {
+                info!(self.logger, "a pulled snapshot is durable"; "snapshot" => %id,
+                    "bytes_from_helpers" => std::mem::take(&mut self.helped_bytes));
+            }
+            Event::Failed { id, reason, .. } => {
+                error!(self.logger, "a pull failed"; "snapshot" => %id, "reason" => reason);
+            }
+            Event::WantsNewOffer(status) => {
+                warn!(self.logger, "a pull needs another offer";
+                    "snapshot" => %status.snapshot, "reason" => &status.stall_reason);
+            }
+        }
+        self.unsent_events.push_back(event);
+    }
+
+    fn close(&mut self) {
+        self.requests.values().for_each(AbortHandle::abort);
+        let attempts: Vec<u64> = self.links.keys().copied().collect();
+        attempts.into_iter().for_each(|attempt| self.disconnect(attempt));
+    }
+}

@@ -1,0 +1,511 @@
+//! Runs the snapshot source: one task drives the state machine, one task writes each stream, and
+//! the blocking pool reads parts ahead of the network.
+
+use futures::FutureExt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use slog::{Logger, info, warn};
+use tokio::select;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};
+use tokio::time::sleep_until;
+
+use super::Limiter;
+use super::clock::Clock;
+use crate::limits::{QUEUE_MAX, STAGED_FILES_OPEN_MAX};
+use crate::manifest::Manifest;
+use crate::proto::compression::{CompressionBudget, encode_blocks};
+use crate::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, SenderOptions, cut_frame};
+use crate::proto::wire::{Request, WireError, encode_chunk_header, encode_pull_response};
+use crate::proto::{ByteRange, ChunkHeader, PullResponse, Sender};
+use crate::store::{PartReader, SnapshotStore, StoreError, StoredManifest};
+use crate::transport::framing::write_frame;
+use crate::transport::{Connection, SendStream};
+use crate::{Digest, SnapshotId};
+
+/// Maximum number of quarantined snapshots in the report to the node. When it is reached, a new one
+/// replaces another, which the node has normally handled already.
+const QUARANTINED_MAX: usize = 64;
+/// Read size when a whole part is verified.
+const CHECK_BYTES: usize = 1 << 20;
+
+/// A running [`Sender`]. It stops when the last clone of its handle is dropped.
+#[derive(Clone, Debug)]
+pub struct SenderHandle {
+    quarantined: watch::Receiver<BTreeSet<SnapshotId>>,
+    messages: mpsc::Sender<Message>,
+    last_session: Arc<AtomicU64>,
+    /// The driver ends when all of them are dropped.
+    _running: watch::Receiver<()>,
+}
+
+/// The requests of one connection. A newer connection of the same receiver closes it.
+#[derive(Clone)]
+pub struct Session {
+    id: u64,
+    connection: Arc<dyn Connection>,
+    messages: mpsc::Sender<Message>,
+}
+
+impl SenderHandle {
+    /// Starts a source for the snapshots of a store.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    pub fn start(store: Arc<dyn SnapshotStore>, limiter: Limiter, logger: Logger) -> Self {
+        let options =
+            SenderOptions { rate_limit: limiter.rate_limit(), ..SenderOptions::default() };
+        let (handles, running) = watch::channel(());
+        let (messages, message_queue) = mpsc::channel(QUEUE_MAX);
+        let (report_quarantined, quarantined) = watch::channel(BTreeSet::new());
+        let clock = limiter.clock();
+        let budget = Mutex::new(CompressionBudget::new(clock.now().monotonic_ms));
+        let driver = Driver {
+            sender: Sender::new(options),
+            clock,
+            compressor: Arc::new(Compressor { clock, budget }),
+            parts: Arc::new(StoredParts { store, readers: Mutex::default() }),
+            snapshots: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            last_id: 0,
+            messages: messages.clone(),
+            quarantined: report_quarantined,
+            logger,
+        };
+        tokio::spawn(driver.run(handles, limiter, message_queue));
+        SenderHandle { quarantined, messages, last_session: Arc::default(), _running: running }
+    }
+
+    /// Call it once for each accepted connection. It has no effect before the first request.
+    pub fn session(&self, connection: Arc<dyn Connection>) -> Session {
+        let id = self.last_session.fetch_add(1, Ordering::Relaxed);
+        Session { id, connection, messages: self.messages.clone() }
+    }
+
+    /// Damaged snapshots, which must no longer be offered.
+    pub fn quarantined(&self) -> watch::Receiver<BTreeSet<SnapshotId>> {
+        self.quarantined.clone()
+    }
+}
+
+impl Session {
+    /// Has a request answered on its stream, and returns before that is done. `request` is the first
+    /// frame of the stream, after [`decode_request`](crate::proto::wire::decode_request).
+    ///
+    /// Cancellation safe: the stream is then reset, and the receiver asks again.
+    pub async fn serve(&self, stream: Box<dyn SendStream>, request: Result<Request, WireError>) {
+        let message = Message::Request { session: self.clone(), stream, request };
+        // This fails only if the driver has stopped, because the node is shutting down.
+        let _ = self.messages.send(message).await;
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("peer", &self.connection.peer()).finish_non_exhaustive()
+    }
+}
+
+/// Messages from connection and stream tasks to the driver.
+enum Message {
+    Request { session: Session, stream: Box<dyn SendStream>, request: Result<Request, WireError> },
+    Input(Input),
+}
+
+/// Commands to a stream's writer, in order.
+enum Command {
+    Respond(PullResponse),
+    Manifest(Bytes),
+    /// A frame whose read has already started.
+    Frame(JoinHandle<Frame>),
+    Finish,
+}
+
+/// A chunk to send. The error contains whether the chunk is corrupt, and the reason.
+type Frame = Result<(ChunkHeader, Bytes), (bool, String)>;
+
+/// The task that writes a stream.
+struct Writer {
+    commands: mpsc::UnboundedSender<Command>,
+    /// Bytes of the current frame that may be sent.
+    pieces: mpsc::UnboundedSender<u64>,
+    task: AbortHandle,
+    accepts_zstd: bool,
+}
+
+struct Driver {
+    sender: Sender,
+    clock: Clock,
+    parts: Arc<StoredParts>,
+    compressor: Arc<Compressor>,
+    snapshots: BTreeMap<SnapshotId, Arc<OpenSnapshot>>,
+    /// Those with a request for a snapshot. The state machine knows no others.
+    connections: BTreeMap<u64, Arc<dyn Connection>>,
+    writers: BTreeMap<u64, Writer>,
+    last_id: u64,
+    messages: mpsc::Sender<Message>,
+    quarantined: watch::Sender<BTreeSet<SnapshotId>>,
+    logger: Logger,
+}
+
+impl Driver {
+    async fn run(
+        mut self,
+        handles: watch::Sender<()>,
+        limiter: Limiter,
+        mut messages: mpsc::Receiver<Message>,
+    ) {
+        let mut rates = limiter.changes();
+        loop {
+            let now_ms = self.clock.now().monotonic_ms;
+            let due_ms = self.sender.next_timer_ms(now_ms).unwrap_or(u64::MAX);
+            let due_ms = due_ms.min(now_ms + 60_000);
+            select! {
+                biased;
+                () = handles.closed() => return self.handle(Input::Shutdown),
+                Ok(()) = rates.changed() => self.handle(Input::Limit(limiter.bytes_per_second())),
+                Some(message) = messages.recv() => match message {
+                    Message::Request { session, stream, request } => {
+                        self.handle_request(session, stream, request);
+                    }
+                    Message::Input(input) => self.handle(input),
+                },
+                () = sleep_until(self.clock.instant(due_ms)) => {
+                    self.sender.handle_timer(self.clock.now().monotonic_ms);
+                    self.execute_outputs();
+                }
+            }
+        }
+    }
+
+    fn handle(&mut self, input: Input) {
+        match &input {
+            Input::Opened { snapshot, result: Ok(open) } => {
+                self.snapshots.insert(*snapshot, Arc::clone(open));
+            }
+            Input::Closed { connection } => {
+                self.connections.remove(connection);
+            }
+            Input::StreamClosed { stream } => {
+                self.writers.remove(stream);
+            }
+            Input::FrameFailed { reason, .. } => {
+                warn!(self.logger, "a chunk of a stored snapshot cannot be sent";
+                    "reason" => reason);
+            }
+            _ => {}
+        }
+        self.sender.handle(self.clock.now().monotonic_ms, input);
+        self.execute_outputs();
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn handle_connected(&mut self, id: u64, connection: Arc<dyn Connection>) {
+        let receiver = connection.peer();
+        self.connections.insert(id, connection.clone());
+        let messages = self.messages.clone();
+        tokio::spawn(async move {
+            connection.closed().await;
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = messages.send(Message::Input(Input::Closed { connection: id })).await;
+        });
+        self.handle(Input::Connected { connection: id, receiver });
+    }
+
+    fn handle_request(
+        &mut self,
+        Session { id, connection, .. }: Session,
+        send: Box<dyn SendStream>,
+        request: Result<Request, WireError>,
+    ) {
+        // A late request must not bring back a connection that a newer one has replaced.
+        if connection.closed().now_or_never().is_some() {
+            return;
+        }
+        let receiver = connection.peer();
+        if !self.connections.contains_key(&id) {
+            self.handle_connected(id, connection);
+        }
+        let accepts_zstd = request.as_ref().is_ok_and(|request| request.accepts_zstd);
+        let request = request.map(|request| request.body).map_err(|error| error.to_string());
+        if let Err(problem) = &request {
+            warn!(self.logger, "refused a malformed request"; "receiver" => receiver,
+                "error" => problem);
+        }
+        let stream = self.next_id();
+        // The sender bounds both queues: a few responses, the frames read ahead, one piece.
+        let (commands, queue) = mpsc::unbounded_channel();
+        let (pieces, piece_queue) = mpsc::unbounded_channel();
+        let messages = self.messages.clone();
+        let writer = StreamWriter { send, stream, pieces: piece_queue, messages };
+        let task = tokio::spawn(writer.run(queue)).abort_handle();
+        self.writers.insert(stream, Writer { commands, pieces, task, accepts_zstd });
+        self.handle(Input::Request { connection: id, stream, request });
+    }
+
+    fn execute_outputs(&mut self) {
+        while let Some(output) = self.sender.poll_output() {
+            match output {
+                Output::Open { snapshot } => self.open(snapshot),
+                Output::Release { snapshot } => {
+                    self.snapshots.remove(&snapshot);
+                    self.parts.release(snapshot);
+                }
+                Output::Respond { stream, response } => {
+                    self.write(stream, Command::Respond(response));
+                }
+                Output::SendManifest { stream, snapshot } => {
+                    if let Some(open) = self.snapshots.get(&snapshot) {
+                        self.write(stream, Command::Manifest(open.encoded.clone()));
+                    }
+                }
+                Output::ReadFrame { stream, snapshot, range } => {
+                    self.read_frame(stream, snapshot, range);
+                }
+                Output::SendPiece { stream, bytes } => {
+                    if let Some(writer) = self.writers.get(&stream) {
+                        // A writer that has ended has already sent `StreamClosed`.
+                        let _ = writer.pieces.send(bytes);
+                    }
+                }
+                Output::Finish { stream } => self.write(stream, Command::Finish),
+                Output::Reset { stream } => {
+                    // The writer may be blocked by its receiver. Dropping the stream resets it.
+                    if let Some(writer) = self.writers.remove(&stream) {
+                        writer.task.abort();
+                    }
+                }
+                Output::CheckPart { snapshot, part } => self.check_part(snapshot, part),
+                Output::Close { connection } => {
+                    if let Some(connection) = self.connections.remove(&connection) {
+                        connection.close("closed by the source");
+                    }
+                }
+                Output::Quarantined { snapshot, reason } => self.quarantine(snapshot, reason),
+            }
+        }
+    }
+
+    fn read_frame(&self, stream: u64, snapshot: SnapshotId, range: ByteRange) {
+        let Some(open) = self.snapshots.get(&snapshot).cloned() else { return };
+        let parts = Arc::clone(&self.parts);
+        let compressor = Arc::clone(&self.compressor);
+        let accepts_zstd = self.writers.get(&stream).is_some_and(|writer| writer.accepts_zstd);
+        let read = move || {
+            let (header, content) = parts.read(snapshot, &open.manifest, range)?;
+            if accepts_zstd && let Some(blocks) = compressor.compress(&content) {
+                return Ok((ChunkHeader { is_compressed: true, ..header }, blocks));
+            }
+            Ok((header, content))
+        };
+        self.write(stream, Command::Frame(spawn_blocking(read)));
+    }
+
+    fn write(&self, stream: u64, command: Command) {
+        if let Some(writer) = self.writers.get(&stream) {
+            // A writer that has ended has already sent `StreamClosed`.
+            let _ = writer.commands.send(command);
+        }
+    }
+
+    /// Runs a function on the blocking pool and handles its result.
+    fn run_blocking(&self, run: impl FnOnce(&StoredParts) -> Input + Send + 'static) {
+        let parts = Arc::clone(&self.parts);
+        let messages = self.messages.clone();
+        spawn_blocking(move || {
+            // This fails only if the driver has stopped, because the node is shutting down.
+            let _ = messages.blocking_send(Message::Input(run(&parts)));
+        });
+    }
+
+    fn open(&self, snapshot: SnapshotId) {
+        self.run_blocking(move |parts| {
+            let result = match parts.store.manifest(snapshot) {
+                Ok(StoredManifest { manifest, encoded }) => {
+                    Ok(Arc::new(OpenSnapshot { manifest: Manifest::clone(&manifest), encoded }))
+                }
+                Err(StoreError::Unknown(_)) => Err(OpenFailure::Unknown),
+                Err(error @ StoreError::Damaged { .. }) => {
+                    Err(OpenFailure::Damaged(error.to_string()))
+                }
+                Err(error) => Err(OpenFailure::Unreadable(error.to_string())),
+            };
+            Input::Opened { snapshot, result }
+        });
+    }
+
+    fn check_part(&self, snapshot: SnapshotId, part: u32) {
+        let Some(open) = self.snapshots.get(&snapshot).cloned() else { return };
+        self.run_blocking(move |parts| {
+            let result = parts.check(snapshot, &open.manifest, part);
+            Input::PartChecked { snapshot, part, result }
+        });
+    }
+
+    fn quarantine(&self, snapshot: SnapshotId, reason: String) {
+        warn!(self.logger, "a stored snapshot is damaged and no longer served";
+            "snapshot" => %snapshot, "reason" => &reason);
+        self.quarantined.send_modify(|quarantined| {
+            if quarantined.len() >= QUARANTINED_MAX {
+                quarantined.pop_first();
+            }
+            quarantined.insert(snapshot);
+        });
+        let parts = Arc::clone(&self.parts);
+        let logger = self.logger.clone();
+        spawn_blocking(move || {
+            if let Err(error) = parts.store.set_aside(snapshot, &reason) {
+                info!(logger, "the damaged snapshot could not be quarantined on disk";
+                    "error" => %error);
+            }
+        });
+    }
+}
+
+struct StreamWriter {
+    send: Box<dyn SendStream>,
+    stream: u64,
+    pieces: mpsc::UnboundedReceiver<u64>,
+    messages: mpsc::Sender<Message>,
+}
+
+impl StreamWriter {
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Command>) {
+        while let Some(command) = queue.recv().await {
+            if self.execute(command).await.is_err() {
+                break;
+            }
+        }
+        // This fails only if the driver has stopped, because the node is shutting down.
+        let _ = self.report(Input::StreamClosed { stream: self.stream }).await;
+    }
+
+    /// Returns an error when the stream has ended.
+    async fn execute(&mut self, command: Command) -> io::Result<()> {
+        match command {
+            Command::Respond(response) => {
+                write_frame(&mut *self.send, &encode_pull_response(&response)).await
+            }
+            Command::Manifest(bytes) => self.send.write(bytes).await,
+            Command::Frame(reading) => self.write_frame(reading).await,
+            Command::Finish => {
+                self.send.finish().await?;
+                Err(ended())
+            }
+        }
+    }
+
+    async fn write_frame(&mut self, reading: JoinHandle<Frame>) -> io::Result<()> {
+        let stream = self.stream;
+        let frame = reading
+            .await
+            .unwrap_or_else(|error| Err((false, format!("the read task failed: {error}"))));
+        let (header, mut bytes) = match frame {
+            Ok(frame) => frame,
+            Err((is_corrupt, reason)) => {
+                return self.report(Input::FrameFailed { stream, is_corrupt, reason }).await;
+            }
+        };
+        let mut header = Some(encode_chunk_header(&header));
+        while !bytes.is_empty() {
+            self.report(Input::PieceReady { stream, bytes: bytes.len() as u64 }).await?;
+            let allowed = self.pieces.recv().await.ok_or_else(ended)?;
+            if let Some(header) = header.take() {
+                self.send.write(Bytes::copy_from_slice(&header)).await?;
+            }
+            let piece = bytes.split_to(bytes.len().min(allowed as usize));
+            self.send.write(piece).await?;
+        }
+        self.report(Input::FrameSent { stream }).await
+    }
+
+    async fn report(&mut self, input: Input) -> io::Result<()> {
+        self.messages.send(Message::Input(input)).await.map_err(|_| ended())
+    }
+}
+
+fn ended() -> io::Error {
+    io::ErrorKind::BrokenPipe.into()
+}
+
+struct Compressor {
+    clock: Clock,
+    budget: Mutex<CompressionBudget>,
+}
+
+impl Compressor {
+    /// None: it does not pay, or the budget is spent. It blocks.
+    fn compress(&self, content: &[u8]) -> Option<Bytes> {
+        if !self.budget.lock().has_time(self.clock.now().monotonic_ms) {
+            return None;
+        }
+        let began = Instant::now();
+        let blocks = encode_blocks(content);
+        self.budget.lock().spend(began.elapsed().as_micros() as u64);
+        blocks
+    }
+}
+
+/// The store and its open parts.
+struct StoredParts {
+    store: Arc<dyn SnapshotStore>,
+    readers: Mutex<BTreeMap<(SnapshotId, u32), Arc<dyn PartReader>>>,
+}
+
+impl StoredParts {
+    fn read(&self, snapshot: SnapshotId, manifest: &Manifest, range: ByteRange) -> Frame {
+        let (start, length) = manifest.chunk_bounds(range.part, manifest.chunk_at(range.offset));
+        let content = self
+            .reader(snapshot, range.part)
+            .map_err(|error| error.to_string())
+            .and_then(|reader| reader.read_at(start, length as usize).map_err(|e| e.to_string()))
+            .map_err(|reason| (false, reason))?;
+        cut_frame(manifest, range, &content).map_err(|reason| (true, reason))
+    }
+
+    /// Reads a whole part through a separate file handle.
+    fn check(&self, snapshot: SnapshotId, manifest: &Manifest, part: u32) -> Result<bool, String> {
+        let reader = self.store.open_part(snapshot, part).map_err(|error| error.to_string())?;
+        let known = &manifest.parts[part as usize];
+        let mut hasher = blake3::Hasher::new();
+        for offset in (0..known.bytes).step_by(CHECK_BYTES) {
+            let length = (known.bytes - offset).min(CHECK_BYTES as u64) as usize;
+            hasher.update(&reader.read_at(offset, length).map_err(|error| error.to_string())?);
+        }
+        Ok(Digest(*hasher.finalize().as_bytes()) == known.digest)
+    }
+
+    fn reader(&self, snapshot: SnapshotId, part: u32) -> Result<Arc<dyn PartReader>, StoreError> {
+        let key = (snapshot, part);
+        if let Some(reader) = self.lock().get(&key) {
+            return Ok(Arc::clone(reader));
+        }
+        let reader = self.store.open_part(snapshot, part)?;
+        let mut readers = self.lock();
+        if readers.len() >= STAGED_FILES_OPEN_MAX {
+            readers.pop_first();
+        }
+        readers.insert(key, Arc::clone(&reader));
+        Ok(reader)
+    }
+
+    fn release(&self, snapshot: SnapshotId) {
+        self.lock().retain(|(id, _), _| *id != snapshot);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(SnapshotId, u32), Arc<dyn PartReader>>> {
+        self.readers.lock()
+    }
+}

@@ -1,0 +1,153 @@
+//! Local ports that forward TCP connections with a delay and a rate limit, count their bytes, and can be cut.
+
+use std::io::{self, Result};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// A limited connection makes up for timers that are this late.
+const BURST: Duration = Duration::from_millis(10);
+
+/// The receiver of the last bytes of a connection has this time to read them, before a reset can discard them.
+const LINGER: Duration = Duration::from_millis(100);
+
+/// A running proxy. Dropping it closes its ports.
+#[derive(Debug)]
+pub struct TcpProxy {
+    /// `host:port` for each target.
+    pub endpoints: Vec<String>,
+    shared: Arc<Shared>,
+    _accepting: JoinSet<()>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    delay: Duration,
+    bytes: AtomicU64,
+    rate: AtomicU64,
+    is_cut: watch::Sender<bool>,
+    connection_bytes_max: AtomicU64,
+    exhausted: AtomicU64,
+}
+
+impl TcpProxy {
+    /// Opens one local port for each `host:port`. Fails if there is none.
+    pub async fn open(targets: &[String], round_trip: Duration) -> Result<TcpProxy> {
+        let shared = Arc::new(Shared {
+            delay: round_trip / 2,
+            bytes: 0.into(),
+            rate: 0.into(),
+            is_cut: watch::Sender::new(false),
+            connection_bytes_max: u64::MAX.into(),
+            exhausted: 0.into(),
+        });
+        let mut endpoints = Vec::new();
+        let mut accepting = JoinSet::new();
+        for target in targets {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+            endpoints.push(listener.local_addr()?.to_string());
+            let target = target.clone();
+            let shared = shared.clone();
+            accepting.spawn(async move {
+                while let Ok((client, _)) = listener.accept().await {
+                    // A client whose target does not answer loses its connection.
+                    tokio::spawn(shared.clone().serve(client, target.clone()));
+                }
+            });
+        }
+        Ok(TcpProxy { endpoints, shared, _accepting: accepting })
+    }
+
+    /// Bytes that have entered the proxy, in both directions.
+    pub fn bytes(&self) -> u64 {
+        self.shared.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes per second for each direction of each connection; 0: no limit.
+    pub fn limit(&self, rate: u64) {
+        self.shared.rate.store(rate, Ordering::Relaxed);
+    }
+
+    /// Breaks each new connection once it has carried `bytes` bytes in one direction.
+    pub fn cut_each_after(&self, bytes: u64) {
+        self.shared.connection_bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// How many connections `cut_each_after` has broken.
+    pub fn cuts(&self) -> u64 {
+        self.shared.exhausted.load(Ordering::Relaxed)
+    }
+
+    /// While it is cut, the proxy closes all connections.
+    pub fn cut(&self, is_cut: bool) {
+        self.shared.is_cut.send_replace(is_cut);
+    }
+}
+
+impl Shared {
+    async fn serve(self: Arc<Self>, client: TcpStream, target: String) -> Result<()> {
+        let server = TcpStream::connect(target).await?;
+        client.set_nodelay(true).and(server.set_nodelay(true))?;
+        let (from_client, to_client) = client.into_split();
+        let (from_server, to_server) = server.into_split();
+        let both = async {
+            tokio::try_join!(
+                self.forward(from_client, to_server),
+                self.forward(from_server, to_client)
+            )
+        };
+        let mut is_cut = self.is_cut.subscribe();
+        tokio::select! {
+            _ = is_cut.wait_for(|is_cut| *is_cut) => {}
+            _ = both => {}
+        }
+        Ok(())
+    }
+
+    /// Ends when one of the sides closes the connection. Fails when the connection has carried enough.
+    async fn forward(&self, from: OwnedReadHalf, mut to: OwnedWriteHalf) -> Result<()> {
+        let mut from = from.take(self.connection_bytes_max.load(Ordering::Relaxed));
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let reading = async move {
+            let mut buffer = vec![0; 1 << 16];
+            let mut free_at = Instant::now();
+            while let Ok(length @ 1..) = from.read(&mut buffer).await {
+                self.bytes.fetch_add(length as u64, Ordering::Relaxed);
+                if sender.send((Instant::now() + self.delay, buffer[..length].to_vec())).is_err() {
+                    break;
+                }
+                if let Some(us) =
+                    (length as u64 * 1_000_000).checked_div(self.rate.load(Ordering::Relaxed))
+                {
+                    free_at = free_at.max(Instant::now() - BURST) + Duration::from_micros(us);
+                    sleep_until(free_at).await;
+                }
+            }
+            from
+        };
+        let writing = async move {
+            while let Some((due, bytes)) = receiver.recv().await {
+                sleep_until(due).await;
+                if to.write_all(&bytes).await.is_err() {
+                    break;
+                }
+            }
+            to
+        };
+        let (from, _to) = tokio::join!(reading, writing);
+        if from.limit() == 0 {
+            self.exhausted.fetch_add(1, Ordering::Relaxed);
+            sleep(LINGER).await;
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        Ok(())
+    }
+}

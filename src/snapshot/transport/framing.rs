@@ -1,0 +1,88 @@
+//! Reads and writes the units of [`wire`](crate::proto::wire) on a stream.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::time::{Instant, timeout_at};
+
+use super::{RecvStream, SendStream};
+use crate::limits::FRAME_BYTES_MAX;
+
+/// An incomplete piece is passed on after this time, to limit what a crash loses on a slow link.
+const PIECE_WAIT: Duration = Duration::from_millis(250);
+
+/// Reads until `piece` has `wanted` bytes, or for a quarter of a second after the first new byte.
+///
+/// Cancellation safe. Also after an error, `piece` has all bytes that were read.
+///
+/// # Errors
+///
+/// The stream fails, or ends before that.
+pub async fn fill_piece(
+    stream: &mut dyn RecvStream,
+    piece: &mut BytesMut,
+    wanted: usize,
+) -> io::Result<()> {
+    let mut deadline = None;
+    while piece.len() < wanted {
+        let next = stream.read(wanted - piece.len());
+        let chunk = match deadline {
+            None => next.await?,
+            Some(deadline) => match timeout_at(deadline, next).await {
+                Ok(chunk) => chunk?,
+                Err(_) => return Ok(()),
+            },
+        };
+        piece.extend_from_slice(&chunk.ok_or_else(truncated)?);
+        deadline.get_or_insert_with(|| Instant::now() + PIECE_WAIT);
+    }
+    Ok(())
+}
+
+/// None: the stream has ended before the first byte.
+pub async fn read_array<const N: usize>(
+    stream: &mut dyn RecvStream,
+) -> io::Result<Option<[u8; N]>> {
+    let mut array = [0; N];
+    let mut filled = 0;
+    while filled < N {
+        match stream.read(N - filled).await? {
+            Some(chunk) => {
+                array[filled..][..chunk.len()].copy_from_slice(&chunk);
+                filled += chunk.len();
+            }
+            None if filled == 0 => return Ok(None),
+            None => return Err(truncated()),
+        }
+    }
+    Ok(Some(array))
+}
+
+pub async fn read_frame(stream: &mut dyn RecvStream) -> io::Result<Bytes> {
+    let length = u32::from_be_bytes(read_array(stream).await?.ok_or_else(truncated)?) as usize;
+    if length > FRAME_BYTES_MAX {
+        let problem = format!("a frame of {length} bytes is over the limit of {FRAME_BYTES_MAX}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+    }
+    let mut frame = BytesMut::new();
+    while frame.len() < length {
+        fill_piece(stream, &mut frame, length).await?;
+    }
+    Ok(frame.freeze())
+}
+
+pub async fn write_frame(stream: &mut dyn SendStream, payload: &[u8]) -> io::Result<()> {
+    stream.write(frame(payload)).await
+}
+
+pub fn frame(payload: &[u8]) -> Bytes {
+    let mut frame = BytesMut::with_capacity(4 + payload.len());
+    frame.put_u32(payload.len() as u32);
+    frame.put_slice(payload);
+    frame.freeze()
+}
+
+pub fn truncated() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the stream has ended early")
+}

@@ -1,0 +1,88 @@
+//! How nodes reach each other.
+//!
+//! A transfer needs a connection with several independent streams. `quic` provides that with QUIC,
+//! and `byte_stream` on top of anything that is `AsyncRead + AsyncWrite`. For another transport,
+//! implement the traits here.
+//!
+//! The transport must authenticate the peer: whoever can connect can read every stored snapshot
+//! whose id they know. The data itself needs no trust, because the id verifies it.
+
+#[cfg(feature = "byte-stream")]
+pub mod byte_stream;
+pub(crate) mod framing;
+#[cfg(any(feature = "byte-stream", feature = "quic"))]
+mod greeting;
+#[cfg(feature = "quic")]
+pub mod quic;
+
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::proto::receiver::HelpRequest;
+use crate::{NodeId, SnapshotSource};
+
+pub use framing::fill_piece;
+
+/// Both halves of a stream.
+pub type Stream = (Box<dyn SendStream>, Box<dyn RecvStream>);
+
+/// Opens the connections of a receiver.
+///
+/// No method of these traits needs a time limit or a retry. The receiver drops a call that makes no
+/// progress, and connects again after any error.
+#[async_trait]
+pub trait Connector: Send + Sync + 'static {
+    /// Connects this node, `local`, to a source.
+    async fn connect(
+        &self,
+        local: NodeId,
+        source: &SnapshotSource,
+    ) -> io::Result<Arc<dyn Connection>>;
+
+    /// Reads a chunk from a node that is no source. None: it lacks that file. Called only with
+    /// [`ReceiverOptions::helpers`](crate::proto::receiver::ReceiverOptions::helpers).
+    async fn ask_helper(&self, _helper: NodeId, _chunk: HelpRequest) -> io::Result<Option<Bytes>> {
+        Ok(None)
+    }
+}
+
+/// A connection from a receiver to a source, at either end.
+#[async_trait]
+pub trait Connection: Send + Sync + 'static {
+    /// The node at the other end.
+    fn peer(&self) -> NodeId;
+
+    /// Opens a stream. Only the receiver calls it.
+    async fn open(&self) -> io::Result<Stream>;
+
+    /// Waits for the next stream, and fails once the connection has ended. Only the source calls it.
+    async fn accept(&self) -> io::Result<Stream>;
+
+    /// Ends the connection and all its streams at once.
+    fn close(&self, reason: &str);
+
+    /// Waits until the connection has ended, and says why.
+    async fn closed(&self) -> String;
+}
+
+/// The sending half of a stream. Dropping it must end the stream for the peer.
+#[async_trait]
+pub trait SendStream: Send {
+    /// Queues all of `bytes`, and waits while the peer does not read.
+    async fn write(&mut self, bytes: Bytes) -> io::Result<()>;
+
+    /// Ends the stream after the queued bytes, which must arrive even if this half is then dropped.
+    async fn finish(&mut self) -> io::Result<()>;
+}
+
+/// The receiving half of a stream. Dropping it should stop the peer's writes.
+#[async_trait]
+pub trait RecvStream: Send {
+    /// At most `bytes_max` bytes; None at the end. It must be cancellation safe.
+    ///
+    /// A transport that buffers may return no bytes, to say that some have arrived.
+    async fn read(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>>;
+}

@@ -1,0 +1,199 @@
+//! Transfers over QUIC, with a congestion controller that keeps its rate under random loss.
+//!
+//! The endpoint is yours, and so are its certificates. Give both ends the [`transport_config`].
+//!
+//! ```no_run
+//! use ratoon_snapshot::transport::quic::{self, QuicConnector};
+//! use ratoon_snapshot::{Config, Transfers};
+//!
+//! # async fn run(mut server: quinn::ServerConfig, mut client: quinn::ClientConfig, mut endpoint: quinn::Endpoint)
+//! # -> Result<(), Box<dyn std::error::Error>> {
+//! server.transport_config(quic::transport_config().into());
+//! client.transport_config(quic::transport_config().into());
+//! endpoint.set_server_config(Some(server));
+//! endpoint.set_default_client_config(client);
+//!
+//! let connector = QuicConnector::new(endpoint.clone(), |node| format!("node{node}.example.com"));
+//! let transfers = Transfers::start(Config::new(1, "10.0.0.1:7000", "snapshots"), connector)?;
+//! tokio::spawn(quic::serve(endpoint, transfers.clone()));
+//! # Ok(()) }
+//! ```
+
+pub mod congestion;
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use quinn::{Endpoint, TransportConfig, VarInt};
+use tokio::task::JoinSet;
+
+use super::{Connection, Connector, RecvStream, SendStream, Stream, greeting};
+use crate::limits::MIB;
+use crate::{NodeId, SnapshotSource, Transfers};
+
+const STREAMS_MAX: u32 = 64;
+const STREAM_WINDOW_BYTES: u32 = 4 * MIB as u32;
+const CONNECTION_WINDOW_BYTES: u32 = 32 * MIB as u32;
+/// A new connection costs a round trip and no data, so a dead one is given up early.
+const IDLE_TIMEOUT_MS: u32 = 3_000;
+const KEEP_ALIVE: Duration = Duration::from_millis(750);
+/// The first datagram is repeated after three times this.
+const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(100);
+
+/// The settings of a connection for snapshots: our congestion controller, windows for 1 Gbit/s at
+/// 100 ms, and an idle timeout of three seconds.
+pub fn transport_config() -> TransportConfig {
+    let mut config = TransportConfig::default();
+    congestion::configure(&mut config, congestion::ACK_EVERY_PACKETS);
+    config
+        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()))
+        .keep_alive_interval(Some(KEEP_ALIVE))
+        .initial_rtt(INITIAL_ROUND_TRIP)
+        .max_concurrent_bidi_streams(STREAMS_MAX.into())
+        .max_concurrent_uni_streams(1_u32.into())
+        .stream_receive_window(STREAM_WINDOW_BYTES.into())
+        .receive_window(CONNECTION_WINDOW_BYTES.into())
+        .send_window(CONNECTION_WINDOW_BYTES.into());
+    config
+}
+
+/// Connects with the default client configuration of an endpoint.
+#[derive(Clone)]
+pub struct QuicConnector {
+    endpoint: Endpoint,
+    server_name: Arc<dyn Fn(NodeId) -> String + Send + Sync>,
+}
+
+impl QuicConnector {
+    /// `server_name` returns the name that the certificate of a node must have.
+    pub fn new(
+        endpoint: Endpoint,
+        server_name: impl Fn(NodeId) -> String + Send + Sync + 'static,
+    ) -> Self {
+        QuicConnector { endpoint, server_name: Arc::new(server_name) }
+    }
+}
+
+impl fmt::Debug for QuicConnector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QuicConnector").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl Connector for QuicConnector {
+    async fn connect(
+        &self,
+        local: NodeId,
+        source: &SnapshotSource,
+    ) -> io::Result<Arc<dyn Connection>> {
+        let has_ipv6 = self.endpoint.local_addr()?.is_ipv6();
+        let mut addresses = tokio::net::lookup_host(&source.address).await?;
+        let address = addresses.find(|address| has_ipv6 || address.is_ipv4());
+        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let connecting = self.endpoint.connect(address, &(self.server_name)(source.node));
+        let connection = connecting.map_err(io::Error::other)?.await?;
+        let mut stream = connection.open_uni().await?;
+        stream.write_all(&greeting::encode(local)).await?;
+        stream.finish()?;
+        Ok(Arc::new(QuicConnection { connection, peer: source.node }))
+    }
+}
+
+/// Serves all whom the endpoint admits, until it is closed. Dropping it closes their connections.
+pub async fn serve(endpoint: Endpoint, transfers: Transfers) {
+    let mut connections = JoinSet::new();
+    while let Some(incoming) = endpoint.accept().await {
+        while connections.try_join_next().is_some() {}
+        let transfers = transfers.clone();
+        connections.spawn(async move {
+            transfers.serve(accept(incoming.await?).await?).await;
+            io::Result::Ok(())
+        });
+    }
+}
+
+/// Reads the greeting of a receiver. Pass the result to [`Transfers::serve`].
+///
+/// The receiver names itself. If it has a certificate, compare that with [`Connection::peer`].
+/// After a cancellation, the connection is unusable.
+///
+/// # Errors
+///
+/// The connection fails, speaks another protocol, or is silent for 15 seconds.
+pub async fn accept(connection: quinn::Connection) -> io::Result<QuicConnection> {
+    let reading = async { greeting::read(&mut connection.accept_uni().await?).await };
+    let peer = greeting::in_time(reading).await?;
+    Ok(QuicConnection { connection, peer })
+}
+
+/// A QUIC connection that has a receiver at one end.
+#[derive(Clone, Debug)]
+pub struct QuicConnection {
+    connection: quinn::Connection,
+    peer: NodeId,
+}
+
+#[async_trait]
+impl Connection for QuicConnection {
+    fn peer(&self) -> NodeId {
+        self.peer
+    }
+
+    async fn open(&self) -> io::Result<Stream> {
+        let (send, receive) = self.connection.open_bi().await?;
+        Ok((Box::new(Writer { stream: send, is_finished: false }), Box::new(Reader(receive))))
+    }
+
+    async fn accept(&self) -> io::Result<Stream> {
+        let (send, receive) = self.connection.accept_bi().await?;
+        Ok((Box::new(Writer { stream: send, is_finished: false }), Box::new(Reader(receive))))
+    }
+
+    fn close(&self, reason: &str) {
+        self.connection.close(VarInt::default(), reason.as_bytes());
+    }
+
+    async fn closed(&self) -> String {
+        self.connection.closed().await.to_string()
+    }
+}
+
+struct Writer {
+    stream: quinn::SendStream,
+    is_finished: bool,
+}
+
+#[async_trait]
+impl SendStream for Writer {
+    async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
+        Ok(self.stream.write_chunk(bytes).await?)
+    }
+
+    async fn finish(&mut self) -> io::Result<()> {
+        self.is_finished = true;
+        Ok(self.stream.finish()?)
+    }
+}
+
+/// quinn would keep the queued bytes, for a receiver that may never read them.
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // This fails only if the stream has already ended.
+            let _ = self.stream.reset(VarInt::default());
+        }
+    }
+}
+
+struct Reader(quinn::RecvStream);
+
+#[async_trait]
+impl RecvStream for Reader {
+    async fn read(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        Ok(self.0.read_chunk(bytes_max, true).await?.map(|chunk| chunk.bytes))
+    }
+}
