@@ -1,0 +1,126 @@
+//! The crate through its public API, over real sockets and files.
+
+#![allow(clippy::unwrap_used)]
+
+mod hostile;
+#[cfg(feature = "testing-quic")]
+mod quic;
+mod transfers;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ratoon_snapshot::store::list_files;
+use ratoon_snapshot::testing::tcp::TcpProxy;
+use ratoon_snapshot::transport::Connector;
+use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
+use ratoon_snapshot::{Config, NodeId, Snapshot, SnapshotInfo, SnapshotOffer, Transfers};
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+const MIB: usize = 1 << 20;
+/// Only a hanging test reaches it.
+const PATIENCE: Duration = Duration::from_secs(100);
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// Files of these lengths. Their content depends only on their names, and cannot be compressed.
+fn files(lengths: &[(&str, usize)]) -> Files {
+    let file = |(name, length): &(&str, usize)| {
+        let mut content = vec![0; *length];
+        blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut content);
+        ((*name).to_owned(), content)
+    };
+    lengths.iter().map(file).collect()
+}
+
+fn write_files(directory: &Path, files: &Files) -> std::io::Result<()> {
+    files.iter().try_for_each(|(name, content)| {
+        let path = directory.join(name);
+        fs::create_dir_all(path.parent().unwrap())?;
+        fs::write(path, content)
+    })
+}
+
+#[track_caller]
+fn assert_has(directory: &Path, expected: &Files) {
+    assert_eq!(list_files(directory).unwrap(), Vec::from_iter(expected.keys().cloned()));
+    for (name, content) in expected {
+        assert!(fs::read(directory.join(name)).unwrap() == *content, "{name} differs");
+    }
+}
+
+fn save(transfers: &Transfers, index: u64, files: &Files) -> Snapshot {
+    let info = SnapshotInfo { index, term: 1, metadata: "about it".into() };
+    transfers.save_with(info, |directory| write_files(directory, files)).unwrap()
+}
+
+async fn until(is_true: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_true() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap();
+}
+
+async fn until_staged(transfers: &Transfers, bytes: usize) {
+    until(|| transfers.status().is_some_and(|status| status.done_bytes >= bytes as u64)).await;
+}
+
+/// Waits until an earlier handle has released the directory.
+async fn start<C: Connector>(config: &Config, connector: impl Fn() -> C) -> Transfers {
+    loop {
+        match Transfers::start(config.clone(), connector()) {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                sleep(Duration::from_millis(5)).await;
+            }
+            started => return started.unwrap(),
+        }
+    }
+}
+
+/// A node that others reach over TCP through a link.
+struct Node {
+    transfers: Transfers,
+    config: Config,
+    link: TcpProxy,
+    _serving: AbortOnDropHandle<()>,
+    root: TempDir,
+}
+
+impl Node {
+    async fn start(id: NodeId) -> Node {
+        Node::with(id, |_| {}).await
+    }
+
+    async fn with(id: NodeId, configure: impl FnOnce(&mut Config)) -> Node {
+        let root = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let targets = [listener.local_addr().unwrap().to_string()];
+        let link = TcpProxy::open(&targets, Duration::ZERO).await.unwrap();
+        let mut config = Config::new(id, &link.endpoints[0], root.path().join("snapshots"));
+        configure(&mut config);
+        let transfers = start(&config, tcp).await;
+        let serving = AbortOnDropHandle::new(tokio::spawn(serve_tcp(listener, transfers.clone())));
+        Node { transfers, config, link, _serving: serving, root }
+    }
+
+    fn offer(&self, index: u64, files: &Files) -> SnapshotOffer {
+        let offer = self.transfers.offer(&save(&self.transfers, index, files), 2).unwrap();
+        SnapshotOffer::decode(&offer.encode().unwrap()).unwrap()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    async fn pull(&self, offer: SnapshotOffer) -> Snapshot {
+        timeout(PATIENCE, self.transfers.pull(offer)).await.unwrap().unwrap()
+    }
+}
