@@ -15,8 +15,12 @@ mod id;
 pub mod limits;
 pub mod manifest;
 mod offer;
+#[cfg(feature = "openraft")]
+pub mod openraft;
 pub mod proto;
 mod protobuf;
+#[cfg(feature = "raft-rs")]
+pub mod raft_rs;
 #[cfg(feature = "tokio")]
 pub mod runtime;
 mod status;

@@ -5,6 +5,8 @@
 mod hostile;
 #[cfg(feature = "testing-quic")]
 mod quic;
+#[cfg(feature = "raft-rs")]
+mod raft_rs;
 mod transfers;
 
 use std::collections::BTreeMap;

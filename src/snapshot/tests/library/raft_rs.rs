@@ -1,0 +1,149 @@
+//! What the gate steps, and on whose word. `examples/sqlite.rs` tests whole nodes.
+
+use raft::prelude::{ConfState, Message, MessageType, SnapshotMetadata};
+use raft::storage::MemStorage;
+use raft::{RawNode, Storage};
+use ratoon_snapshot::raft_rs::{self, Gate, GateError, SnapshotStorage};
+
+use super::*;
+
+const FOLLOWER: NodeId = 2;
+
+struct Follower {
+    gate: Gate,
+    raft: RawNode<SnapshotStorage<MemStorage>>,
+}
+
+impl Follower {
+    fn new(node: &Node) -> Follower {
+        let gate = Gate::new(node.transfers.clone());
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let storage = gate.storage(MemStorage::new());
+        Follower {
+            raft: RawNode::new(&raft::Config::new(FOLLOWER), storage, &logger).unwrap(),
+            gate,
+        }
+    }
+
+    fn step(&mut self, message: Message) {
+        self.gate.step(&mut self.raft, message).unwrap();
+    }
+
+    /// The index of the snapshot that raft has taken, and the leader to which it will say so.
+    fn restored(&mut self) -> (u64, NodeId) {
+        self.gate.poll(&mut self.raft).unwrap();
+        (self.raft.raft.raft_log.committed, self.raft.raft.leader_id)
+    }
+}
+
+fn applied(index: u64, voters: &[NodeId]) -> SnapshotMetadata {
+    let mut applied = SnapshotMetadata { index, term: 1, ..Default::default() };
+    applied.set_conf_state(ConfState { voters: voters.to_vec(), ..Default::default() });
+    applied
+}
+
+/// A log that begins after this index.
+fn compacted_log(index: u64) -> MemStorage {
+    let mut snapshot = raft::prelude::Snapshot::default();
+    snapshot.set_metadata(applied(index, &[1, 2, 3]));
+    let log = MemStorage::new();
+    log.wl().apply_snapshot(snapshot).unwrap();
+    log
+}
+
+fn offer(leader: &Node, term: u64, index: u64) -> Message {
+    let content = files(&[(&index.to_string(), 2 * MIB)]).pop_first().unwrap().1;
+    let info = raft_rs::info(&applied(index, &[1, 2, 3]));
+    leader.transfers.save_reader(info, "state", &content[..]).unwrap();
+    let storage = Gate::new(leader.transfers.clone()).storage(compacted_log(index));
+    let mut message =
+        Message { from: leader.config.node, to: FOLLOWER, term, ..Default::default() };
+    message.set_msg_type(MessageType::MsgSnapshot);
+    message.set_snapshot(storage.snapshot(0, FOLLOWER).unwrap());
+    message
+}
+
+#[tokio::test]
+async fn the_snapshot_of_an_old_leader_is_finished_and_stepped_under_the_new_one() {
+    // The new leader's snapshot may be older or newer.
+    for index in [5, 20] {
+        let (old, new, node) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
+        let mut follower = Follower::new(&node);
+        old.link.limit(100_000);
+        follower.step(offer(&old, 2, 10));
+        until_staged(&node.transfers, 1).await;
+        follower.step(offer(&new, 3, index));
+        assert_eq!(follower.restored(), (0, 0));
+        old.link.limit(0);
+        until(|| node.transfers.newest().is_some()).await;
+        assert_eq!(follower.restored(), (10, 3));
+        let ready = follower.raft.ready();
+        assert_eq!(follower.gate.snapshot(ready.snapshot()).unwrap().index(), 10);
+    }
+}
+
+/// Its log may differ at that index, and it would count the follower as a copy of its own entries.
+#[tokio::test]
+async fn a_deposed_leader_is_not_told_of_a_later_snapshot() {
+    let (deposed, new, node) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
+    let mut follower = Follower::new(&node);
+    deposed.link.cut(true);
+    let stale = offer(&deposed, 2, 10);
+    follower.step(offer(&new, 3, 20));
+    follower.step(stale.clone());
+    until(|| node.transfers.newest().is_some()).await;
+
+    // After a restart, the follower no longer knows the term in which it was offered.
+    let mut restarted = Follower::new(&node);
+    restarted.step(stale);
+    assert_eq!(restarted.restored(), (0, 0));
+    assert_eq!(follower.restored(), (20, 3));
+}
+
+#[tokio::test]
+async fn a_snapshot_without_an_offer_never_reaches_raft() {
+    let (leader, node) = (Node::start(1).await, Node::start(2).await);
+    let mut follower = Follower::new(&node);
+    let mut message = offer(&leader, 2, 10);
+    message.mut_snapshot().data.clear();
+    assert!(matches!(follower.gate.step(&mut follower.raft, message), Err(GateError::Offer(_))));
+    assert_eq!(follower.restored(), (0, 0));
+}
+
+#[tokio::test]
+async fn a_new_snapshot_is_wanted_unless_a_stored_one_would_help() {
+    let leader = Node::start(1).await;
+    let gate = Gate::new(leader.transfers.clone());
+    let storage = gate.storage(compacted_log(10));
+    for (index, voters, would_help) in [(9, [1, 2], false), (10, [1, 3], false), (10, [1, 2], true)]
+    {
+        leader
+            .transfers
+            .save_reader(raft_rs::info(&applied(index, &voters)), "s", &b""[..])
+            .unwrap();
+        assert_eq!(storage.snapshot(0, FOLLOWER).is_ok(), would_help);
+        assert_eq!(gate.wants_snapshot(), !would_help);
+    }
+}
+
+#[tokio::test]
+async fn the_log_is_kept_while_a_wanted_snapshot_is_being_saved() {
+    let node = Node::start(1).await;
+    let Follower { gate, raft } = Follower::new(&node);
+    assert_eq!(gate.compaction_limit(&raft, 50), 50);
+    raft.store().snapshot(0, 3).unwrap_err();
+    assert_eq!(gate.compaction_limit(&raft, 50), 0);
+}
+
+/// raft-rs would replace the whole log, with entries that the follower has acknowledged.
+#[tokio::test]
+async fn a_requested_snapshot_is_not_replaced_by_an_older_one() {
+    let (leader, node) = (Node::start(1).await, Node::start(2).await);
+    let mut follower = Follower::new(&node);
+    follower.step(offer(&leader, 2, 10));
+    until(|| node.transfers.newest().is_some()).await;
+    leader.link.cut(true);
+    follower.raft.raft.pending_request_snapshot = 15;
+    follower.step(offer(&leader, 2, 20));
+    assert_eq!(follower.restored(), (0, 0));
+}
