@@ -14,6 +14,8 @@ mod failpoints;
 mod id;
 pub mod limits;
 pub mod manifest;
+#[cfg(feature = "object-store")]
+pub mod objects;
 mod offer;
 #[cfg(feature = "openraft")]
 pub mod openraft;

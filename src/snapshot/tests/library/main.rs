@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[cfg(feature = "object-store")]
+mod buckets;
 mod hostile;
 #[cfg(feature = "testing-quic")]
 mod quic;
