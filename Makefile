@@ -95,7 +95,7 @@ demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='
 	"$(BIN)/ratoon-chaos" --scenario demo --picture "$(PICTURE)" $(ARGS)
 
 .PHONY: test
-test: prepare ## Run the unit tests, and each feature on real nodes. Only some: ARGS='transfer::receiver'.
+test: prepare ## Run the unit tests, and each feature on real nodes. Only some: ARGS='proto::receiver'.
 	$(CARGO) $(TEST) $(TEST_FLAGS) $(ARGS)
 	$(CARGO) test $(FLAGS) --doc $(ARGS)
 
@@ -136,10 +136,12 @@ features:
 .PHONY: clippy
 clippy: prepare
 	$(CARGO) clippy $(FLAGS) --all-targets -- -D warnings
+	$(CARGO) clippy $(FLAGS) $(LIBRARY) --all-targets -- -D warnings
 
 .PHONY: docs
 docs: prepare ## Build the documentation of the code. Warnings are errors.
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(FLAGS) --no-deps
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(FLAGS) $(LIBRARY) --no-deps
 
 .PHONY: deny
 deny:
@@ -195,6 +197,10 @@ bench-peers: prepare ## Compare joins over bad links with etcd, NATS and Vault. 
 bench-ranges: prepare ## Measure what a returning node receives, and joins from several sources. Needs root or user namespaces. Arguments: ARGS='--cases large'.
 	$(BUILD) --bin ratoon
 	python3 -B benches/python/peers/ranges.py --ratoon "$(BIN)/ratoon" $(ARGS)
+
+.PHONY: bench-library
+bench-library: ## Send 10 GB over loopback with ratoon-snapshot, by TCP and by QUIC. Arguments: ARGS='--megabytes 400 --files 100000'.
+	$(CARGO) bench --locked $(LIBRARY) --bench library -- $(ARGS)
 
 .PHONY: bad-links
 bad-links: prepare ## Measure transfers over all emulated links, in 25 minutes. Needs root or user namespaces.
@@ -327,10 +333,24 @@ requests: prepare ## Fuzz all listeners, and send the largest request of every m
 	$(BUILD) --bin ratoon
 	TESTS_AT_ONCE=3 $(call PYTHON_WITH,tests/requests) -m pytest -q -p no:cacheprovider tests/requests $(ARGS)
 
+# With the workspace's own features of its dependencies, so that they are not compiled again.
+LIBRARY := --package ratoon-snapshot --package workspace-hack \
+  --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
+
+.PHONY: library
+library: ## Test the crate ratoon-snapshot with all its features, and its examples.
+	$(CARGO) test $(FLAGS) $(LIBRARY) --no-fail-fast --test library --example sqlite --example directory $(ARGS)
+	$(CARGO) test $(FLAGS) $(LIBRARY) --doc
+
+.PHONY: library-package
+library-package: ## Package ratoon-snapshot, and build each feature alone in a project without a C++ compiler.
+	tests/packages/library "$(TARGET)"
+
 .PHONY: stores
 stores: prepare ## Test packs, backups and exports against MinIO and Azurite, with faults. Arguments: ARGS='-k azurite'.
 	@.ci/prepare --stores
 	$(BUILD) --bin ratoon
+	$(BUILD) $(LIBRARY) --example bucket
 	tests/stores/run "$(BIN)/ratoon" $(ARGS)
 
 .PHONY: health
