@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use anyhow::{Context, Result};
 use ratoon_core::raft::Input;
-use ratoon_core::replica::{Applier, ApplyJob, LogJob, LogOutput, LogWriter};
+use ratoon_core::replica::{Applier, ApplyJob, LogJob, LogOutput, LogWriter, ReplicaError};
 use ratoon_core::state::content_digest;
 use ratoon_core::storage::memory::{MemoryLog, MemoryStorage};
 use ratoon_core::storage::{Generations, Storage};
@@ -126,6 +126,13 @@ impl Cluster {
         };
         if self.halts_by_disk(node)? {
             return Ok(());
+        }
+        // A repair replays the log.
+        let error = stepped.as_ref().err().and_then(anyhow::Error::downcast_ref);
+        if matches!(error, Some(ReplicaError::Log(_)))
+            && self.machine(node).disk.data.log().is_unreadable()
+        {
+            return self.halt_by_log(node);
         }
         stepped?;
         self.plan_step(node, worker);
