@@ -15,7 +15,7 @@ pub type Term = u64;
 /// A node that sends or receives snapshots. Use its Raft id.
 pub type NodeId = u64;
 
-/// The digest of a snapshot's encoded manifest. Whoever knows it can verify every byte.
+/// The digest of a snapshot's encoded manifest. It is enough to verify every byte.
 pub type SnapshotId = Digest;
 
 /// Tells Raft groups apart: a node refuses the snapshots of any other. All zeros by default.

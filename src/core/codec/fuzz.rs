@@ -167,7 +167,7 @@ fn reference() -> SnapshotReference {
 fn snapshot_references() {
     let examples = vec![("two-sources", reference().encode().unwrap().to_vec())];
     Target::new("snapshot-reference", examples)
-        .run(|input| round_trips(input, decode_reference, |it| it.encode().unwrap()));
+        .run(|input| round_trips(input, decode_reference, |decoded| decoded.encode().unwrap()));
 }
 
 #[test]

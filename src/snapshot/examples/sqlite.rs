@@ -120,7 +120,8 @@ impl Node {
         // The node has crashed in the middle of step 4.
         let log_start = log.first_index()? - 1;
         if database.applied()? < log_start {
-            let snapshot = transfers.snapshots().into_iter().find(|it| it.index() == log_start);
+            let snapshot =
+                transfers.snapshots().into_iter().find(|stored| stored.index() == log_start);
             database.replace(&transfers, &snapshot.ok_or("the snapshot of the log is missing")?)?;
         }
         let applied = database.applied()?;

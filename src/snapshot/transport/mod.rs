@@ -4,8 +4,8 @@
 //! and `byte_stream` on top of anything that is `AsyncRead + AsyncWrite`. For another transport,
 //! implement the traits here.
 //!
-//! The transport must authenticate the peer: whoever can connect can read every stored snapshot
-//! whose id they know. The data itself needs no trust, because the id verifies it.
+//! The transport must authenticate the peer: any client that can connect can read every stored
+//! snapshot whose id it knows. The data itself needs no trust, because the id verifies it.
 
 #[cfg(feature = "byte-stream")]
 pub mod byte_stream;

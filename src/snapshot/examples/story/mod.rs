@@ -129,7 +129,8 @@ impl<C: Cluster> Story<C> {
         // The links count the bytes, not the library.
         let extra = self.crossed_bytes().saturating_sub(RECORDS * MIB);
         println!("{:.1} MiB crossed beyond the records themselves", extra as f64 / MIB as f64);
-        let (faults, streams) = (4, 4);
+        let faults = 4;
+        let streams = 4;
         ensure(extra <= faults * streams * MIB, "a fault has cost more than a chunk per stream")
     }
 
@@ -183,7 +184,8 @@ impl<C: Cluster> Story<C> {
         })?;
         self.limit_links(TRICKLE_BYTES_PER_SECOND);
         ensure(!status.state.is_final(), "the fault has missed the transfer")?;
-        let (done, total) = (status.done_bytes / MIB, status.total_bytes / MIB);
+        let done = status.done_bytes / MIB;
+        let total = status.total_bytes / MIB;
         println!("  {done} of {total} MiB from node {}: {event}", status.source);
         Ok(status.source)
     }

@@ -203,7 +203,8 @@ async fn hostile_data_is_refused() {
 
 #[tokio::test]
 async fn a_second_offer_cannot_make_the_record_of_a_pull_too_large() {
-    let (source, receiver) = (Node::start(1).await, Node::start(2).await);
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
     let tree = files(&[("file", 2 * MIB)]);
     let offer = source.offer(1, &tree);
     let mut padded = offer.clone();
@@ -220,7 +221,8 @@ async fn a_second_offer_cannot_make_the_record_of_a_pull_too_large() {
 
 #[tokio::test]
 async fn a_hostile_receiver_is_disconnected_and_harms_nobody() {
-    let (source, receiver) = (Node::start(1).await, Node::start(2).await);
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
     let tree = files(&[("file", MIB)]);
     let greeting = [&b"ratsnap1"[..], &9_u64.to_be_bytes()].concat();
     for start in [&[][..], &greeting] {

@@ -67,7 +67,9 @@ fn offer(leader: &Node, term: u64, index: u64) -> Message {
 async fn the_snapshot_of_an_old_leader_is_finished_and_stepped_under_the_new_one() {
     // The new leader's snapshot may be older or newer.
     for index in [5, 20] {
-        let (old, new, node) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
+        let old = Node::start(1).await;
+        let new = Node::start(3).await;
+        let node = Node::start(2).await;
         let mut follower = Follower::new(&node);
         old.link.limit(100_000);
         follower.step(offer(&old, 2, 10));
@@ -85,7 +87,9 @@ async fn the_snapshot_of_an_old_leader_is_finished_and_stepped_under_the_new_one
 /// Its log may differ at that index, and it would count the follower as a copy of its own entries.
 #[tokio::test]
 async fn a_deposed_leader_is_not_told_of_a_later_snapshot() {
-    let (deposed, new, node) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
+    let deposed = Node::start(1).await;
+    let new = Node::start(3).await;
+    let node = Node::start(2).await;
     let mut follower = Follower::new(&node);
     deposed.link.cut(true);
     let stale = offer(&deposed, 2, 10);
@@ -102,7 +106,8 @@ async fn a_deposed_leader_is_not_told_of_a_later_snapshot() {
 
 #[tokio::test]
 async fn a_snapshot_without_an_offer_never_reaches_raft() {
-    let (leader, node) = (Node::start(1).await, Node::start(2).await);
+    let leader = Node::start(1).await;
+    let node = Node::start(2).await;
     let mut follower = Follower::new(&node);
     let mut message = offer(&leader, 2, 10);
     message.mut_snapshot().data.clear();
@@ -138,7 +143,8 @@ async fn the_log_is_kept_while_a_wanted_snapshot_is_being_saved() {
 /// raft-rs would replace the whole log, with entries that the follower has acknowledged.
 #[tokio::test]
 async fn a_requested_snapshot_is_not_replaced_by_an_older_one() {
-    let (leader, node) = (Node::start(1).await, Node::start(2).await);
+    let leader = Node::start(1).await;
+    let node = Node::start(2).await;
     let mut follower = Follower::new(&node);
     follower.step(offer(&leader, 2, 10));
     until(|| node.transfers.newest().is_some()).await;

@@ -43,7 +43,8 @@ async fn any_tree_of_files_arrives_in_both_modes() {
 
 #[tokio::test]
 async fn a_link_that_breaks_every_connection_costs_less_than_a_chunk_each_time() {
-    let (source, receiver) = (Node::start(1).await, Node::start(2).await);
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
     let tree = files(&[("large", 12 * MIB)]);
     source.link.cut_each_after(2 * MIB as u64);
     assert_has(receiver.pull(source.offer(1, &tree)).await.directory(), &tree);
@@ -76,7 +77,9 @@ async fn a_pull_goes_on_by_itself_after_a_restart() {
 
 #[tokio::test]
 async fn a_later_pull_replaces_an_earlier_one_and_keeps_what_they_share() {
-    let (old, new, receiver) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
+    let old = Node::start(1).await;
+    let new = Node::start(3).await;
+    let receiver = Node::start(2).await;
     let tree = files(&[("d/shared", 12 * MIB), ("new", 100)]);
     old.link.limit(4 * MIB as u64);
     let first = receiver.transfers.pull(old.offer(1, &files(&[("d/shared", 12 * MIB)])));
@@ -111,7 +114,8 @@ async fn files_of_the_live_state_do_not_cross_and_only_immutable_ones_are_linked
 
 #[tokio::test]
 async fn text_is_compressed() {
-    let (source, receiver) = (Node::start(1).await, Node::start(2).await);
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
     let tree = Files::from([("log".to_owned(), b"one more line\n".repeat(200_000))]);
     assert_has(receiver.pull(source.offer(1, &tree)).await.directory(), &tree);
     assert!(source.link.bytes() < 100_000);
@@ -246,7 +250,8 @@ async fn data_keeps_a_pin_alive_and_repeated_offers_do_not() {
 
 #[tokio::test]
 async fn a_pull_that_the_log_has_overtaken_ends() {
-    let (source, receiver) = (Node::start(1).await, Node::start(2).await);
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
     source.link.cut(true);
     let overtaking = async {
         until(|| receiver.transfers.status().is_some()).await;

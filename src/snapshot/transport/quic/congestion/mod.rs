@@ -21,10 +21,10 @@ use quinn_proto::RttEstimator;
 use control::{Control, INITIAL_WINDOW_BYTES};
 use round::Ack;
 
-/// To acknowledge every second packet would take a significant part of the processor time, and of a
+/// To acknowledge every second packet would take a significant part of the CPU time, and of a
 /// narrow return path. With much fewer acknowledgements, one burst of losses could take all of a window.
 pub const ACK_EVERY_PACKETS: u32 = 5;
-/// Over loopback, only the processor time matters.
+/// Over loopback, only the CPU time matters.
 pub const ACK_EVERY_PACKETS_MAX: u32 = 11;
 /// The longest time for which an acknowledgement is held back.
 pub const ACK_DELAY_MAX: Duration = Duration::from_millis(10);
