@@ -187,7 +187,8 @@ impl Core {
         match input {
             Input::Tick => self.tick(),
             Input::Message { from, bytes, report, embedded } => {
-                self.take_message(from, &bytes, report, embedded)?
+                self.take_message(from, &bytes, report, embedded)?;
+                self.membership.note_sender(&self.cx, from);
             }
             Input::Client { request_id, request, forwarded } => {
                 self.take_request(request_id, request, forwarded)

@@ -41,6 +41,8 @@ pub(super) struct Membership {
     ticks: u64,
     /// The last tick at which a leader was reachable.
     led_at: u64,
+    /// The tick of the last message from the node that this one follows.
+    leader_heard_at: Option<u64>,
     /// The tick at which this node last became the leader.
     elected_at: u64,
     contacts: BTreeMap<NodeId, Contact>,
@@ -74,6 +76,7 @@ impl Membership {
             nodes: Vec::new(),
             ticks: 0,
             led_at: 0,
+            leader_heard_at: None,
             elected_at: 0,
             contacts: BTreeMap::new(),
             next_promotion_ms: 0,
@@ -479,15 +482,24 @@ impl Membership {
         }
     }
 
+    /// Call this after every message. Contacts are no substitute: a state that is old or frozen does not list the
+    /// leader as a member, and a node whose log is refilled drops most messages.
+    pub fn note_sender(&mut self, cx: &Context, from: NodeId) {
+        if cx.leader() == Some(from) {
+            self.leader_heard_at = Some(self.ticks);
+        }
+    }
+
     /// Counts a tick, even while raft-rs is paused.
     pub fn count_tick(&mut self, cx: &Context) {
         self.ticks += 1;
-        let leader = NodeId(cx.raw.raft.leader_id);
-        let is_led = match leader == cx.config.node {
-            true => 2 * self.reachable_voters(cx, 1) > self.conf_state.voters.len(),
-            // A frozen state never learns of new members, so there is no contact for them.
-            false if !self.conf_state.contains(leader) => cx.condition == Condition::Frozen,
-            false => self.is_reachable(cx, leader),
+        let is_recent = |tick| tick + cx.config.election_ticks as u64 >= self.ticks;
+        let is_led = match cx.leader() {
+            None => false,
+            Some(leader) if leader == cx.config.node => {
+                2 * self.reachable_voters(cx, 1) > self.conf_state.voters.len()
+            }
+            Some(_) => self.leader_heard_at.is_some_and(is_recent),
         };
         if is_led {
             self.led_at = self.ticks;

@@ -78,3 +78,22 @@ fn the_node_votes_again_only_with_a_committed_entry_of_a_new_leader() {
     assert_eq!(node.take(|output| matches!(output, Output::Refilled)), 1);
     assert!(takes_part_in_elections(&mut node));
 }
+
+#[test]
+fn a_confirmation_counts_however_long_the_node_has_waited_for_it() {
+    // Node 9 has joined after the last entry of this node's state.
+    for leader in [1, 9] {
+        let mut node = without_log();
+        for _ in 0..10 * ELECTION_TICKS {
+            node.deliver(message(MessageType::MsgHeartbeat, leader, 2, 2));
+            node.ticks(1);
+        }
+        let mut confirmation = message(MessageType::MsgReadIndexResp, leader, 2, 2);
+        confirmation.index = 9;
+        confirmation.entries = node.take_sent(MessageType::MsgReadIndex).pop().unwrap().entries;
+        // The round trip is longer than a tick.
+        node.ticks(1);
+        node.deliver(confirmation);
+        assert!(node.term() > 2, "the node is still silent under leader {leader}");
+    }
+}

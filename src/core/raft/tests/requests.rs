@@ -318,3 +318,15 @@ fn a_series_of_writes_sends_its_commit_index_alone_only_after_the_last() {
     node.time_out();
     assert_eq!((appends(&mut node), node.core.timeout_ms()), (vec![(0, before + 2)], None));
 }
+
+#[test]
+fn a_leader_that_the_state_does_not_list_yet_counts_as_a_leader() {
+    let mut node = Tester::follower(2);
+    for _ in 0..10 * ELECTION_TICKS {
+        node.deliver(message(MessageType::MsgHeartbeat, 9, 2, 3));
+        node.ticks(1);
+    }
+    let read = node.read();
+    node.ticks(2);
+    assert_eq!(node.refusal(read), None);
+}
