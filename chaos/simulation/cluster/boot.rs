@@ -251,6 +251,7 @@ impl Cluster {
             live: running,
             snapshots,
             dispatcher: Some(dispatcher),
+            known_nodes: nodes.clone(),
             nodes,
             known_pins,
             addresses: book.others().into_iter().collect(),

@@ -22,7 +22,7 @@ impl Cluster {
         bounds::check(&usages)?;
         let Some(process) = &self.machine(node).process else { return Ok(()) };
         match process.live.current().is_some() {
-            true => pins::check(node, &process.known_pins, &process.nodes),
+            true => pins::check(node, &process.known_pins, &process.known_nodes),
             false => Ok(()),
         }
     }

@@ -162,6 +162,7 @@ impl Cluster {
             Effect::Report(input) => self.pass_on(node, input),
             Effect::TellReceiver(receiver::Input::Offer(offer)) => {
                 self.figures.ranges_given_up += 1;
+                self.check_reason_for_files(node)?;
                 self.fetch_snapshot(node, offer)?;
             }
             Effect::TellReceiver(input) => self.handle_receiver(node, input)?,

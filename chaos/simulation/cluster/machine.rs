@@ -98,6 +98,8 @@ pub struct Process {
     pub nodes: Vec<Node>,
     /// The pins that were last reported to the core.
     pub known_pins: Vec<Pin>,
+    /// Likewise. They are ahead of `nodes` while a repaired state waits for the log.
+    pub known_nodes: Vec<Node>,
     pub book: Arc<AddressBook>,
     /// Where the transport connects to each node.
     pub addresses: BTreeMap<NodeId, String>,

@@ -11,6 +11,7 @@ use ratoon_core::codec::{decode_entry, decode_request};
 use ratoon_core::host::ScrubOptions;
 use ratoon_core::integrity::{CallKind, ScrubCall, Trust};
 use ratoon_core::kv::{Batch, Family, KvError, View};
+use ratoon_core::proto::v1::Transfer;
 use ratoon_core::raft::{ClientRequest, Condition, LogStore, RequestId};
 use ratoon_core::state::scrub::compared;
 use ratoon_core::state::{files, read};
@@ -204,6 +205,15 @@ impl Cluster {
             && self.figures.rows_damaged + self.figures.wrong_entries > 0;
         ensure!(has_wrong_rows, "it has pulled wrong rows in {family:?} by key ranges");
         Ok(Some(right))
+    }
+
+    /// A pull that mixes up two views falls back to files and ends well, but it accuses intact members.
+    pub(super) fn check_reason_for_files(&mut self, node: NodeId) -> Result<()> {
+        let choice = &self.machine_mut(node).alive().live.transfer;
+        let reason = choice.shown(Some(Transfer::default())).unwrap_or_default().reason;
+        let is_accusation = reason.contains("different rows");
+        ensure!(self.rot.is_some() || !is_accusation, "all members are intact, but {reason}");
+        Ok(())
     }
 
     pub(super) fn tainted(&self) -> Vec<NodeId> {

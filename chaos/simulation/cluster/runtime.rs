@@ -202,22 +202,27 @@ impl Cluster {
         let trace = &mut self.trace;
         match input {
             Input::Persisted { number, .. } => trace.note(now, node, "persisted", [*number]),
-            Input::Applied { index, pins, generation, .. } => {
+            Input::Applied { index, pins, nodes, generation, .. } => {
                 trace.note(now, node, "applied", [*index]);
                 let process = self.machine_mut(node).alive();
-                if let Some(pins) = pins
-                    && process.live.current().is_some_and(|(live, _)| live == *generation)
-                {
-                    process.known_pins.clone_from(pins);
+                if process.live.current().is_some_and(|(live, _)| live == *generation) {
+                    if let Some(pins) = pins {
+                        process.known_pins.clone_from(pins);
+                    }
+                    if let Some(nodes) = nodes {
+                        process.known_nodes.clone_from(nodes);
+                    }
                 }
             }
             Input::Flushed { index, .. } => {
                 trace.note(now, node, "flushed", [*index]);
                 self.checks.flushed(node, *index);
             }
-            Input::Installed(InstalledState { generation, pins, .. }) => {
+            Input::Installed(InstalledState { generation, pins, nodes, .. }) => {
                 trace.note(now, node, "installed", [*generation]);
-                self.machine_mut(node).alive().known_pins.clone_from(pins);
+                let process = self.machine_mut(node).alive();
+                process.known_pins.clone_from(pins);
+                process.known_nodes.clone_from(nodes);
             }
             Input::Message { from, bytes, report, .. } => {
                 trace.describe(now, node, || format!("from {from}: {:?}", message::peek(bytes)));

@@ -304,7 +304,7 @@ impl Host for NodeHost {
         self.ask(|reply| Effect::Call(node, call, reply)).await
     }
 
-    /// An answer may take very long, break off, or arrive damaged.
+    /// An answer may take very long, break off, or arrive damaged. The view may be gone on all members.
     async fn read_ranges(
         &self,
         node: NodeId,
@@ -317,6 +317,13 @@ impl Host for NodeHost {
         let is_reached = self.ask(|reply| Effect::Reach(node, reply)).await;
         let source = environment.lock().hosts.get(&(self.owner.site, node)).cloned();
         let source = source.filter(|_| is_reached).ok_or_else(silent)?;
+        if let Some(view) = call.view.filter(|_| environment.has_fault()) {
+            for ((site, _), host) in &environment.lock().hosts {
+                if *site == self.owner.site {
+                    host.parts.live.health.take_view(view.index);
+                }
+            }
+        }
         let mut answer = ranges::answer(&*source.parts.live, call)?;
         environment.delay(1, 50).await;
         on_arrival(answer.encoded_len());
