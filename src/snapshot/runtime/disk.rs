@@ -137,6 +137,10 @@ impl Shared {
     fn execute(&self, operation: &DiskOperation) -> Result<DiskResult, StoreError> {
         match operation {
             DiskOperation::Open { snapshot, encoded, manifest } => {
+                // Earlier pulls are kept until their parts are reused, unless they block this one.
+                if self.staging.check_space(encoded.len() as u64).is_err() {
+                    self.remove_others(Some(*snapshot))?;
+                }
                 let (staged, record) =
                     self.staging.begin(*snapshot, encoded, Arc::clone(manifest))?;
                 let others = self.staging.parts_of_others(*snapshot);
@@ -167,13 +171,15 @@ impl Shared {
                     None => self.staging.remove(*snapshot)?,
                 }
             }
-            DiskOperation::RemoveOthers { keep } => {
-                self.lock().retain(|id, _| Some(id) == keep.as_ref());
-                self.staging.remove_others(*keep)?;
-            }
+            DiskOperation::RemoveOthers { keep } => self.remove_others(*keep)?,
             DiskOperation::SaveStatus(status) => self.staging.save_status(status)?,
         }
         Ok(DiskResult::Done)
+    }
+
+    fn remove_others(&self, keep: Option<SnapshotId>) -> Result<(), StoreError> {
+        self.lock().retain(|id, _| Some(*id) == keep);
+        self.staging.remove_others(keep)
     }
 
     fn inspect(

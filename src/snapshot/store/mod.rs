@@ -88,6 +88,13 @@ impl StoreError {
     }
 }
 
+/// Whether the process lacks file descriptors or memory. That says nothing about the file, so it must
+/// never count as damage.
+pub(crate) fn is_exhaustion(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+}
+
 impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> io::Error {
         let kind = match &error {

@@ -34,7 +34,7 @@ impl Transfers {
     ///
     /// # Errors
     ///
-    /// `write` fails, the disk is full, or the directory has a symbolic link, a special file or an
+    /// `write` fails, the files would use the disk reserve, or the directory has a symbolic link, a special file or an
     /// [unsafe name](crate::manifest::is_safe_name). Nothing is stored then.
     pub fn save_with(
         &self,
@@ -45,6 +45,7 @@ impl Transfers {
         let written = fs::create_dir(&directory).and_then(|()| write(&directory));
         let saved = written
             .map_err(|cause| StoreError::io("writing a snapshot", cause))
+            .and_then(|()| self.store().check_reserve())
             .and_then(|()| self.add(&directory, info));
         if saved.is_err() {
             self.store().remove_building(&directory);

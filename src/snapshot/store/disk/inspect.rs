@@ -45,7 +45,10 @@ impl StagedPull {
         }
         match source {
             PartSource::File(from) => link_or_copy(from, &candidate)?,
-            PartSource::MutableFile(from) => copy(from, &candidate)?,
+            PartSource::MutableFile(from) => {
+                self.reserve_space(known.bytes)?;
+                copy(from, &candidate)?;
+            }
             PartSource::Memory(bytes) => fs::write(&candidate, bytes)?,
         }
         let file = open_part_file(&candidate)?;

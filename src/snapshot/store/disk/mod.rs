@@ -20,7 +20,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::{fmt, fs};
+use std::{fmt, fs, io};
 
 use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, info, warn};
@@ -33,7 +33,7 @@ use self::files::{
 use super::pins::Pins;
 use super::{
     DigestCache, PartReader, PartSource, PinPolicy, Retained, SnapshotMeta, SnapshotStore,
-    StoreError, StoredManifest, VerifyReport, compare, describe, newest_first,
+    StoreError, StoredManifest, VerifyReport, compare, describe, is_exhaustion, newest_first,
 };
 use crate::failpoints::{self, at};
 use crate::limits::{DISK_RESERVE_BYTES_DEFAULT, MANIFEST_BYTES_MAX, PULL_RECORD_BYTES_MAX};
@@ -94,6 +94,8 @@ pub struct DiskSnapshotStore {
     digests: DigestCache,
     logger: Logger,
     inner: Mutex<Inner>,
+    /// Held while a snapshot is added, because two threads may add the same one.
+    adding: Mutex<()>,
 }
 
 #[derive(Default, Debug)]
@@ -119,10 +121,11 @@ impl DiskSnapshotStore {
             digests: load_digests(&root.join(DIGESTS_FILE)),
             logger,
             inner: Mutex::new(Inner::default()),
+            adding: Mutex::new(()),
         };
         for entry in fs::read_dir(root).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
-            store.load_entry(&name);
+            store.load_entry(&name).map_err(failed)?;
         }
         Ok(store)
     }
@@ -130,12 +133,17 @@ impl DiskSnapshotStore {
     /// Returns a path for a new checkpoint, which `save` will take over. Fails if free disk space
     /// is below the reserve.
     pub fn building_directory(&self) -> Result<PathBuf, StoreError> {
+        self.check_reserve()?;
+        self.unused_path()
+    }
+
+    pub(crate) fn check_reserve(&self) -> Result<(), StoreError> {
         let free = (self.options.free_bytes)(&self.root)
             .map_err(|cause| StoreError::io("measuring free space", cause))?;
         if free < self.options.reserve_bytes {
             return Err(StoreError::DiskFull { needed: self.options.reserve_bytes, free });
         }
-        self.unused_path()
+        Ok(())
     }
 
     fn unused_path(&self) -> Result<PathBuf, StoreError> {
@@ -220,7 +228,7 @@ impl DiskSnapshotStore {
     }
 
     /// Loads or cleans up one entry of the store's directory at start.
-    fn load_entry(&self, name: &str) {
+    fn load_entry(&self, name: &str) -> io::Result<()> {
         let path = self.root.join(name);
         if name.starts_with(BUILDING) || name.starts_with(REMOVING) {
             // It never had its final name, or was being removed, so nothing refers to it.
@@ -229,10 +237,15 @@ impl DiskSnapshotStore {
                 warn!(self.logger, "an unfinished snapshot was not removed";
                     "name" => name, "error" => %error);
             }
-            return;
+            return Ok(());
         }
-        let Ok(id) = name.parse::<SnapshotId>() else { return };
-        match load(&path, id) {
+        let Ok(id) = name.parse::<SnapshotId>() else { return Ok(()) };
+        let loaded = match read_bounded(&path.join(MANIFEST_FILE), MANIFEST_BYTES_MAX as u64) {
+            Ok(encoded) => load(&path, id, encoded),
+            Err(error) if is_exhaustion(&error) => return Err(error),
+            Err(error) => Err(format!("its manifest cannot be read: {error}")),
+        };
+        match loaded {
             Ok(stored) => self.lock().insert(id, stored),
             Err(problem) => {
                 warn!(self.logger, "a stored snapshot is damaged and is quarantined";
@@ -244,10 +257,12 @@ impl DiskSnapshotStore {
                 }
             }
         }
+        Ok(())
     }
 
     fn add(&self, directory: &Path, stored: StoredManifest) -> Result<Snapshot, StoreError> {
         let id = Digest::of(&stored.encoded);
+        let _adding = self.adding.lock();
         if let Ok(known) = self.hold(id) {
             remove_directory(directory)?;
             return Ok(known);
@@ -271,7 +286,7 @@ impl DiskSnapshotStore {
         (id, encoded): (SnapshotId, &[u8]),
     ) -> Result<(), StoreError> {
         let parts = building.join(PARTS_DIRECTORY);
-        let attempt = || -> std::io::Result<()> {
+        let attempt = || -> io::Result<()> {
             fs::create_dir(building)?;
             failpoints::fail(at!("snapshot.frame.made"))?;
             fs::rename(directory, &parts)?;
@@ -285,7 +300,7 @@ impl DiskSnapshotStore {
         attempt().map_err(|cause| StoreError::io("saving a snapshot", cause))?;
         let manifest = building.join(MANIFEST_FILE);
         write_atomically(&manifest, encoded, at!("snapshot.manifest.staged"))?;
-        let rename = || -> std::io::Result<()> {
+        let rename = || -> io::Result<()> {
             failpoints::fail(at!("snapshot.manifest.written"))?;
             fs::rename(building, self.directory(id))?;
             failpoints::fail(at!("snapshot.published"))?;
@@ -300,7 +315,7 @@ impl DiskSnapshotStore {
         remove_directory(&doomed)?;
         let failed = |cause| StoreError::io(format!("removing snapshot {id}"), cause);
         match fs::rename(self.directory(id), &doomed) {
-            Err(cause) if cause.kind() != std::io::ErrorKind::NotFound => {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                 return Err(failed(cause));
             }
             _ => self.lock().forget(id),
@@ -420,6 +435,9 @@ impl SnapshotStore for DiskSnapshotStore {
                     report.bytes += sums.bytes;
                     report.problems.extend(compare(part, &sums));
                 }
+                Err(error) if is_exhaustion(&error) => {
+                    return Err(StoreError::io(format!("verifying snapshot {id}"), error));
+                }
                 Err(error) => report.problems.push(format!("part {}: {error}", part.name)),
             }
         }
@@ -429,9 +447,13 @@ impl SnapshotStore for DiskSnapshotStore {
     fn set_aside(&self, id: SnapshotId, reason: &str) -> Result<(), StoreError> {
         let manifest = self.manifest(id)?.manifest;
         self.note_damaged(id, &manifest);
-        let path = move_aside(&self.directory(id))
-            .map_err(|cause| StoreError::io(format!("quarantining snapshot {id}"), cause))?;
-        self.lock().forget(id);
+        let moved = move_aside(&self.directory(id));
+        // Only the sync may have failed.
+        if !self.directory(id).exists() {
+            self.lock().forget(id);
+        }
+        let path =
+            moved.map_err(|cause| StoreError::io(format!("quarantining snapshot {id}"), cause))?;
         warn!(self.logger, "a damaged snapshot was quarantined";
             "snapshot" => %id, "reason" => reason, "to" => %path.display());
         Ok(())
@@ -487,10 +509,8 @@ fn load_digests(path: &Path) -> DigestCache {
     DigestCache::decode(&content).unwrap_or_default()
 }
 
-/// Reads a snapshot's manifest and checks that its parts exist, without reading them.
-fn load(path: &Path, id: SnapshotId) -> Result<StoredManifest, String> {
-    let encoded = read_bounded(&path.join(MANIFEST_FILE), MANIFEST_BYTES_MAX as u64)
-        .map_err(|error| format!("its manifest cannot be read: {error}"))?;
+/// Decodes a snapshot's manifest and checks that its parts exist, without reading them.
+fn load(path: &Path, id: SnapshotId, encoded: Vec<u8>) -> Result<StoredManifest, String> {
     let manifest = decode_manifest(id, &encoded).map_err(|error| error.to_string())?;
     check_lengths(&path.join(PARTS_DIRECTORY), &manifest)?;
     Ok(StoredManifest { manifest: Arc::new(manifest), encoded: encoded.into() })
@@ -511,7 +531,7 @@ fn check_lengths(parts: &Path, manifest: &Manifest) -> Result<(), String> {
     Ok(())
 }
 
-fn remove_unknown_files(parts: &Path, manifest: &Manifest) -> std::io::Result<()> {
+fn remove_unknown_files(parts: &Path, manifest: &Manifest) -> io::Result<()> {
     let names: BTreeSet<&str> = manifest.parts.iter().map(|part| part.name.as_str()).collect();
     for name in list_files(parts)? {
         if !names.contains(name.as_str()) {

@@ -355,7 +355,7 @@ impl StagedPull {
         &self.manifest.parts[part as usize]
     }
 
-    fn reserve_space(&self, bytes: u64) -> Result<(), StoreError> {
+    pub(super) fn reserve_space(&self, bytes: u64) -> Result<(), StoreError> {
         let left = self.allowance.load(Ordering::Relaxed);
         if left >= bytes {
             self.allowance.store(left - bytes, Ordering::Relaxed);
