@@ -90,6 +90,8 @@ pub const STAGED_FILES_OPEN_MAX: usize = 64;
 pub const DISK_RESERVE_BYTES_DEFAULT: u64 = 256 * MIB as u64;
 /// Length of an encoded request or response.
 pub const FRAME_BYTES_MAX: usize = 256 * KIB;
+/// Length of the largest request. The three varints of a range take at most 26 bytes.
+pub const REQUEST_BYTES_MAX: usize = RANGES_PER_REQUEST_MAX * 32 + 128;
 
 const _: () =
     assert!(CHUNK_BYTES_MIN <= CHUNK_BYTES_DEFAULT && CHUNK_BYTES_DEFAULT <= CHUNK_BYTES_MAX);
@@ -106,5 +108,4 @@ const _: () = assert!(
     2 * PIECE_BYTES_MAX * (QUEUE_MAX + PULL_STREAMS_DEFAULT)
         <= CHUNK_BYTES_MIN as usize * PULL_STREAMS_DEFAULT
 );
-// The largest request fits in a frame. The three varints of a range take at most 26 bytes.
-const _: () = assert!(RANGES_PER_REQUEST_MAX * 32 + 128 <= FRAME_BYTES_MAX);
+const _: () = assert!(REQUEST_BYTES_MAX <= FRAME_BYTES_MAX);

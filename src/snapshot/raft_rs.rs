@@ -305,7 +305,9 @@ impl Gate {
         if self.demand.lock().last_asked.is_some_and(|asked| asked.elapsed() < DEMAND_LASTS) {
             return 0;
         }
-        let matched = |follower| node.raft.prs().get(follower).map_or(0, |known| known.matched);
+        // A node that is no member needs no log.
+        let matched =
+            |follower| node.raft.prs().get(follower).map_or(Index::MAX, |known| known.matched);
         self.transfers.compaction_limit(wanted, matched)
     }
 
@@ -346,7 +348,12 @@ impl Gate {
             if !(is_offered || is_vouched_for && is_progress) {
                 continue;
             }
-            let metadata = metadata(&snapshot)?;
+            let metadata = match metadata(&snapshot) {
+                Ok(metadata) => metadata,
+                Err(error) if is_offered => return Err(error.into()),
+                // It must not keep the offered one from being pulled.
+                Err(_) => continue,
+            };
             if !is_offered && !is_member(metadata.get_conf_state(), node.raft.id) {
                 continue;
             }

@@ -25,6 +25,8 @@ enum RequestError {
     Transport(#[from] io::Error),
     #[error("{0}")]
     Protocol(#[from] WireError),
+    #[error("its response does not match the request")]
+    Mismatch,
     /// The driver has stopped: the node is shutting down.
     #[error("shutting down")]
     Closing,
@@ -43,6 +45,17 @@ pub(super) async fn run(
     let failure = result.err().map(|error| error.to_string());
     // This fails only if the driver has stopped, because the node is shutting down.
     let _ = response.report(Input::RequestEnded { request, failure }).await;
+}
+
+fn answers(response: &PullResponse, request: &PullRequest) -> bool {
+    match response {
+        PullResponse::Refused { .. } => true,
+        PullResponse::ManifestFollows { .. } => matches!(request, PullRequest::Manifest { .. }),
+        PullResponse::Verdict { .. } => matches!(request, PullRequest::Suspect { .. }),
+        PullResponse::RangesFollow { .. } | PullResponse::Queued { .. } => {
+            matches!(request, PullRequest::Ranges { .. })
+        }
+    }
 }
 
 struct Response {
@@ -84,7 +97,11 @@ impl Response {
         send.finish().await?;
         let request = self.request;
         loop {
-            match wire::decode_pull_response(&read_frame(stream).await?)? {
+            let response = wire::decode_pull_response(&read_frame(stream).await?)?;
+            if !answers(&response, &body) {
+                return Err(RequestError::Mismatch);
+            }
+            match response {
                 PullResponse::ManifestFollows { bytes } => {
                     let bytes = self.receive_manifest(stream, bytes as usize).await?;
                     return self.report(Input::Manifest { request, bytes }).await;

@@ -24,7 +24,7 @@ use crate::proto::compression::{CompressionBudget, encode_blocks};
 use crate::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, SenderOptions, cut_frame};
 use crate::proto::wire::{Request, WireError, encode_chunk_header, encode_pull_response};
 use crate::proto::{ByteRange, ChunkHeader, PullResponse, Sender};
-use crate::store::{PartReader, SnapshotStore, StoreError, StoredManifest};
+use crate::store::{PartReader, SnapshotStore, StoreError, StoredManifest, is_exhaustion};
 use crate::transport::framing::write_frame;
 use crate::transport::{Connection, SendStream};
 use crate::{Digest, SnapshotId};
@@ -70,8 +70,13 @@ impl SenderHandle {
         let driver = Driver {
             sender: Sender::new(options),
             clock,
+            limiter,
             compressor: Arc::new(Compressor { clock, budget }),
-            parts: Arc::new(StoredParts { store, readers: Mutex::default() }),
+            parts: Arc::new(StoredParts {
+                store,
+                readers: Mutex::default(),
+                set_aside: Mutex::default(),
+            }),
             snapshots: BTreeMap::new(),
             connections: BTreeMap::new(),
             writers: BTreeMap::new(),
@@ -80,7 +85,7 @@ impl SenderHandle {
             quarantined: report_quarantined,
             logger,
         };
-        tokio::spawn(driver.run(handles, limiter, message_queue));
+        tokio::spawn(driver.run(handles, message_queue));
         SenderHandle { quarantined, messages, last_session: Arc::default(), _running: running }
     }
 
@@ -129,8 +134,24 @@ enum Command {
     Finish,
 }
 
-/// A chunk to send. The error contains whether the chunk is corrupt, and the reason.
-type Frame = Result<(ChunkHeader, Bytes), (bool, String)>;
+/// A chunk to send.
+type Frame = Result<(ChunkHeader, Bytes), FrameError>;
+
+enum FrameError {
+    Corrupt(String),
+    Unreadable(String),
+    /// See [`is_exhaustion`].
+    Exhausted,
+}
+
+impl From<StoreError> for FrameError {
+    fn from(error: StoreError) -> Self {
+        match &error {
+            StoreError::Io { cause, .. } if is_exhaustion(cause) => FrameError::Exhausted,
+            _ => FrameError::Unreadable(error.to_string()),
+        }
+    }
+}
 
 /// The task that writes a stream.
 struct Writer {
@@ -144,6 +165,7 @@ struct Writer {
 struct Driver {
     sender: Sender,
     clock: Clock,
+    limiter: Limiter,
     parts: Arc<StoredParts>,
     compressor: Arc<Compressor>,
     snapshots: BTreeMap<SnapshotId, Arc<OpenSnapshot>>,
@@ -157,13 +179,8 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(
-        mut self,
-        handles: watch::Sender<()>,
-        limiter: Limiter,
-        mut messages: mpsc::Receiver<Message>,
-    ) {
-        let mut rates = limiter.changes();
+    async fn run(mut self, handles: watch::Sender<()>, mut messages: mpsc::Receiver<Message>) {
+        let mut rates = self.limiter.changes();
         loop {
             let now_ms = self.clock.now().monotonic_ms;
             let due_ms = self.sender.next_timer_ms(now_ms).unwrap_or(u64::MAX);
@@ -171,7 +188,7 @@ impl Driver {
             select! {
                 biased;
                 () = handles.closed() => return self.handle(Input::Shutdown),
-                Ok(()) = rates.changed() => self.handle(Input::Limit(limiter.bytes_per_second())),
+                Ok(()) = rates.changed() => self.handle(Input::Limit(self.limiter.bytes_per_second())),
                 Some(message) = messages.recv() => match message {
                     Message::Request { session, stream, request } => {
                         self.handle_request(session, stream, request);
@@ -238,6 +255,7 @@ impl Driver {
         if !self.connections.contains_key(&id) {
             self.handle_connected(id, connection);
         }
+        self.readmit_replaced();
         let accepts_zstd = request.as_ref().is_ok_and(|request| request.accepts_zstd);
         let request = request.map(|request| request.body).map_err(|error| error.to_string());
         if let Err(problem) = &request {
@@ -249,7 +267,8 @@ impl Driver {
         let (commands, queue) = mpsc::unbounded_channel();
         let (pieces, piece_queue) = mpsc::unbounded_channel();
         let messages = self.messages.clone();
-        let writer = StreamWriter { send, stream, pieces: piece_queue, messages };
+        let limiter = self.limiter.clone();
+        let writer = StreamWriter { send, stream, pieces: piece_queue, limiter, messages };
         let task = tokio::spawn(writer.run(queue)).abort_handle();
         self.writers.insert(stream, Writer { commands, pieces, task, accepts_zstd });
         self.handle(Input::Request { connection: id, stream, request });
@@ -357,12 +376,7 @@ impl Driver {
     fn quarantine(&self, snapshot: SnapshotId, reason: String) {
         warn!(self.logger, "a stored snapshot is damaged and no longer served";
             "snapshot" => %snapshot, "reason" => &reason);
-        self.quarantined.send_modify(|quarantined| {
-            if quarantined.len() >= QUARANTINED_MAX {
-                quarantined.pop_first();
-            }
-            quarantined.insert(snapshot);
-        });
+        self.quarantined.send_modify(|quarantined| insert_bounded(quarantined, snapshot));
         let parts = Arc::clone(&self.parts);
         let logger = self.logger.clone();
         spawn_blocking(move || {
@@ -370,14 +384,36 @@ impl Driver {
                 info!(logger, "the damaged snapshot could not be quarantined on disk";
                     "error" => %error);
             }
+            if parts.store.metadata(snapshot).is_none() {
+                insert_bounded(&mut parts.set_aside.lock(), snapshot);
+            }
         });
     }
+
+    fn readmit_replaced(&mut self) {
+        let is_stored = |id: &SnapshotId| self.parts.store.metadata(*id).is_some();
+        let replaced: Vec<_> = self.parts.set_aside.lock().extract_if(.., is_stored).collect();
+        for snapshot in replaced {
+            self.parts.release(snapshot);
+            self.quarantined.send_modify(|quarantined| quarantined.retain(|id| *id != snapshot));
+            self.handle(Input::Replaced { snapshot });
+        }
+    }
+}
+
+fn insert_bounded(snapshots: &mut BTreeSet<SnapshotId>, id: SnapshotId) {
+    if snapshots.len() >= QUARANTINED_MAX {
+        snapshots.pop_first();
+    }
+    snapshots.insert(id);
 }
 
 struct StreamWriter {
     send: Box<dyn SendStream>,
     stream: u64,
     pieces: mpsc::UnboundedReceiver<u64>,
+    /// For manifests. The state machine paces the chunks.
+    limiter: Limiter,
     messages: mpsc::Sender<Message>,
 }
 
@@ -398,7 +434,14 @@ impl StreamWriter {
             Command::Respond(response) => {
                 write_frame(&mut *self.send, &encode_pull_response(&response)).await
             }
-            Command::Manifest(bytes) => self.send.write(bytes).await,
+            Command::Manifest(mut bytes) => {
+                while !bytes.is_empty() {
+                    let piece = bytes.split_to(bytes.len().min(self.limiter.piece_bytes()));
+                    self.limiter.admit(piece.len()).await;
+                    self.send.write(piece).await?;
+                }
+                Ok(())
+            }
             Command::Frame(reading) => self.write_frame(reading).await,
             Command::Finish => {
                 self.send.finish().await?;
@@ -409,13 +452,17 @@ impl StreamWriter {
 
     async fn write_frame(&mut self, reading: JoinHandle<Frame>) -> io::Result<()> {
         let stream = self.stream;
-        let frame = reading
-            .await
-            .unwrap_or_else(|error| Err((false, format!("the read task failed: {error}"))));
-        let (header, mut bytes) = match frame {
-            Ok(frame) => frame,
-            Err((is_corrupt, reason)) => {
-                return self.report(Input::FrameFailed { stream, is_corrupt, reason }).await;
+        let failed = |is_corrupt, reason| Input::FrameFailed { stream, is_corrupt, reason };
+        let (header, mut bytes) = match reading.await {
+            Ok(Ok(frame)) => frame,
+            Ok(Err(FrameError::Corrupt(reason))) => return self.report(failed(true, reason)).await,
+            Ok(Err(FrameError::Unreadable(reason))) => {
+                return self.report(failed(false, reason)).await;
+            }
+            // The stream is reset, and the receiver asks again.
+            Ok(Err(FrameError::Exhausted)) => return Err(ended()),
+            Err(error) => {
+                return self.report(failed(false, format!("the read task failed: {error}"))).await;
             }
         };
         let mut header = Some(encode_chunk_header(&header));
@@ -462,17 +509,18 @@ impl Compressor {
 struct StoredParts {
     store: Arc<dyn SnapshotStore>,
     readers: Mutex<BTreeMap<(SnapshotId, u32), Arc<dyn PartReader>>>,
+    /// Quarantined snapshots that have left the store. If one is there again, it is a new copy.
+    set_aside: Mutex<BTreeSet<SnapshotId>>,
 }
 
 impl StoredParts {
     fn read(&self, snapshot: SnapshotId, manifest: &Manifest, range: ByteRange) -> Frame {
         let (start, length) = manifest.chunk_bounds(range.part, manifest.chunk_at(range.offset));
         let content = self
-            .reader(snapshot, range.part)
-            .map_err(|error| error.to_string())
-            .and_then(|reader| reader.read_at(start, length as usize).map_err(|e| e.to_string()))
-            .map_err(|reason| (false, reason))?;
-        cut_frame(manifest, range, &content).map_err(|reason| (true, reason))
+            .reader(snapshot, range.part)?
+            .read_at(start, length as usize)
+            .map_err(|cause| StoreError::io("reading a chunk", cause))?;
+        cut_frame(manifest, range, &content).map_err(FrameError::Corrupt)
     }
 
     /// Reads a whole part through a separate file handle.

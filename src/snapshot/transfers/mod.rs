@@ -5,6 +5,7 @@ mod save;
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
@@ -15,12 +16,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::limits::REQUEST_BYTES_MAX;
 use crate::manifest::Part;
 use crate::proto::receiver::ReceiverOptions;
 use crate::proto::{PullRequest, wire};
 use crate::runtime::{Clock, LocalFiles, ReceiverHandle, ReceiverParts, SenderHandle, Session};
 use crate::store::{DiskOptions, PartSource, Staging, StagingOptions};
-use crate::transport::framing::read_frame;
+use crate::transport::framing::read_frame_up_to;
 use crate::transport::{Connection, Connector, SendStream, Stream};
 use crate::{
     Config, DiskSnapshotStore, Index, NodeId, Snapshot, SnapshotId, SnapshotOffer, SnapshotSource,
@@ -211,7 +213,11 @@ impl Transfers {
     /// An error drops the stream, which the receiver notices.
     async fn serve_stream(self, session: Session, peer: NodeId, stream: Stream) -> io::Result<()> {
         let (send, mut receive) = stream;
-        let frame = timeout(self.0.config.stall_timeout, read_frame(&mut *receive)).await??;
+        let frame = timeout(
+            self.0.config.stall_timeout,
+            read_frame_up_to(&mut *receive, REQUEST_BYTES_MAX),
+        )
+        .await??;
         let request = wire::decode_request(&frame);
         let send = match &request {
             Ok(wire::Request { body: PullRequest::Ranges { snapshot, .. }, .. }) => {
@@ -220,6 +226,7 @@ impl Transfers {
                     transfers: Arc::downgrade(&self.0),
                     snapshot: *snapshot,
                     peer,
+                    has_answered: false,
                 })
             }
             _ => send,
@@ -237,7 +244,13 @@ fn local_files(config: &Config) -> LocalFiles {
     let directory = config.reuse_from.clone();
     let is_immutable = config.is_immutable;
     Arc::new(move |part: &Part| {
-        let path = directory.as_ref()?.join(&part.name);
+        let directory = directory.as_ref()?;
+        // A manifest must not reach files outside the live state.
+        let mut names = Path::new(&part.name).ancestors().filter(|name| *name != Path::new(""));
+        if names.any(|name| directory.join(name).is_symlink()) {
+            return None;
+        }
+        let path = directory.join(&part.name);
         match is_immutable(&part.name) {
             true => Some(PartSource::File(path)),
             false => Some(PartSource::MutableFile(path)),
@@ -251,15 +264,20 @@ struct Pinning {
     transfers: Weak<Shared>,
     snapshot: SnapshotId,
     peer: NodeId,
+    /// The first write may be a refusal, which nothing follows.
+    has_answered: bool,
 }
 
 #[async_trait]
 impl SendStream for Pinning {
     async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
-        if let Some(transfers) = self.transfers.upgrade().map(Transfers) {
-            // If the snapshot is gone, these bytes are the refusal.
+        if self.has_answered
+            && let Some(transfers) = self.transfers.upgrade().map(Transfers)
+        {
+            // If the snapshot is gone, the next read fails.
             let _pinned = transfers.pin(self.snapshot, self.peer);
         }
+        self.has_answered = true;
         self.send.write(bytes).await
     }
 

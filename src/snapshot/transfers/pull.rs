@@ -14,7 +14,7 @@ use tokio::time::{Instant, interval_at, sleep};
 
 use super::Transfers;
 use crate::limits::DISK_RETRY_MS;
-use crate::proto::receiver::{Event, Input};
+use crate::proto::receiver::{Event, Input, check_offer};
 use crate::runtime::{Clock, ReceiverHandle};
 use crate::store::Staging;
 use crate::{
@@ -54,6 +54,8 @@ pub enum PullError {
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Demanded(SnapshotId),
+    /// Sent before the receiver has acted on it, so that it reaches no later call.
+    Cancelled,
     Ended(SnapshotId, Result<Snapshot, PullError>),
 }
 
@@ -71,6 +73,8 @@ impl Transfers {
     /// See [`PullError`].
     pub async fn pull(&self, offer: SnapshotOffer) -> Result<Snapshot, PullError> {
         let id = offer.reference.id;
+        check_offer(&offer.reference, self.0.config.cluster)
+            .map_err(|reason| PullError::Failed { kind: FailureKind::InvalidOffer, reason })?;
         // This fails if nobody else is waiting.
         let _ = self.0.outcomes.send(Outcome::Demanded(id));
         let mut outcomes = self.0.outcomes.subscribe();
@@ -88,6 +92,10 @@ impl Transfers {
             match outcome {
                 Ok(Outcome::Ended(ended, result)) if ended == id => return result,
                 Ok(Outcome::Demanded(other)) if other != id => return Err(PullError::Superseded),
+                Ok(Outcome::Cancelled) => {
+                    let reason = "it was cancelled".to_owned();
+                    return Err(PullError::Failed { kind: FailureKind::Cancelled, reason });
+                }
                 Err(RecvError::Closed) => return Err(PullError::Stopped),
                 // A pull that already had all its bytes was not replaced, and may have ended now.
                 Ok(_) | Err(RecvError::Lagged(_)) => {}
@@ -114,7 +122,12 @@ impl Transfers {
     /// Ends the current pull, and deletes its data. Returns false if the receiver is overloaded.
     #[must_use]
     pub fn cancel(&self) -> bool {
-        self.0.receiver.send(Input::Cancel)
+        let is_queued = self.0.receiver.send(Input::Cancel);
+        if is_queued {
+            // This fails if nobody is waiting.
+            let _ = self.0.outcomes.send(Outcome::Cancelled);
+        }
+        is_queued
     }
 
     /// Ends a pull that the log has overtaken. The Raft adapters call it for you.
@@ -153,15 +166,20 @@ impl Finisher {
             };
             let outcome = match event {
                 None => return,
-                Some(Event::Progress(_)) => continue,
+                Some(Event::Progress(_) | Event::Failed { kind: FailureKind::Cancelled, .. }) => {
+                    continue;
+                }
                 Some(Event::Durable { id, .. }) => Outcome::Ended(id, self.store(id).await),
                 Some(Event::Failed { id, kind, reason, .. }) => {
                     Outcome::Ended(id, Err(PullError::Failed { kind, reason }))
                 }
-                Some(Event::WantsNewOffer(status)) => Outcome::Ended(
-                    status.snapshot,
-                    Err(PullError::Unavailable(status.stall_reason)),
-                ),
+                Some(Event::WantsNewOffer(status)) => {
+                    let reason = match status.stall_reason.as_str() {
+                        "" => "no source sends it".to_owned(),
+                        _ => status.stall_reason,
+                    };
+                    Outcome::Ended(status.snapshot, Err(PullError::Unavailable(reason)))
+                }
             };
             // This fails if nobody is waiting.
             let _ = self.outcomes.send(outcome);

@@ -26,6 +26,7 @@
 //! # }
 //! ```
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -38,14 +39,15 @@ use futures::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio::task::JoinSet;
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
+use tokio_util::task::AbortOnDropHandle;
 use yamux::Mode;
 
 use super::{Connection, Connector, RecvStream, SendStream, Stream, greeting};
 use crate::limits::{KIB, MIB};
 use crate::{NodeId, SnapshotSource, Transfers};
 
+const CONNECTIONS_MAX: usize = 64;
 const STREAMS_MAX: usize = 64;
 /// Each stream gets 256 KiB of it. The rest goes to those whose path needs more.
 const WINDOW_BYTES: usize = 48 * MIB;
@@ -102,20 +104,25 @@ pub fn tcp() -> impl Connector + fmt::Debug {
 }
 
 /// Serves all who connect with [`tcp`]. It never returns; dropping it closes their connections.
+///
+/// It keeps 64 connections. A further one replaces the oldest, whose receiver resumes if it is still there.
 pub async fn serve_tcp(listener: TcpListener, transfers: Transfers) {
-    let mut connections = JoinSet::new();
+    let mut connections = VecDeque::<AbortOnDropHandle<_>>::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        while connections.try_join_next().is_some() {}
+        connections.retain(|serving| !serving.is_finished());
+        if connections.len() == CONNECTIONS_MAX {
+            connections.pop_front();
+        }
         let transfers = transfers.clone();
-        connections.spawn(async move {
+        connections.push_back(AbortOnDropHandle::new(tokio::spawn(async move {
             stream.set_nodelay(true)?;
             transfers.serve(accept(stream).await?).await;
             io::Result::Ok(())
-        });
+        })));
     }
 }
 

@@ -60,9 +60,13 @@ pub async fn read_array<const N: usize>(
 }
 
 pub async fn read_frame(stream: &mut dyn RecvStream) -> io::Result<Bytes> {
+    read_frame_up_to(stream, FRAME_BYTES_MAX).await
+}
+
+pub async fn read_frame_up_to(stream: &mut dyn RecvStream, bytes_max: usize) -> io::Result<Bytes> {
     let length = u32::from_be_bytes(read_array(stream).await?.ok_or_else(truncated)?) as usize;
-    if length > FRAME_BYTES_MAX {
-        let problem = format!("a frame of {length} bytes is over the limit of {FRAME_BYTES_MAX}");
+    if length > bytes_max {
+        let problem = format!("a frame of {length} bytes is over the limit of {bytes_max}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
     }
     let mut frame = BytesMut::new();

@@ -41,7 +41,7 @@ pub(super) struct Context {
     last_id: u64,
 }
 
-fn check_offer(reference: &SnapshotReference, ours: ClusterId) -> Result<(), String> {
+pub(crate) fn check_offer(reference: &SnapshotReference, ours: ClusterId) -> Result<(), String> {
     if reference.cluster != ours {
         return Err(format!("it belongs to another cluster, {}", reference.cluster));
     }
@@ -103,7 +103,7 @@ impl Receiver {
     pub fn handle(&mut self, now: Now, input: Input) {
         match input {
             Input::Offer(offer) => self.handle_offer(now, offer, Pull::has_nothing_to_lose),
-            Input::Demand(offer) => self.handle_offer(now, offer, |pull| !pull.has_all_bytes()),
+            Input::Demand(offer) => self.handle_offer(now, offer, |pull, _| !pull.has_all_bytes()),
             Input::Resume(staged) => self.resume(now, *staged),
             Input::Limit(rate) => self.context.throttle.set_rate(now.monotonic_ms, rate),
             Input::Pause(paused) => self.context.paused = paused,
@@ -169,7 +169,12 @@ impl Receiver {
     }
 
     /// `is_replaced`: whether a pull of another snapshot ends at once.
-    fn handle_offer(&mut self, now: Now, offer: SnapshotOffer, is_replaced: fn(&Pull) -> bool) {
+    fn handle_offer(
+        &mut self,
+        now: Now,
+        offer: SnapshotOffer,
+        is_replaced: fn(&Pull, &SnapshotOffer) -> bool,
+    ) {
         let id = offer.reference.id;
         if let Err(reason) = check_offer(&offer.reference, self.context.options.cluster) {
             let kind = FailureKind::InvalidOffer;
@@ -181,7 +186,7 @@ impl Receiver {
         if pull.offer.reference.id == id {
             return pull.renew_offer(&mut self.context, now, offer);
         }
-        let is_replaced = is_replaced(pull);
+        let is_replaced = is_replaced(pull, &offer);
         self.context.alternative = Some(offer);
         if is_replaced {
             self.stop(now, Stop::Replaced);

@@ -37,6 +37,8 @@ use crate::{
 };
 
 pub use machine::Receiver;
+#[cfg(feature = "tokio")]
+pub(crate) use machine::check_offer;
 pub use table::{TRANSITIONS, may_follow};
 
 #[derive(Clone, Debug)]

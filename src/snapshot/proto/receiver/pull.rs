@@ -377,11 +377,18 @@ impl Pull {
 
     /// Whether to switch to a newer snapshot immediately. This is so if no source can serve this
     /// snapshot. It is also so if the source is unreachable and the pull has no manifest yet.
-    pub(super) fn has_nothing_to_lose(&self) -> bool {
+    /// And it is so if nothing is staged, while the disk is too small or the source makes the pull wait.
+    pub(super) fn has_nothing_to_lose(&self, other: &SnapshotOffer) -> bool {
+        let may_fit = other.reference.total_bytes < self.offer.reference.total_bytes;
+        let is_elsewhere =
+            other.reference.sources.iter().all(|source| source.node != self.source.node());
+        let waits = (self.disk.is_full() && may_fit)
+            || (self.source.queued_ahead.is_some() && is_elsewhere);
         let has_begun =
             !matches!(self.state, TransferState::Offered | TransferState::FetchingManifest);
         let is_stuck = matches!(self.source.connection, Connection::Unavailable)
-            || (self.source.gone_since_ms.is_some() && !has_begun);
+            || (self.source.gone_since_ms.is_some() && !has_begun)
+            || (waits && self.staged_bytes() == 0);
         is_stuck && !self.has_all_bytes()
     }
 

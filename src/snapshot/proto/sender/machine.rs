@@ -46,7 +46,6 @@ enum Work {
     },
     CheckPart {
         part: u32,
-        is_started: bool,
     },
 }
 
@@ -61,6 +60,8 @@ pub struct Sender {
     /// Streams with a piece to send, taking turns.
     writers: VecDeque<u64>,
     snapshots: Snapshots,
+    /// A check reads a whole part, and a request for one is tiny. So only one runs at a time.
+    is_checking: bool,
     outputs: VecDeque<Output>,
     is_shutting_down: bool,
 }
@@ -75,6 +76,7 @@ impl Sender {
             readers: VecDeque::new(),
             writers: VecDeque::new(),
             snapshots: Snapshots::default(),
+            is_checking: false,
             outputs: VecDeque::new(),
             is_shutting_down: false,
         }
@@ -108,6 +110,7 @@ impl Sender {
             Input::PartChecked { snapshot, part, result } => {
                 self.handle_part_checked(now_ms, snapshot, part, &result);
             }
+            Input::Replaced { snapshot } => self.snapshots.end_quarantine(snapshot),
             Input::Limit(rate) => self.throttle.set_rate(now_ms, rate),
             Input::Shutdown => self.handle_shutdown(now_ms),
         }
@@ -138,6 +141,7 @@ impl Sender {
             self.reset(now_ms, stream);
         }
         self.sessions.free_idle_slots(now_ms);
+        self.sessions.free_wasted_slots(now_ms);
         self.advance(now_ms);
         self.report_queued(now_ms);
     }
@@ -177,7 +181,7 @@ impl Sender {
     /// Streams whose receiver waits for a slot.
     fn waiting_streams(&self) -> impl Iterator<Item = (u64, &Stream)> {
         let waits = |stream: &Stream| {
-            matches!(stream.work, Work::Ranges { .. })
+            matches!(stream.work, Work::Ranges { is_answered: false, .. })
                 && self.sessions.ahead(stream.connection).is_some()
         };
         self.streams.iter().map(|(id, stream)| (*id, stream)).filter(move |(_, s)| waits(s))
@@ -229,9 +233,7 @@ impl Sender {
                     },
                 )
             }
-            PullRequest::Suspect { snapshot, part, .. } => {
-                (snapshot, Work::CheckPart { part, is_started: false })
-            }
+            PullRequest::Suspect { snapshot, part, .. } => (snapshot, Work::CheckPart { part }),
         };
         if let Some(reason) = self.snapshots.quarantine_reason(snapshot).cloned() {
             return self.refuse(stream, RefusalReason::Quarantined, reason);
@@ -288,7 +290,7 @@ impl Sender {
 
     /// Validates a request against the manifest, which is known now, and starts to serve it.
     fn begin_stream(&mut self, now_ms: u64, id: u64) {
-        let Some(stream) = self.streams.get_mut(&id) else { return };
+        let Some(stream) = self.streams.get(&id) else { return };
         let Some(open) = self.snapshots.get(stream.snapshot) else { return };
         let snapshot = stream.snapshot;
         let manifest = &open.manifest;
@@ -297,7 +299,7 @@ impl Sender {
             let end = range.offset.checked_add(range.bytes);
             range.bytes > 0 && part.is_some_and(|part| end.is_some_and(|end| end <= part.bytes))
         };
-        let problem = match &mut stream.work {
+        let problem = match &stream.work {
             Work::Manifest => {
                 let response = PullResponse::ManifestFollows { bytes: open.encoded.len() as u64 };
                 self.outputs.push_back(Output::Respond { stream: id, response });
@@ -306,14 +308,8 @@ impl Sender {
                 return;
             }
             Work::Ranges { left, .. } => (!left.iter().all(inside)).then_some("a range"),
-            Work::CheckPart { part, is_started } => {
-                let part = *part;
-                let is_inside = (part as usize) < manifest.parts.len();
-                if is_inside && !*is_started {
-                    *is_started = true;
-                    self.outputs.push_back(Output::CheckPart { snapshot, part });
-                }
-                (!is_inside).then_some("a part")
+            Work::CheckPart { part } => {
+                (*part as usize >= manifest.parts.len()).then_some("a part")
             }
         };
         if let Some(what) = problem {
@@ -372,6 +368,7 @@ impl Sender {
             };
             let bytes = ready.take().expect("a queued stream has bytes to send").min(piece_max);
             stream.last_progress_ms = now_ms;
+            self.sessions.note_sent(stream.connection, bytes);
             self.throttle.take(now_ms, bytes);
             self.outputs.push_back(Output::SendPiece { stream: id, bytes });
         }
@@ -470,6 +467,20 @@ impl Sender {
 
     // ---- Damage.
 
+    fn begin_check(&mut self) {
+        if self.is_checking {
+            return;
+        }
+        let mut checks = self.streams.values().filter_map(|stream| match stream.work {
+            Work::CheckPart { part } => Some((stream.snapshot, part)),
+            _ => None,
+        });
+        if let Some((snapshot, part)) = checks.find(|(id, _)| self.snapshots.get(*id).is_some()) {
+            self.is_checking = true;
+            self.outputs.push_back(Output::CheckPart { snapshot, part });
+        }
+    }
+
     fn handle_part_checked(
         &mut self,
         now_ms: u64,
@@ -477,7 +488,8 @@ impl Sender {
         part: u32,
         result: &Result<bool, String>,
     ) {
-        let asks = |stream: &Stream| matches!(stream.work, Work::CheckPart { part: asked, .. } if asked == part);
+        self.is_checking = false;
+        let asks = |stream: &Stream| matches!(stream.work, Work::CheckPart { part: asked } if asked == part);
         let waiting: Vec<u64> =
             self.streams_of(snapshot).into_iter().filter(|s| asks(&self.streams[s])).collect();
         for stream in waiting {
@@ -516,6 +528,7 @@ impl Sender {
 
     fn advance(&mut self, now_ms: u64) {
         self.sessions.admit(self.options.pulls_max);
+        self.begin_check();
         self.read_ahead();
         self.send_ready(now_ms);
         self.release_unused();

@@ -101,6 +101,10 @@ pub enum Input {
         part: u32,
         result: Result<bool, String>,
     },
+    /// The store has a new copy of a snapshot that was quarantined.
+    Replaced {
+        snapshot: SnapshotId,
+    },
     /// Set the rate limit, bytes per second; 0: no limit.
     Limit(u64),
     /// Close all connections and accept no more.

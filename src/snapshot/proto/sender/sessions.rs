@@ -6,6 +6,9 @@ use crate::{NodeId, SnapshotId};
 
 /// A receiver without requests for longer than this loses its slot.
 const SLOT_IDLE_MS: u64 = 3_000;
+/// While others wait, so does one that takes fewer than these bytes in this time.
+const SLOT_USE_BYTES_MIN: u64 = 16 << 10;
+const SLOT_USE_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
@@ -24,6 +27,8 @@ pub(super) struct Session {
     /// Position in the queue; smaller is earlier.
     waits_at: Option<u64>,
     idle_since_ms: u64,
+    /// Since when the use of its slot is measured, and the bytes sent since then.
+    slot_use: Option<(u64, u64)>,
     /// When the receiver last took data on any stream. On a slow link, the streams take turns, so a
     /// single one may be silent for long.
     pub(super) last_progress_ms: u64,
@@ -38,6 +43,7 @@ impl Sessions {
             has_slot: false,
             waits_at: None,
             idle_since_ms: now_ms,
+            slot_use: None,
             last_progress_ms: now_ms,
         };
         self.by_connection.insert(connection, session);
@@ -94,6 +100,35 @@ impl Sessions {
         let sessions = self.by_connection.values();
         let idle = sessions.filter(|session| session.has_slot && session.streams.is_empty());
         idle.map(|session| session.idle_since_ms + SLOT_IDLE_MS).min()
+    }
+
+    pub(super) fn note_sent(&mut self, connection: u64, bytes: u64) {
+        if let Some((_, sent)) =
+            self.get_mut(connection).and_then(|session| session.slot_use.as_mut())
+        {
+            *sent += bytes;
+        }
+    }
+
+    /// Sends the receivers that hardly use their slots to the end of the queue.
+    pub(super) fn free_wasted_slots(&mut self, now_ms: u64) {
+        let is_contended = self.by_connection.values().any(|session| session.waits_at.is_some());
+        for session in self.by_connection.values_mut() {
+            if !is_contended || !session.has_slot {
+                session.slot_use = None;
+                continue;
+            }
+            let (since_ms, bytes) = *session.slot_use.get_or_insert((now_ms, 0));
+            if now_ms < since_ms + SLOT_USE_MS {
+                continue;
+            }
+            session.slot_use = None;
+            session.has_slot = bytes >= SLOT_USE_BYTES_MIN;
+            if !session.has_slot && !session.streams.is_empty() {
+                session.waits_at = Some(self.next_position);
+                self.next_position += 1;
+            }
+        }
     }
 
     pub(super) fn free_idle_slots(&mut self, now_ms: u64) {

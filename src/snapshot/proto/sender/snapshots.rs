@@ -67,6 +67,10 @@ impl Snapshots {
         self.read_failures.remove(&id);
     }
 
+    pub(super) fn end_quarantine(&mut self, id: SnapshotId) {
+        self.quarantined.remove(&id);
+    }
+
     pub(super) fn note_read(&mut self, id: SnapshotId) {
         self.read_failures.remove(&id);
     }

@@ -242,3 +242,39 @@ async fn is_at_end(stream: &mut tokio::net::TcpStream) -> bool {
         Ok(Ok(0) | Err(_))
     )
 }
+
+#[tokio::test]
+async fn a_manifest_does_not_reach_files_behind_a_symbolic_link() {
+    let outside = tempfile::tempdir().unwrap();
+    let live = tempfile::tempdir().unwrap();
+    let tree = files(&[("link/secret", 100)]);
+    write_files(outside.path(), &tree).unwrap();
+    std::os::unix::fs::symlink(outside.path().join("link"), live.path().join("link")).unwrap();
+    let source = Node::start(1).await;
+    let receiver = Node::with(2, |config| config.reuse_from = Some(live.path().to_owned())).await;
+    receiver.pull(source.offer(1, &tree)).await;
+    assert_eq!(receiver.transfers.status().unwrap().reused_bytes, 0);
+}
+
+#[tokio::test]
+async fn a_manifest_is_no_answer_to_a_request_for_data() {
+    let mut data = framed(&PullResponse::ManifestFollows { bytes: MIB as u64 });
+    data.extend([0; 100]);
+    let result = pull(&["a".to_owned()], CONTENT.len() as u64, data).await;
+    assert!(matches!(result, Err(PullError::Unavailable(reason)) if !reason.is_empty()));
+}
+
+#[tokio::test]
+async fn an_invalid_offer_does_not_end_a_pull() {
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
+    let offer = source.offer(1, &files(&[("file", MIB)]));
+    let mut foreign = offer.clone();
+    foreign.reference.id = Digest([1; 32]);
+    foreign.reference.cluster.0[0] ^= 1;
+    let (_, refused) = tokio::join!(biased; receiver.pull(offer), async {
+        tokio::task::yield_now().await;
+        receiver.transfers.pull(foreign).await
+    });
+    assert!(matches!(refused, Err(PullError::Failed { kind: FailureKind::InvalidOffer, .. })));
+}

@@ -5,6 +5,7 @@
 #[cfg(feature = "object-store")]
 mod buckets;
 mod hostile;
+mod hostile_receivers;
 #[cfg(feature = "testing-quic")]
 mod quic;
 #[cfg(feature = "raft-rs")]

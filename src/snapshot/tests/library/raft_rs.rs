@@ -153,3 +153,15 @@ async fn a_requested_snapshot_is_not_replaced_by_an_older_one() {
     follower.step(offer(&leader, 2, 20));
     assert_eq!(follower.restored(), (0, 0));
 }
+
+#[tokio::test]
+async fn a_stored_snapshot_with_other_metadata_does_not_block_an_offer() {
+    let leader = Node::start(1).await;
+    let node = Node::start(2).await;
+    let info = SnapshotInfo { index: 5, term: 1, metadata: vec![0xff; 3].into() };
+    node.transfers.save_reader(info, "state", &b""[..]).unwrap();
+    let mut follower = Follower::new(&node);
+    follower.step(offer(&leader, 2, 10));
+    until(|| node.transfers.snapshots().len() == 2).await;
+    assert_eq!(follower.restored(), (10, 1));
+}

@@ -272,3 +272,66 @@ async fn the_directory_of_another_cluster_is_refused() {
     until(|| kind() != ErrorKind::ResourceBusy).await;
     assert_eq!(kind(), ErrorKind::InvalidInput);
 }
+
+#[tokio::test]
+async fn a_snapshot_that_was_quarantined_and_pulled_again_is_served() {
+    let origin = Node::start(1).await;
+    let relay = Node::start(2).await;
+    let receiver = Node::start(3).await;
+    let tree = files(&[("file", MIB)]);
+    let original = origin.offer(1, &tree);
+    let copy = relay.pull(original.clone()).await;
+    let offer = relay.transfers.offer(&copy, 3).unwrap();
+    fs::write(copy.directory().join("file"), vec![0; MIB]).unwrap();
+    receiver.transfers.pull(offer.clone()).await.unwrap_err();
+    until(|| relay.transfers.newest().is_none()).await;
+
+    relay.pull(original).await;
+    assert_has(receiver.pull(offer).await.directory(), &tree);
+}
+
+#[tokio::test]
+async fn a_cancellation_does_not_reach_the_next_pull() {
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
+    let offer = source.offer(1, &files(&[("file", 2 * MIB)]));
+    source.link.limit(100_000);
+    receiver.transfers.pull_if_idle(offer.clone());
+    until_staged(&receiver.transfers, 1).await;
+    assert!(receiver.transfers.cancel());
+    source.link.limit(0);
+    receiver.pull(offer).await;
+}
+
+#[tokio::test]
+async fn two_threads_can_save_the_same_snapshot() {
+    let node = Node::start(1).await;
+    let barrier = std::sync::Barrier::new(2);
+    for index in 1..20 {
+        let write = |directory: &Path| {
+            barrier.wait();
+            fs::write(directory.join("file"), "content")
+        };
+        let save = || {
+            let info = SnapshotInfo { index, ..SnapshotInfo::default() };
+            node.transfers.save_with(info, write).unwrap();
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(save);
+            save();
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_pull_that_does_not_fit_gives_way_to_a_smaller_one() {
+    let source = Node::start(1).await;
+    let large = source.offer(1, &files(&[("large", 2 * MIB)]));
+    let small = source.offer(2, &files(&[("small", 10)]));
+    let receiver = Node::with(2, |config| config.reserve_bytes = u64::MAX / 2).await;
+    receiver.transfers.pull_if_idle(large);
+    let status = || receiver.transfers.status();
+    until(|| status().is_some_and(|status| status.stall_reason.contains("reserve"))).await;
+    receiver.transfers.pull_if_idle(small);
+    until(|| status().is_some_and(|status| status.index == 2)).await;
+}
