@@ -112,6 +112,7 @@ impl Cluster {
             moves: 0,
             paused_until_us: 0,
             delayed_requests: 0,
+            delayed_until_us: 0,
             slow_until_us: 0,
             skew_ms: 0,
             tick_us: self.settings.tick_ms * drift,
@@ -150,7 +151,6 @@ impl Cluster {
         }
         let machine = self.machine_mut(node);
         machine.paused_until_us = 0;
-        machine.delayed_requests = 0;
         machine.disk.data.log().set_unreadable(false);
         let Some(opened) = self.open_disk(node)? else { return Ok(()) };
         if opened.live.register().keyring.is_removed(node) {

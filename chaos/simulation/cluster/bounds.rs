@@ -68,7 +68,7 @@ impl Cluster {
         };
         // After a pause, a node answers the requests that arrived during the pause. Until it has
         // answered them, they may exceed the bound.
-        let caught_up_us = machine.paused_until_us + self.answered_within_us();
+        let caught_up_us = machine.delayed_until_us + self.answered_within_us();
         let delayed = if self.now_us > caught_up_us { 0 } else { machine.delayed_requests };
         let usage = |resource, used, bound| Usage { resource, used, bound };
         vec![

@@ -257,12 +257,13 @@ impl Cluster {
         let answered_us = self.answered_within_us();
         let machine = self.machine_mut(node);
         // Keep the count while requests from the last pause may still be queued.
-        if now_us > machine.paused_until_us + answered_us {
+        if now_us > machine.delayed_until_us + answered_us {
             machine.delayed_requests = 0;
         }
         // A new pause must not end before the current one, because the events of the machine are
         // already postponed to the end of the current one.
         machine.paused_until_us = machine.paused_until_us.max(until);
+        machine.delayed_until_us = machine.delayed_until_us.max(until);
         self.figures.pauses += 1;
     }
 

@@ -38,6 +38,8 @@ pub struct Machine {
     pub paused_until_us: u64,
     /// Number of requests that arrived during the pause. They are delivered together at its end.
     pub delayed_requests: u64,
+    /// When they arrive. Unlike the pause, a crash does not cancel that.
+    pub delayed_until_us: u64,
     /// Until this time, each write to the log takes much longer.
     pub slow_until_us: u64,
     /// Offset of the wall clock.
