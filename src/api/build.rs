@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 46] = [
+const JSON: [(&str, &[(&str, &str)]); 47] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -16,6 +16,7 @@ const JSON: [(&str, &[(&str, &str)]); 46] = [
     ("CertificateFile", &[]),
     ("Client", &[("name", r#"rename = "client""#)]),
     ("ClientLoad", &[]),
+    ("ClusterEvent", &[]),
     (
         "Collection",
         &[("name", r#"rename = "collection""#), ("settings", "flatten"), ("inexact", "skip")],
@@ -50,6 +51,7 @@ const JSON: [(&str, &[(&str, &str)]); 46] = [
             ("transfers", "skip"),
             ("pins", "skip"),
             ("conditions", "skip"),
+            ("events", "skip"),
             ("pack_bytes", "skip"),
         ],
     ),

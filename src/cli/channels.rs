@@ -4,8 +4,11 @@ use super::text;
 use ratoon_api::v1;
 use ratoon_api::v1::peer_channel::State;
 
-/// None for a cluster of one node.
-pub fn table(status: &v1::StatusResponse) -> Option<String> {
+/// Less loss than this is normal for a link at its full rate.
+const NOTABLE_LOSS: f64 = 0.05;
+
+/// All channels, or only those that are blocked or lossy. None if there are none.
+pub fn table(status: &v1::StatusResponse, has_all: bool) -> Option<String> {
     let header = ["FROM", "TO", "CHANNEL", "STATE", "ROUND TRIP", "LOSS", "SENT", "RECEIVED"];
     let row = |(node, channel): (u64, &v1::PeerChannel)| {
         let kind = channel.kind().name();
@@ -21,7 +24,16 @@ pub fn table(status: &v1::StatusResponse) -> Option<String> {
         }
         row
     };
-    let rows: Vec<_> = all(status).map(row).collect();
+    let answers = |id| status.nodes.iter().any(|node| node.id == id && node.reachable);
+    // The table of nodes already says which node does not answer.
+    let has_problem = |channel: &v1::PeerChannel| match channel.state() {
+        State::Connecting => false,
+        State::Up => channel.loss >= NOTABLE_LOSS,
+        State::Blocked => true,
+        State::Unreachable => answers(channel.peer),
+    };
+    let rows: Vec<_> =
+        all(status).filter(|(_, channel)| has_all || has_problem(channel)).map(row).collect();
     (!rows.is_empty()).then(|| text::table(&header, &[0, 1, 4, 5, 6, 7], rows))
 }
 
@@ -34,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_shows_round_trip_and_loss() {
+    fn a_healthy_channel_is_shown_only_on_request() {
         let channel = v1::PeerChannel {
             state: State::Up.into(),
             round_trip_us: 50_400,
@@ -42,7 +54,11 @@ mod tests {
             ..Default::default()
         };
         let nodes = vec![v1::NodeStatus { channels: vec![channel], ..Default::default() }];
-        let table = table(&v1::StatusResponse { nodes, ..Default::default() }).unwrap_or_default();
-        assert!(table.contains("50.4 ms") && table.contains("2.1 %"), "{table}");
+        let mut status = v1::StatusResponse { nodes, ..Default::default() };
+        let shown = table(&status, true).unwrap_or_default();
+        assert!(shown.contains("50.4 ms") && shown.contains("2.1 %"), "{shown}");
+        assert_eq!(table(&status, false), None);
+        status.nodes[0].channels[0].set_state(State::Blocked);
+        assert!(table(&status, false).is_some_and(|shown| shown.contains("blocked")));
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
@@ -20,6 +21,8 @@ Examples:
   ratoon status --watch             every second, until Ctrl-C
   ratoon status --check             exit code 1 if something is wrong
   ratoon status --check --ignore disk_filling
+  ratoon status --events            recent elections, restarts, joins and conditions
+  ratoon status --channels          round trip, loss and traffic between the nodes
   ratoon status --jobs              the background jobs of all nodes
   ratoon status --watch=5s --json   one document per line
   ratoon status --local --endpoint node2:7402";
@@ -43,6 +46,12 @@ pub struct Arguments {
     /// Show the background jobs of the nodes instead. --json always contains them.
     #[arg(long)]
     jobs: bool,
+    /// Show all channels between the nodes, not only those with a problem. --json always contains them.
+    #[arg(long, conflicts_with = "jobs")]
+    channels: bool,
+    /// Show recent events instead: elections, restarts, joins, and conditions that began or ended.
+    #[arg(long, conflicts_with_all = ["watch", "jobs", "channels", "check"])]
+    events: bool,
     /// For monitoring: exit with 1 if there is a condition other than a notice.
     #[arg(long, conflicts_with = "watch")]
     check: bool,
@@ -53,7 +62,14 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let client = context.default_client()?;
-    let shown = if arguments.jobs { jobs::table } else { status_text };
+    if arguments.events {
+        let events = client.events(arguments.local).await?;
+        return context.output.result(json!({"events": events}), &events_table(&events));
+    }
+    let shown = |status: &v1::StatusResponse| match arguments.jobs {
+        true => jobs::table(status),
+        false => status_text(status, arguments.channels),
+    };
     let Some(every) = arguments.watch else {
         let status = client.status(arguments.local).await?;
         let mut report = shown(&status);
@@ -87,7 +103,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
 }
 
 /// The whole status as text: the cluster, its nodes, transfers in progress, and pins.
-fn status_text(status: &v1::StatusResponse) -> String {
+fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
     let leader = match status.leader {
         0 => "none is known".to_owned(),
         leader => format!("node {leader}"),
@@ -100,7 +116,7 @@ fn status_text(status: &v1::StatusResponse) -> String {
     let tables = [
         health::list(&status.conditions),
         Some(nodes_table(status)),
-        channels::table(status),
+        channels::table(status, has_all_channels),
         clients_table(status),
     ];
     lines.extend(tables.into_iter().flatten().flat_map(|table| [String::new(), table]));
@@ -119,21 +135,17 @@ fn status_text(status: &v1::StatusResponse) -> String {
 }
 
 fn nodes_table(status: &v1::StatusResponse) -> String {
-    let header = [
-        "NODE", "ROLE", "API", "TERM", "COMMIT", "APPLIED", "FLUSHED", "LOG", "STATE", "UP",
-        "VERSION",
-    ];
+    let header = ["NODE", "ROLE", "API", "APPLIED", "LOG", "STATE", "UP", "VERSION"];
     let rows = status.nodes.iter().map(|node| {
         let address = node.addresses.clone().unwrap_or_default().api;
-        let mut row = vec![node.id.to_string(), node.role().name().to_owned(), address];
+        let silence = if node.reachable { "" } else { ", no answer" };
+        let mut row =
+            vec![node.id.to_string(), format!("{}{silence}", node.role().name()), address];
         if !node.reachable {
             return row;
         }
         row.extend([
-            node.term.to_string(),
-            node.commit_index.to_string(),
             node.applied_index.to_string(),
-            node.flushed_index.to_string(),
             text::size(node.log_bytes),
             text::size(node.state_bytes),
             text::seconds(node.uptime_ms),
@@ -142,6 +154,13 @@ fn nodes_table(status: &v1::StatusResponse) -> String {
         row
     });
     text::table(&header, &[0], rows.collect())
+}
+
+fn events_table(events: &[v1::ClusterEvent]) -> String {
+    let row = |event: &v1::ClusterEvent| {
+        vec![text::time(event.unix_ms), event.kind.clone(), event.message.clone()]
+    };
+    text::table(&["TIME", "EVENT", "WHAT"], &[], events.iter().map(row).collect())
 }
 
 /// The clients that keep the nodes busy. None if there are none.
@@ -182,7 +201,7 @@ fn pin_text(pin: &v1::Pin) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 
@@ -232,7 +251,7 @@ mod tests {
 
     #[test]
     fn the_status_shows_each_transfer_with_re_sent_bytes_stall_reason_and_pin() {
-        let text = status_text(&status());
+        let text = status_text(&status(), false);
         assert_eq!(text.matches("transfer  node 1 -> node 4  Pulling").count(), 1, "{text}");
         for expected in [
             "50.00 MiB of 200.00 MiB (25.0 %), 5.00 MiB/s, ETA 30s",
@@ -244,7 +263,7 @@ mod tests {
         }
         let mut done = status();
         done.nodes[1].transfers[0].finished_unix_ms = 9;
-        let text = status_text(&done);
+        let text = status_text(&done, false);
         assert!(!text.contains("transfer  node 1"), "{text}");
     }
 

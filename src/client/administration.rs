@@ -11,7 +11,15 @@ use super::rpc;
 impl Client {
     /// The status of every node that answers; with `local`, only that of the called node.
     pub async fn status(&self, local: bool) -> Result<v1::StatusResponse, Failure> {
-        self.call(Kind::Read, v1::StatusRequest { local }, rpc::cluster::status).await
+        self.call(Kind::Read, v1::StatusRequest { local, events: false }, rpc::cluster::status)
+            .await
+    }
+
+    /// Recent elections, restarts, joins and conditions, the oldest first. Each node keeps its last 100, and
+    /// those of a node that does not answer are missing. With `local`, only the called node is asked.
+    pub async fn events(&self, local: bool) -> Result<Vec<v1::ClusterEvent>, Failure> {
+        let request = v1::StatusRequest { local, events: true };
+        Ok(self.call(Kind::Read, request, rpc::cluster::status).await?.events)
     }
 
     /// All nodes with their addresses and roles.

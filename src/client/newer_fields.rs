@@ -11,6 +11,9 @@ use tonic::metadata::MetadataMap;
 use super::rpc::Sending;
 use super::status::{HIGHEST_LEVEL_HEADER, failure_in_status, failure_to_status};
 
+/// For a field that needs nothing of the cluster's state.
+const RELEASE_0_4: FeatureLevel = 3;
+
 /// A field of a read that changes its answer, and that some releases do not know.
 pub struct NewerField {
     /// With its message.
@@ -21,7 +24,7 @@ pub struct NewerField {
 }
 
 /// A test of the frontend compares this with the records of the releases.
-pub static NEWER_FIELDS: [NewerField; 3] = [
+pub static NEWER_FIELDS: [NewerField; 4] = [
     NewerField { name: "DiffRequest.revert_index", level: COMPLETE_MERGES, is_set: diffs_revert },
     NewerField {
         name: "PullCollectionRequest.without_files",
@@ -29,7 +32,12 @@ pub static NEWER_FIELDS: [NewerField; 3] = [
         is_set: pulls_without_files,
     },
     NewerField { name: "RehearseRequest.revert", level: COMPLETE_MERGES, is_set: rehearses_revert },
+    NewerField { name: "StatusRequest.events", level: RELEASE_0_4, is_set: asks_for_events },
 ];
+
+fn asks_for_events(request: &dyn Any) -> bool {
+    request.downcast_ref::<v1::StatusRequest>().is_some_and(|status| status.events)
+}
 
 fn diffs_revert(request: &dyn Any) -> bool {
     let Some(diff) = request.downcast_ref::<v1::DiffRequest>() else { return false };

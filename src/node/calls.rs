@@ -62,8 +62,12 @@ pub(super) async fn forward(shared: Arc<Shared>, forwarding: Forwarding) {
     forwarding.finish(response).into_iter().for_each(|input| shared.inbox.report(input));
 }
 
-pub(super) async fn status_of(shared: &Shared, peer: NodeId) -> Result<v1::NodeStatus, Failure> {
-    match ask(shared, peer, peer_request::Body::Status(StatusCall {}), STATUS_TIMEOUT).await? {
+pub(super) async fn status_of(
+    shared: &Shared,
+    peer: NodeId,
+    call: StatusCall,
+) -> Result<v1::NodeStatus, Failure> {
+    match ask(shared, peer, peer_request::Body::Status(call), STATUS_TIMEOUT).await? {
         Some(peer_response::Body::Status(status)) => Ok(status),
         _ => Err(Failure::new(Code::Internal, format!("node {peer} answered without its status"))),
     }
@@ -142,7 +146,9 @@ pub(super) async fn answer(
                 .map(|command| async { ask_core(shared, command?, true).await });
             return calls::encode_results(join_all(results).await);
         }
-        Ok(Call::Status) => Ok(Some(peer_response::Body::Status(status::local(shared)))),
+        Ok(Call::Status { events }) => {
+            Ok(Some(peer_response::Body::Status(status::answer(shared, StatusCall { events }))))
+        }
         Ok(Call::Digest(index)) => {
             let digest = status::local_digest(shared, index).await;
             Ok(Some(peer_response::Body::Digest(digest)))

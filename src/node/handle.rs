@@ -72,7 +72,13 @@ impl Handle {
     pub async fn trust(&self, client: &Name, trusted: NodeId) -> Result<Vec<u64>, Failure> {
         // This node may not know that the caller has lost its rights.
         self.shared.live.health.condition().admit_client()?;
-        integrity::end_dispute(&self.host(), &self.status(false).await?, client, trusted).await
+        integrity::end_dispute(
+            &self.host(),
+            &self.status(v1::StatusRequest::default()).await?,
+            client,
+            trusted,
+        )
+        .await
     }
 
     /// Executes a command through the log, wherever the leader is, and returns once the leader has
@@ -172,13 +178,13 @@ impl Handle {
     }
 
     /// Status of this node, or of all reachable nodes.
-    pub async fn status(&self, local: bool) -> Result<v1::StatusResponse, Failure> {
+    pub async fn status(&self, request: v1::StatusRequest) -> Result<v1::StatusResponse, Failure> {
         let (files, backups) = self.files_and_backups();
         Ok(v1::StatusResponse {
             files: Some(files),
             backups,
             scrub: self.scrub_status(),
-            ..status::cluster(&self.shared, local).await
+            ..status::cluster(&self.shared, request).await
         })
     }
 
@@ -279,7 +285,7 @@ impl Handle {
 
     /// Pulls in progress on any node, and the last finished ones.
     pub async fn transfers(&self) -> Result<Vec<v1::Transfer>, Failure> {
-        let cluster = status::cluster(&self.shared, false).await;
+        let cluster = status::cluster(&self.shared, v1::StatusRequest::default()).await;
         Ok(cluster.nodes.into_iter().flat_map(|node| node.transfers).collect())
     }
 

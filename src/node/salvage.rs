@@ -9,6 +9,7 @@ use ratoon_core::host::{Disk, LostFile};
 use ratoon_core::integrity::Damage;
 use ratoon_core::kv::{KvError, StoreFault, View};
 use ratoon_core::limits::SCRUB_RANGE_BYTES;
+use ratoon_core::proto::v1::ClusterEvent;
 use ratoon_core::raft::{Condition, LogStore};
 use ratoon_core::replica::admit_rebuild;
 use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
@@ -94,6 +95,14 @@ impl Disk for Handle {
             Condition::Intact => Ok(()),
             _ => self.shared.storage.data.save_damage(damage),
         }
+    }
+
+    fn save_events(&self, events: Vec<ClusterEvent>) -> Result<(), StorageError> {
+        self.shared.storage.data.save_events(events)
+    }
+
+    fn saved_events(&self) -> Result<Vec<ClusterEvent>, StorageError> {
+        self.shared.storage.data.load_events()
     }
 
     fn refresh(&self) -> Result<(), KvError> {

@@ -8,6 +8,7 @@ use futures::future::join_all;
 
 use super::shared::{Published, Shared};
 use super::{Handle, calls, process};
+use ratoon_core::proto::internal::v1::StatusCall;
 use ratoon_core::proto::v1;
 use ratoon_core::raft::Condition;
 use ratoon_core::replica;
@@ -29,6 +30,14 @@ pub(super) fn local(shared: &Arc<Shared>) -> v1::NodeStatus {
         conditions: Handle { shared: shared.clone() }.host().conditions(&status),
         ..status
     }
+}
+
+pub(super) fn answer(shared: &Arc<Shared>, call: StatusCall) -> v1::NodeStatus {
+    let mut status = local(shared);
+    if call.events {
+        status.events = shared.jobs.conditions.events().list();
+    }
+    status
 }
 
 /// Without the conditions, which follow from it.
@@ -76,6 +85,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         pack_bytes: pack_bytes(shared),
         jobs: shared.jobs.board.status(shared.clock.now()),
         conditions: Vec::new(),
+        events: Vec::new(),
         leader: published.raft_status.leader.map_or(0, |leader| leader.0),
         voters: published.raft_status.conf_state.voters.clone(),
         silent_members: published.silent_members.iter().map(|node| node.0).collect(),
@@ -162,10 +172,14 @@ fn pins(shared: &Shared) -> Vec<v1::Pin> {
 }
 
 /// Status of all nodes that answer, and the known addresses of the others.
-pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::StatusResponse {
+pub(super) async fn cluster(
+    shared: &Arc<Shared>,
+    request: v1::StatusRequest,
+) -> v1::StatusResponse {
+    let call = StatusCall { events: request.events };
     let published = shared.published.borrow().clone();
-    let mut statuses = vec![local(shared)];
-    if !only_local {
+    let mut statuses = vec![answer(shared, call)];
+    if !request.local {
         let mut others = shared.nodes.borrow().clone();
         if others.is_empty() && shared.live.health.condition() == Condition::Frozen {
             others.clone_from(&shared.options.seeds);
@@ -173,7 +187,7 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
         others.retain(|node| node.id != shared.id());
         let answers = others
             .iter()
-            .map(|node| async move { (node, calls::status_of(shared, node.id).await) });
+            .map(|node| async move { (node, calls::status_of(shared, node.id, call).await) });
         for (node, answer) in join_all(answers).await {
             let mut status = answer.unwrap_or_else(|_| unreachable_status(node, &published));
             shared.seen_transfers.lock().complete(shared.clock.now(), &mut status);
@@ -183,7 +197,9 @@ pub(super) async fn cluster(shared: &Arc<Shared>, only_local: bool) -> v1::Statu
         fill_awaited_packs(&others, &mut statuses);
     }
     statuses.sort_by_key(|status| status.id);
+    let events = statuses.iter_mut().flat_map(|status| std::mem::take(&mut status.events));
     let status = v1::StatusResponse {
+        events: ratoon_core::conditions::merge_events(events.collect()),
         cluster_id: shared.identity.cluster().to_string(),
         leader: published.raft_status.leader.map_or(0, |leader| leader.0),
         nodes: statuses,
@@ -202,7 +218,11 @@ pub(super) async fn follow_transfers(shared: Arc<Shared>) {
         drop(db);
         let mut receivers = shared.seen_transfers.lock().receivers(&shared.nodes.borrow(), &pins);
         receivers.retain(|node| *node != shared.id());
-        let answers = join_all(receivers.into_iter().map(|node| calls::status_of(&shared, node)));
+        let answers = join_all(
+            receivers
+                .into_iter()
+                .map(|node| calls::status_of(&shared, node, StatusCall::default())),
+        );
         for mut status in answers.await.into_iter().flatten() {
             shared.seen_transfers.lock().complete(shared.clock.now(), &mut status);
         }

@@ -7,6 +7,7 @@
 //!   LEVEL                the feature level; a release without it refuses the directory, and changes nothing
 //!   JOINING              the key of a node whose join has not finished
 //!   SEEDS                addresses and keys of the other nodes, for a start without a readable state
+//!   EVENTS               recent events, for people; may be deleted
 //!   CLEAN                the node was stopped in order, and has read all its data since its last crash
 //!   raft/                the raft log; `init` creates it after the first state
 //!   raft.witness         see `witness.rs`
@@ -45,8 +46,11 @@ use super::durable_file;
 use ratoon_core::codec::{
     INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local, stored,
 };
+use ratoon_core::conditions::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
 use ratoon_core::fault::{self, Point};
 use ratoon_core::integrity::{Cause, Damage};
+use ratoon_core::proto::internal::v1::EventLog;
+use ratoon_core::proto::v1::ClusterEvent;
 use ratoon_core::raft::InstallPlan;
 use ratoon_core::storage::{Generations, StorageError};
 use ratoon_core::types::{FeatureLevel, Index, Node, NodeId, Register, Release};
@@ -62,7 +66,7 @@ pub struct DataDir {
 pub(super) const IDENTITY: &str = "identity";
 /// What belongs to one node besides its identity. The rest belongs to the machine: the settings, the lock,
 /// the reserve, and whatever the operator keeps here.
-pub(super) const NODE_FILES: [&str; 19] = [
+pub(super) const NODE_FILES: [&str; 21] = [
     "identity.partial",
     "raft",
     "raft.creating",
@@ -76,6 +80,8 @@ pub(super) const NODE_FILES: [&str; 19] = [
     "clients",
     "LEVEL",
     "SEEDS",
+    "EVENTS",
+    "EVENTS.tmp",
     "JOINING",
     "CLEAN",
     "UNFINISHED",
@@ -103,6 +109,10 @@ const REBUILT_PREFIX: &str = "rebuilt-";
 const FREE_FILES_MIN: u64 = 1_000;
 
 const JOINING_BYTES_MAX: usize = 4096;
+
+const EVENTS_PLACE: &[u8] = b"events";
+const EVENTS_VERSION: u8 = 1;
+const EVENTS_BYTES_MAX: usize = EVENTS_MAX * 4 * EVENT_TEXT_BYTES_MAX;
 
 const SEEDS_KEY: &[u8] = b"seeds";
 const SEEDS_VERSION: u8 = 3;
@@ -436,6 +446,25 @@ impl DataDir {
                 .map_err(|error| corrupt(error.to_string()))?;
         let keys = keys::decode_join_register(keys).map_err(|error| corrupt(error.to_string()))?;
         Ok((seeds.into_iter().map(|(id, node)| node.into_node(NodeId(id))).collect(), keys))
+    }
+
+    pub fn save_events(&self, events: Vec<ClusterEvent>) -> Result<(), StorageError> {
+        let payload = EventLog { events }.encode_to_vec();
+        let framed = frame::encode(EVENTS_VERSION, EVENTS_PLACE, &payload);
+        durable_file::replace_with(&self.path.join("EVENTS"), &framed, || Ok(()))
+    }
+
+    /// Returns what `save_events` has saved; nothing at the first start.
+    pub fn load_events(&self) -> Result<Vec<ClusterEvent>, StorageError> {
+        let path = self.path.join("EVENTS");
+        let Some(bytes) = durable_file::read(&path, EVENTS_BYTES_MAX)? else {
+            return Ok(Vec::new());
+        };
+        let corrupt =
+            |error: String| StorageError::corrupt(format!("reading {}", path.display()), error);
+        let payload = frame::decode(EVENTS_VERSION, EVENTS_PLACE, &bytes)
+            .map_err(|error| corrupt(error.to_string()))?;
+        Ok(EventLog::decode(payload).map_err(|error| corrupt(error.to_string()))?.events)
     }
 
     /// Replaces the settings file `name`, which operators may edit.

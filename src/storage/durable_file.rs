@@ -12,6 +12,15 @@ use ratoon_core::storage::StorageError;
 
 /// Replaces the file at `path` durably. The failpoint `staged` fires before the rename.
 pub fn replace(path: &Path, bytes: &[u8], staged: Point) -> Result<(), StorageError> {
+    replace_with(path, bytes, || fault::fail(staged))
+}
+
+/// Like `replace`. It calls `staged` before the rename.
+pub fn replace_with(
+    path: &Path,
+    bytes: &[u8],
+    staged: impl FnOnce() -> std::io::Result<()>,
+) -> Result<(), StorageError> {
     // A temporary file left by a crash is overwritten, never read.
     let temporary = path.with_extension("tmp");
     let mut file = OpenOptions::new()
@@ -22,9 +31,7 @@ pub fn replace(path: &Path, bytes: &[u8], staged: Point) -> Result<(), StorageEr
         .open(&temporary)
         .map_err(StorageError::io_at("creating", &temporary))?;
     file.write_all(bytes).map_err(StorageError::io_at("writing", &temporary))?;
-    file.sync_all()
-        .and_then(|()| fault::fail(staged))
-        .map_err(StorageError::io_at("syncing", &temporary))?;
+    file.sync_all().and_then(|()| staged()).map_err(StorageError::io_at("syncing", &temporary))?;
     rename(&temporary, path)
 }
 

@@ -50,6 +50,7 @@ ROUTES = {
     "log": ("read", "GET /v1/log/N/items"),
     "namespaceLog": ("read", "GET /v1/log/N"),
     "status": ("operate", "GET /v1/status"),
+    "statusEvents": ("operate", "GET /v1/status/events"),
     "statusDetails": ("operate", "GET /v1/status/details"),
     "listMirrors": ("nothing", "GET /v1/mirrors"),
     "usage": ("nothing", "GET /v1/usage"),

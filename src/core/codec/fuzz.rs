@@ -235,7 +235,7 @@ fn calls() {
             Body::ProposeGroup(wire::ProposeGroupCall { requests: vec!["a".into(), "b".into()] }),
         ),
         ("membership", Body::Membership(membership)),
-        ("status", Body::Status(wire::StatusCall {})),
+        ("status", Body::Status(wire::StatusCall::default())),
         ("digest", Body::Digest(wire::DigestCall { index: 9 })),
         ("transfer-leader", Body::TransferLeader(wire::TransferLeaderCall { to: 2 })),
         ("cancel-transfer", Body::CancelTransfer(wire::CancelTransferCall {})),

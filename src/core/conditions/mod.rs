@@ -6,15 +6,17 @@
 //! | add a kind of condition | `ConditionCode`, and a rule in `node.rs` or `cluster.rs` |
 //! | know when a finding becomes a condition, and when that ends | `tracker.rs` |
 //! | know what a client sees of several nodes | `merge.rs` |
+//! | know what is remembered of the past | `events.rs` |
 
 mod cluster;
+mod events;
 mod merge;
 mod node;
 mod tracker;
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use slog::Logger;
 
 use self::tracker::{Change, Tracker};
@@ -22,6 +24,7 @@ use crate::kv::View;
 use crate::proto::v1::{self, HealthCondition};
 use crate::types::{CommitTime, ConditionCode, Failure, Now, Severity, ShownDuration};
 
+pub use events::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX, Events, merge_events};
 pub use merge::of_cluster;
 
 /// A node with older data reports that, and does not judge the cluster by its state.
@@ -79,9 +82,12 @@ pub struct Observation<'a> {
     pub scrub_every_ms: u64,
 }
 
-/// The conditions that one node reports.
+/// The conditions that one node reports, and its recent events.
 #[derive(Default)]
-pub struct Conditions(Mutex<Trackers>);
+pub struct Conditions {
+    trackers: Mutex<Trackers>,
+    events: Mutex<Events>,
+}
 
 #[derive(Default)]
 struct Trackers {
@@ -101,19 +107,26 @@ impl Conditions {
         let of_cluster = state.and_then(|view| cluster::findings(view, observation).ok());
         let mut of_node = node::findings(observation.status, observation.local_time);
         of_node.extend(node::stores(observation));
-        let mut trackers = self.0.lock();
+        let mut trackers = self.trackers.lock();
         let mut changes = trackers.of_node.update(now_ms, of_node);
         changes.extend(
             of_cluster.into_iter().flat_map(|found| trackers.of_cluster.update(now_ms, found)),
         );
-        changes.iter().for_each(|change| log(logger, change));
+        for change in &changes {
+            log(logger, change);
+            self.events().note_change(observation.status, observation.local_time.unix_ms, change);
+        }
         drop(trackers);
         self.list(now_ms)
     }
 
+    pub fn events(&self) -> MutexGuard<'_, Events> {
+        self.events.lock()
+    }
+
     /// As of the last update.
     pub fn list(&self, now_ms: u64) -> Vec<HealthCondition> {
-        let trackers = self.0.lock();
+        let trackers = self.trackers.lock();
         trackers.of_node.conditions(now_ms).chain(trackers.of_cluster.conditions(now_ms)).collect()
     }
 }

@@ -7,6 +7,7 @@ use ratoon_snapshot::store::SnapshotStore;
 use crate::kv::{KvError, View};
 use crate::log::LogStore;
 use crate::proto::internal::v1::Damage;
+use crate::proto::v1::ClusterEvent;
 use crate::storage::{RangeStaging, StagedState, StorageError};
 use crate::types::Failure;
 
@@ -18,6 +19,13 @@ pub trait Disk: Send + Sync {
 
     /// See `Generations::save_damage`.
     fn save_damage(&self, damage: &Damage) -> Result<(), StorageError>;
+    /// Replaces the recent events. A disk without files keeps none.
+    fn save_events(&self, _events: Vec<ClusterEvent>) -> Result<(), StorageError> {
+        Ok(())
+    }
+    fn saved_events(&self) -> Result<Vec<ClusterEvent>, StorageError> {
+        Ok(Vec::new())
+    }
     /// Verifies what the store reads only when it is opened, and forgets cached blocks.
     fn refresh(&self) -> Result<(), KvError>;
     /// Looks for files that were deleted, cut or replaced while the node runs. A disk without files has none.

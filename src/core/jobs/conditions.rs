@@ -1,20 +1,50 @@
 //! Applies the rules of health regularly, so that conditions have an age and reach the log even if no client asks.
+//! It also notices and saves the recent events.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use slog::warn;
 
 use crate::host::{Host, Job, JobStep};
 use crate::types::Failure;
 
 const PAUSE_MS: u64 = 1_000;
 
-pub(super) struct ConditionWatch(pub Arc<dyn Host>);
+pub(super) struct ConditionWatch {
+    host: Arc<dyn Host>,
+    is_starting: bool,
+}
 
+impl ConditionWatch {
+    pub fn new(host: Arc<dyn Host>) -> ConditionWatch {
+        ConditionWatch { host, is_starting: true }
+    }
+}
+
+/// No decision depends on events. So a failure of their file is no failure of the job, which would be another event.
 #[async_trait]
 impl Job for ConditionWatch {
     async fn step(&mut self) -> Result<JobStep, Failure> {
-        self.0.conditions(&self.0.status().await);
+        let host = &self.host;
+        let conditions = &host.jobs().conditions;
+        let status = host.status().await;
+        let now_unix_ms = host.local_time().unix_ms;
+        if std::mem::take(&mut self.is_starting) {
+            let saved = host.disk().saved_events().unwrap_or_else(|error| {
+                warn!(host.logger(), "the events of earlier runs are lost"; "error" => %error);
+                Vec::new()
+            });
+            conditions.events().start(saved, &status, now_unix_ms);
+        }
+        conditions.events().observe(&status, now_unix_ms);
+        host.conditions(&status);
+        let unsaved = conditions.events().take_unsaved();
+        if let Some(events) = unsaved
+            && let Err(error) = host.disk().save_events(events)
+        {
+            warn!(host.logger(), "recent events are not saved until the next one"; "error" => %error);
+        }
         Ok(JobStep::Idle { pause_ms: PAUSE_MS })
     }
 }

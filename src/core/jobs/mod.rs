@@ -129,7 +129,7 @@ fn start(host: &Arc<dyn Host>, id: &JobId) -> Option<Task<()>> {
         JobId::Packs => spawn(host, id, Upkeep::new(own)),
         JobId::Stores => spawn(host, id, StoreProbes::new(own)),
         JobId::LogRetention => spawn(host, id, LogRetention::new(own)),
-        JobId::Conditions => spawn(host, id, ConditionWatch(own)),
+        JobId::Conditions => spawn(host, id, ConditionWatch::new(own)),
         JobId::Collector => spawn(host, id, Collector::new(own)),
         JobId::Scrub => spawn(host, id, Scrubber::new(own)),
         JobId::TakeOver => spawn(host, id, Announcer::new(own)),

@@ -26,7 +26,9 @@ pub enum Call {
     },
     /// Forwarded commands for the raft core, or why this node refuses each. See `encode_results`.
     Commands(Vec<Result<ClientRequest, Failure>>),
-    Status,
+    Status {
+        events: bool,
+    },
     /// The content digest at an index.
     Digest(Index),
     CancelTransfer,
@@ -112,7 +114,7 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
             Call::Client { request, forwarded: true }
         }
         Body::Scrub(call) => Call::Scrub(call),
-        Body::Status(_) => Call::Status,
+        Body::Status(call) => Call::Status { events: call.events },
         Body::Digest(call) => Call::Digest(call.index),
         Body::CancelTransfer(_) => Call::CancelTransfer,
         Body::Addresses(known) => Call::Addresses(decode_known(known)?),

@@ -105,6 +105,11 @@ impl PackProgress {
 
     pub fn handle_received(&mut self, now: Now, bytes: u64) {
         if self.phase == Phase::Fetching {
+            let was_interrupted = !self.stall_reason.is_empty() && self.counters.received > 0;
+            if was_interrupted {
+                self.counters.resumes += 1;
+                self.counters.resumed_from = self.done_bytes;
+            }
             self.counters.received += bytes;
             self.rate.add(now.monotonic_ms, bytes);
             self.stall_reason.clear();
@@ -251,6 +256,21 @@ mod tests {
         assert_eq!((transfer.state.as_str(), transfer.finished_unix_ms), ("Installed", 1_500));
         assert_eq!((transfer.done_bytes, transfer.total_bytes), (9_100, 9_100));
         assert_eq!(shown(&progress, 1_600).total_bytes, 100, "a later snapshot has no packs");
+    }
+
+    #[test]
+    fn bytes_that_arrive_after_failed_attempts_are_one_resume() {
+        let mut progress = fetching();
+        let before = shown(&progress, 1);
+        for _ in 0..2 {
+            progress.handle_failure("no answer".to_owned());
+        }
+        for _ in 0..2 {
+            progress.handle_received(at(1_500), 10);
+        }
+        let after = shown(&progress, 1);
+        assert_eq!(after.resumes, before.resumes + 1);
+        assert_eq!(after.resumed_from_bytes, before.done_bytes);
     }
 
     #[test]

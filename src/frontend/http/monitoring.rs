@@ -87,6 +87,12 @@ pub(super) async fn details(call: Call, _: NoQuery, (): ()) -> Handled<Json<Valu
     Ok(Json(status_document(&cluster_status(&call).await?)))
 }
 
+pub(super) async fn events(call: Call, _: NoQuery, (): ()) -> Handled<Json<Value>> {
+    let request = v1::StatusRequest { local: false, events: true };
+    let status = call.services().cluster.status(call.caller(), request).await?;
+    Ok(Json(serde_json::json!({"events": status.events})))
+}
+
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct StaleQuery {

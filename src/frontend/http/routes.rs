@@ -133,6 +133,8 @@ fn monitoring() -> Vec<Route> {
             .named("status", "What is wrong, and the nodes with their roles. Needs the grant `operate`."),
         Route::new("GET /v1/status/details", "Cluster/Status", monitoring::details)
             .named("statusDetails", "The document of `ratoon status --json`. Needs the grant `operate`."),
+        Route::new("GET /v1/status/events", "Cluster/Status", monitoring::events)
+            .named("statusEvents", "The document of `ratoon status --events --json`. Needs the grant `operate`."),
         Route::new("GET /v1/mirrors", "Links/ListLinks", monitoring::mirrors)
             .named("listMirrors", "The document of `ratoon mirror list --json`."),
         Route::new("GET /v1/usage", "Collections/MeasureUsage", monitoring::usage)

@@ -43,8 +43,7 @@ pub(super) fn token_ttl(ttl_ms: u64) -> Result<u64, Failure> {
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn status(&self, _: Caller, request: StatusRequest) -> Result<StatusResponse, Failure> {
-        let status = self.handle.status(request.local).await?;
-        Ok(status)
+        self.handle.status(request).await
     }
 
     async fn list_nodes(

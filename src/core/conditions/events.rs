@@ -1,0 +1,293 @@
+//! Recent events: what has happened, for a person who comes later. Conditions say only what is wrong now.
+//!
+//! Each node derives events from its own status once a second, and keeps the last ones in a file. They are not
+//! replicated, so they are also recorded without a quorum. Most events are noticed by several nodes; they have the
+//! same kind and subject there, by which [`merge_events`] shows them once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::tracker::Change;
+use super::{DATA_AGE_MS_MAX, node_name, seconds};
+use crate::proto::v1::{ClusterEvent, NodeStatus, Transfer};
+use crate::types::{ConditionCode, NodeId, ShownDuration};
+
+pub const EVENTS_MAX: usize = 100;
+/// Texts of conditions may contain names and errors of any length.
+pub const EVENT_TEXT_BYTES_MAX: usize = 240;
+/// Nodes notice the same event within this time.
+const SAME_EVENT_MS: u64 = 15_000;
+const ELECTED: &str = "elected";
+const STOPPED: &str = "stopped";
+
+/// The events that one node has noticed.
+#[derive(Default)]
+pub struct Events {
+    /// The oldest first.
+    recent: Vec<ClusterEvent>,
+    /// At the last observation; None if the node did not know the current ones.
+    voters: Option<BTreeSet<u64>>,
+    has_unsaved: bool,
+    has_started: bool,
+}
+
+impl Events {
+    /// Call it once for each process, with what the last one has saved.
+    pub fn start(&mut self, saved: Vec<ClusterEvent>, status: &NodeStatus, now_unix_ms: u64) {
+        let verb = match saved.last() {
+            None => "started",
+            Some(last) if last.kind == STOPPED => "restarted",
+            Some(_) => "restarted after a crash or kill",
+        };
+        self.has_started = true;
+        let noticed = std::mem::replace(&mut self.recent, saved);
+        let name = node_name(status.id);
+        let message = format!("{name} has {verb}, with version {}", status.version);
+        let unix_ms = now_unix_ms.saturating_sub(status.uptime_ms);
+        self.add(event(status, unix_ms, "started", name, message));
+        noticed.into_iter().for_each(|event| self.add(event));
+    }
+
+    /// Returns the events to save at the end of an orderly stop. None: the saved ones were not even loaded.
+    pub fn stop(&mut self, node: NodeId, now_unix_ms: u64) -> Option<Vec<ClusterEvent>> {
+        let name = node_name(node.0);
+        let status = NodeStatus { id: node.0, ..NodeStatus::default() };
+        self.add(event(&status, now_unix_ms, STOPPED, name.clone(), format!("{name} has stopped")));
+        self.take_unsaved().filter(|_| self.has_started)
+    }
+
+    /// Statuses must come in the order in which they were taken.
+    pub fn observe(&mut self, status: &NodeStatus, now_unix_ms: u64) {
+        if status.leader != 0 {
+            let subject = format!("term {}", status.term);
+            let message = format!("node {} is the leader in {subject}", status.leader);
+            self.add_once(event(status, now_unix_ms, ELECTED, subject, message));
+        }
+        self.observe_voters(status, now_unix_ms);
+        for transfer in &status.transfers {
+            self.observe_transfer(status, transfer);
+        }
+    }
+
+    /// A node that catches up would report old changes as new ones.
+    fn observe_voters(&mut self, status: &NodeStatus, now_unix_ms: u64) {
+        let earlier = self.voters.take();
+        if status.data_age_ms.is_none_or(|age_ms| age_ms > DATA_AGE_MS_MAX) {
+            return;
+        }
+        let voters: BTreeSet<u64> = status.voters.iter().copied().collect();
+        for node in earlier.iter().flat_map(|earlier| earlier.symmetric_difference(&voters)) {
+            let name = node_name(*node);
+            let (kind, message) = match voters.contains(node) {
+                true => ("voter_added", format!("{name} has joined the voters")),
+                false => ("voter_removed", format!("{name} has left the voters")),
+            };
+            self.add(event(status, now_unix_ms, kind, name, message));
+        }
+        self.voters = Some(voters);
+    }
+
+    fn observe_transfer(&mut self, status: &NodeStatus, transfer: &Transfer) {
+        let name = node_name(transfer.receiver);
+        // The snapshot may change during a transfer, but its beginning stays.
+        let subject = format!("{name} since {}", transfer.started_unix_ms);
+        let message = format!("{name} pulls a snapshot");
+        self.add_once(event(
+            status,
+            transfer.started_unix_ms,
+            "transfer_began",
+            subject.clone(),
+            message,
+        ));
+        if transfer.finished_unix_ms == 0 {
+            return;
+        }
+        let took =
+            ShownDuration(transfer.finished_unix_ms.saturating_sub(transfer.started_unix_ms));
+        let result = match transfer.failure.as_str() {
+            "" => transfer.state.to_lowercase(),
+            failure => format!("failed, {failure}"),
+        };
+        let message = format!("the transfer to {name} has ended after {took}: {result}");
+        self.add_once(event(status, transfer.finished_unix_ms, "transfer_ended", subject, message));
+    }
+
+    pub(super) fn note_change(&mut self, status: &NodeStatus, now_unix_ms: u64, change: &Change) {
+        let (Change::Began(condition) | Change::Ended(condition)) = change;
+        // After a crash, a node begins with an older state, and replays its log. That state is no outage.
+        if condition.code == ConditionCode::DataOld.as_str() && condition.age_ms > status.uptime_ms
+        {
+            return;
+        }
+        let subject = format!("{} {}", condition.code, condition.subject).trim_end().to_owned();
+        let (kind, message) = match change {
+            Change::Began(_) => ("condition_began", condition.message.clone()),
+            Change::Ended(_) => {
+                ("condition_ended", format!("ended after {}: {subject}", seconds(condition.age_ms)))
+            }
+        };
+        self.add(event(status, now_unix_ms, kind, subject, message));
+    }
+
+    /// For what every status reports again.
+    fn add_once(&mut self, event: ClusterEvent) {
+        let is_known = self
+            .recent
+            .iter()
+            .any(|known| known.kind == event.kind && known.subject == event.subject);
+        let is_forgotten =
+            self.recent.len() == EVENTS_MAX && event.unix_ms <= self.recent[0].unix_ms;
+        if !is_known && !is_forgotten {
+            self.add(event);
+        }
+    }
+
+    /// The order of arrival decides what is forgotten, so a clock that was wrong cannot keep events for ever.
+    fn add(&mut self, event: ClusterEvent) {
+        self.recent.push(event);
+        self.recent.drain(..self.recent.len().saturating_sub(EVENTS_MAX));
+        self.has_unsaved = true;
+    }
+
+    pub fn list(&self) -> Vec<ClusterEvent> {
+        self.recent.clone()
+    }
+
+    /// All events, if there are new ones since the last call.
+    pub fn take_unsaved(&mut self) -> Option<Vec<ClusterEvent>> {
+        std::mem::take(&mut self.has_unsaved).then(|| self.list())
+    }
+}
+
+fn event(
+    status: &NodeStatus,
+    unix_ms: u64,
+    kind: &str,
+    subject: String,
+    message: String,
+) -> ClusterEvent {
+    let bounded = |text: String| text[..text.floor_char_boundary(EVENT_TEXT_BYTES_MAX)].to_owned();
+    ClusterEvent {
+        unix_ms,
+        node: status.id,
+        kind: kind.to_owned(),
+        subject: bounded(subject),
+        message: bounded(message),
+    }
+}
+
+/// The events of several nodes, the oldest first. What several have noticed appears once.
+pub fn merge_events(mut events: Vec<ClusterEvent>) -> Vec<ClusterEvent> {
+    events.sort_by_key(|event| event.unix_ms);
+    // By kind and subject: when the last such event was first noticed, and who has noticed it.
+    let mut shown: BTreeMap<(String, String), (u64, BTreeSet<u64>)> = BTreeMap::new();
+    events.retain(|event| {
+        let key = (event.kind.clone(), event.subject.clone());
+        if let Some((first_ms, witnesses)) = shown.get_mut(&key) {
+            let is_same =
+                event.unix_ms - *first_ms <= SAME_EVENT_MS && !witnesses.contains(&event.node);
+            // A term has one leader, however late a node hears of it.
+            if is_same || event.kind == ELECTED {
+                witnesses.insert(event.node);
+                return false;
+            }
+        }
+        shown.insert(key, (event.unix_ms, BTreeSet::from([event.node])));
+        true
+    });
+    events
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(id: u64, term: u64, voters: &[u64]) -> NodeStatus {
+        let voters = voters.to_vec();
+        NodeStatus { id, term, leader: 1, voters, data_age_ms: Some(0), ..NodeStatus::default() }
+    }
+
+    fn subjects(events: &[ClusterEvent]) -> Vec<String> {
+        events.iter().map(|event| format!("{} {}", event.kind, event.subject)).collect()
+    }
+
+    #[test]
+    fn what_has_not_changed_is_no_event_even_after_a_restart() {
+        let transfer = Transfer {
+            receiver: 2,
+            started_unix_ms: 3,
+            finished_unix_ms: 5,
+            ..Transfer::default()
+        };
+        let status = NodeStatus { transfers: vec![transfer], ..status(2, 3, &[1, 2]) };
+        let mut saved = Vec::new();
+        for now_ms in [10, 20] {
+            let mut events = Events::default();
+            events.start(saved, &status, now_ms);
+            events.observe(&status, now_ms);
+            saved = events.take_unsaved().unwrap_or_default();
+            events.observe(&status, now_ms + 1);
+            assert_eq!(events.take_unsaved(), None);
+        }
+        let expected = [
+            "started node 2",
+            "elected term 3",
+            "transfer_began node 2 since 3",
+            "transfer_ended node 2 since 3",
+            "started node 2",
+        ];
+        assert_eq!(subjects(&saved), expected);
+    }
+
+    #[test]
+    fn a_start_tells_a_crash_from_an_orderly_stop() {
+        let status = status(2, 1, &[]);
+        let start = |saved| {
+            let mut events = Events::default();
+            events.start(saved, &status, 1);
+            let is_after_crash = events.recent.iter().any(|event| event.message.contains("crash"));
+            (events, is_after_crash)
+        };
+        let (mut first, is_after_crash) = start(Vec::new());
+        assert!(!is_after_crash && start(first.list()).1);
+        assert!(!start(first.stop(NodeId(2), 2).unwrap_or_default()).1);
+        assert_eq!(Events::default().stop(NodeId(2), 2), None);
+    }
+
+    #[test]
+    fn only_a_node_that_is_up_to_date_reports_changes_of_the_voters() {
+        let mut events = Events::default();
+        events.observe(&NodeStatus { data_age_ms: Some(60_000), ..status(2, 1, &[1]) }, 1);
+        events.observe(&status(2, 1, &[1, 2]), 2);
+        events.observe(&status(2, 1, &[1, 3]), 3);
+        let expected = ["elected term 1", "voter_removed node 2", "voter_added node 3"];
+        assert_eq!(subjects(&events.list()), expected);
+    }
+
+    #[test]
+    fn the_number_and_the_size_of_events_are_bounded() {
+        let mut events = Events::default();
+        for term in 1..=2 * EVENTS_MAX as u64 {
+            events.observe(&status(1, term, &[1]), term);
+        }
+        assert_eq!((events.list().len(), events.list()[0].unix_ms), (EVENTS_MAX, 101));
+        let long = event(&status(1, 1, &[]), 0, "", "é".repeat(999), "é".repeat(999));
+        assert!(long.subject.len().max(long.message.len()) <= EVENT_TEXT_BYTES_MAX);
+    }
+
+    #[test]
+    fn an_event_of_several_nodes_appears_once_and_a_repeated_one_again() {
+        let at = |node, unix_ms, kind| {
+            event(&status(node, 1, &[]), unix_ms, kind, "x".to_owned(), String::new())
+        };
+        let merged = merge_events(vec![
+            at(2, 1_500, "condition_began"),
+            at(1, 1_000, "condition_began"),
+            at(1, 5_000, "condition_began"),
+            at(3, 60_000, "condition_began"),
+            at(1, 2_000, ELECTED),
+            at(4, 90_000, ELECTED),
+        ]);
+        let times: Vec<u64> = merged.iter().map(|event| event.unix_ms).collect();
+        assert_eq!(times, [1_000, 2_000, 5_000, 60_000]);
+    }
+}
