@@ -71,6 +71,20 @@ mod tests {
     }
 
     #[test]
+    fn one_address_sets_all_ports_and_keeps_http_on_loopback() {
+        let line = ["--data=d", "--listen=[::]:7410", "--advertise=h:80", "--listen-api=[::]:9"];
+        let config = Config::load("d".as_ref(), [], &flags(&line).settings()).unwrap();
+        let listen = &config.listen;
+        let addresses =
+            [listen.raft, listen.bulk, listen.api, listen.http].map(|at| at.to_string());
+        assert_eq!(addresses, ["[::]:7410", "[::]:7411", "[::]:9", "127.0.0.1:7413"]);
+        assert_eq!(config.advertise.api, "h:82");
+        for wrong in ["--listen=0.0.0.0:0", "--listen=0.0.0.0:65533", "--advertise=h:65535"] {
+            assert!(Line::try_parse_from(["x", "--data=d", wrong]).is_err());
+        }
+    }
+
+    #[test]
     fn the_set_flag_accepts_every_setting_and_takes_precedence() {
         let flags = flags(&["--data=d", "--set=log.level=trace", "--log-level=error"]);
         let config = Config::load(&flags.data, [], &flags.settings()).unwrap();

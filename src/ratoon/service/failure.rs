@@ -25,8 +25,9 @@ const REBUILD: &str = "this node's data is damaged: while the other nodes run, r
 const FREE_DISK_SPACE: &str = "free disk space and start again; do not delete anything inside the \
                          data directory";
 /// An address that cannot be listened on.
-const FREE_PORT: &str = "stop the program that uses this port, or choose another address with \
-                         --listen-raft, --listen-bulk, --listen-api or --listen-http";
+const FREE_PORT: &str = "stop the program that uses this port, or choose other ports with \
+                         --listen, or a single one with --listen-raft, --listen-bulk, --listen-api or \
+                         --listen-http";
 /// A directory with unexpected content.
 const OTHER_DIRECTORY: &str = "name another directory with --data; if its content is not needed \
                                any more, empty it first";
