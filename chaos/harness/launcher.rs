@@ -10,7 +10,7 @@ use ratoon_core::types::Failure;
 
 use super::{Addresses, Node};
 
-/// Name of the client profile that `init` writes and all commands use.
+/// The usual `Launcher::profile_name`.
 pub const PROFILE: &str = "test";
 
 /// Result of a finished command.
@@ -34,35 +34,49 @@ impl Outcome {
 pub struct Launcher {
     pub program: PathBuf,
     pub directory: PathBuf,
+    /// Contains the client profile that `init` writes and all commands use.
+    pub config_directory: PathBuf,
+    pub profile_name: &'static str,
 }
 
 impl Launcher {
     pub fn new(program: PathBuf, directory: &Path) -> Launcher {
-        Launcher { program, directory: directory.to_owned() }
+        let config_directory = directory.join("profiles");
+        Launcher {
+            program,
+            directory: directory.to_owned(),
+            config_directory,
+            profile_name: PROFILE,
+        }
     }
 
     /// The administrator's profile, which `init` wrote.
     pub fn profile(&self) -> Result<Profile, Failure> {
-        Profile::load_from(&self.profiles(), PROFILE)
-    }
-
-    fn profiles(&self) -> PathBuf {
-        self.directory.join("profiles")
+        Profile::load_from(&self.config_directory, self.profile_name)
     }
 
     /// The program without arguments. Its environment has none of the user's `RATOON_*` variables.
     pub fn command(&self) -> Command {
+        let mut command = self.other_command(self.program.as_os_str());
+        command.current_dir(&self.directory);
+        command
+    }
+
+    /// Any program, with the same environment as `command`.
+    pub fn other_command(&self, program: &OsStr) -> Command {
         use std::os::unix::process::CommandExt as _;
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("RATOON_") {
                 command.env_remove(name);
             }
         }
-        command.env("RATOON_CONFIG_DIR", self.profiles()).env("RATOON_PROFILE", PROFILE);
+        command
+            .env("RATOON_CONFIG_DIR", &self.config_directory)
+            .env("RATOON_PROFILE", self.profile_name);
         // The child gets its own process group, so that Ctrl-C reaches only the parent, which then
         // stops its children in order.
-        command.process_group(0).current_dir(&self.directory);
+        command.process_group(0);
         command
     }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::{self, OpenOptions};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -44,6 +44,12 @@ impl Addresses {
         let http = ports.draw();
         Addresses { raft, raft_advertised: raft, bulk, bulk_advertised: bulk, api, http }
     }
+
+    /// Like `draw`, with two more ports for the proxies in front of the node.
+    pub fn draw_with_proxies(ports: &mut Ports) -> Addresses {
+        let addresses = Addresses::draw(ports);
+        Addresses { raft_advertised: ports.draw(), bulk_advertised: ports.draw(), ..addresses }
+    }
 }
 
 /// How a process ended.
@@ -54,6 +60,14 @@ pub struct Exit {
     pub signal: Option<i32>,
     /// Log output since the last start.
     pub log: String,
+}
+
+impl Exit {
+    /// Whether somebody has stopped or killed the process. Otherwise it has failed or crashed.
+    pub fn is_stop(&self) -> bool {
+        let stops = [Signal::KILL, Signal::TERM, Signal::INT].map(Signal::as_raw);
+        self.code == Some(0) || self.signal.is_some_and(|signal| stops.contains(&signal))
+    }
 }
 
 impl fmt::Display for Exit {
@@ -92,7 +106,8 @@ pub struct Node {
 }
 
 struct Running {
-    watchdog: Child,
+    /// None: there is no shell, as in our container image. There, all processes end with the first.
+    watchdog: Option<Child>,
     process: Child,
 }
 
@@ -118,6 +133,16 @@ impl Node {
             log_start: 0,
             running: None,
         }
+    }
+
+    /// Whether `init` or a join has completed its data directory.
+    pub fn is_enrolled(&self) -> bool {
+        self.data.join("identity").exists()
+    }
+
+    /// Whether it knows that the cluster has removed it. It never starts again.
+    pub fn is_removed(&self) -> bool {
+        self.data.join("REMOVED").exists()
     }
 
     /// The flags that `init`, `join` and `start` have in common.
@@ -152,13 +177,16 @@ impl Node {
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.arg("start").args(self.flags()).args(&self.start_flags);
         if let Some(token) = &self.token {
-            command.args(["--join", token]);
+            command.env("RATOON_JOIN", token);
         }
         let errors = log.try_clone()?;
         command.stdin(Stdio::null()).stdout(log).stderr(errors);
         let mut process = command.spawn().with_context(|| format!("start node {}", self.number))?;
         match watchdog(process.id()) {
-            Ok(watchdog) => self.running = Some(Running { watchdog, process }),
+            Ok(watchdog) => self.running = Some(Running { watchdog: Some(watchdog), process }),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.running = Some(Running { watchdog: None, process });
+            }
             Err(error) => {
                 end(&mut process);
                 return Err(error).context("start a watchdog");
@@ -208,7 +236,7 @@ impl Node {
     pub fn end(&mut self) {
         let Some(Running { mut watchdog, mut process }) = self.running.take() else { return };
         // Kill the watchdog first: later it could kill a new process with the same id.
-        end(&mut watchdog);
+        watchdog.iter_mut().for_each(end);
         end(&mut process);
     }
 
@@ -293,10 +321,19 @@ fn end(child: &mut Child) {
 /// Starts a shell that kills the process `pid` as soon as this process has ended for any reason. Kill the
 /// watchdog before you wait for the process: later, another process may have the id.
 pub fn watchdog(pid: u32) -> std::io::Result<Child> {
+    kill_at_end(&pid.to_string())
+}
+
+/// Like `watchdog`, for the whole process group that `pid` leads.
+pub fn group_watchdog(pid: u32) -> std::io::Result<Child> {
+    kill_at_end(&format!("-{pid}"))
+}
+
+fn kill_at_end(target: &str) -> std::io::Result<Child> {
     use std::os::unix::process::CommandExt as _;
-    Command::new("sh")
+    Command::new("/bin/sh")
         // Its standard input is closed when this process ends.
-        .args(["-c", "cat >/dev/null; kill -9 \"$0\"", &pid.to_string()])
+        .args(["-c", "read -r line; kill -s KILL -- \"$0\"", target])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -1,0 +1,121 @@
+//! Directories of temporary clusters. A killed process cannot delete its own, so the next one does.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+const PREFIX: &str = "ratoon-dev-";
+/// Locked by the process that uses the directory.
+const LOCK: &str = "temporary.lock";
+/// Marks a directory that a person may want to look at.
+const KEPT: &str = "kept";
+const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// Dropping it deletes the directory.
+pub struct TemporaryDirectory {
+    path: PathBuf,
+    is_kept: bool,
+    _lock: File,
+}
+
+impl TemporaryDirectory {
+    /// Creates one in `$TMPDIR`, and deletes those that ended processes of this user have left there.
+    pub fn new() -> io::Result<TemporaryDirectory> {
+        TemporaryDirectory::new_in(&std::env::temp_dir().canonicalize()?)
+    }
+
+    fn new_in(parent: &Path) -> io::Result<TemporaryDirectory> {
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+                // What is in use, or cannot be deleted, is tried again by the next process.
+                let _deleted = delete_if_abandoned(&entry.path());
+            }
+        }
+        let directory = TempDir::with_prefix_in(PREFIX, parent)?;
+        // Under its final name, it must never be unlocked.
+        let unnamed = directory.path().join("unlocked");
+        let lock = File::create(&unnamed)?;
+        lock.lock()?;
+        fs::rename(unnamed, directory.path().join(LOCK))?;
+        Ok(TemporaryDirectory { path: directory.keep(), is_kept: false, _lock: lock })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Leaves the directory in place for a week.
+    pub fn keep(mut self) -> PathBuf {
+        // Without the mark, it lasts until the next temporary cluster starts.
+        let _marked = File::create(self.path().join(KEPT));
+        self.is_kept = true;
+        self.path.clone()
+    }
+}
+
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // The next temporary cluster tries again.
+            let _deleted = delete(&self.path);
+        }
+    }
+}
+
+/// The lock goes last. Without it, nobody would finish an interrupted deletion.
+fn delete(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != LOCK {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    fs::remove_dir_all(directory)
+}
+
+fn delete_if_abandoned(directory: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(directory)?;
+    let kept_since = fs::metadata(directory.join(KEPT)).and_then(|mark| mark.modified());
+    let is_kept = kept_since.is_ok_and(|since| since.elapsed().unwrap_or_default() < KEPT_FOR);
+    if is_kept || !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    let lock = File::open(directory.join(LOCK))?;
+    lock.try_lock()?;
+    delete(directory)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_directories_of_ended_processes_are_deleted_and_kept_ones_after_a_week() {
+        let parent = tempfile::tempdir().unwrap();
+        let new = || TemporaryDirectory::new_in(parent.path()).unwrap();
+        let used = new();
+        let kept = new().keep();
+        let old = new().keep();
+        let long_ago = std::time::SystemTime::now() - 2 * KEPT_FOR;
+        File::create(old.join(KEPT)).unwrap().set_modified(long_ago).unwrap();
+        let foreign = parent.path().join(format!("{PREFIX}of-somebody"));
+        fs::create_dir(&foreign).unwrap();
+        let abandoned = parent.path().join(format!("{PREFIX}killed"));
+        fs::create_dir(&abandoned).unwrap();
+        File::create(abandoned.join(LOCK)).unwrap();
+
+        // A process that another test is just starting may still share a lock.
+        while old.exists() {
+            drop(new());
+        }
+        drop(new());
+        assert!(used.path().exists() && kept.exists() && foreign.exists() && !abandoned.exists());
+    }
+}
