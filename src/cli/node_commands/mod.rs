@@ -2,6 +2,7 @@
 //! has only their grammar. The program passes their implementation to `run`.
 
 mod flags;
+pub mod steps;
 
 use std::path::PathBuf;
 
