@@ -1,4 +1,4 @@
-//! The command line of `ratoon-chaos`.
+//! The command line of `ratoon-chaos`: the chaos tests of contributors, which can test any build.
 //!
 //! It is not in `main.rs`, because the compiler translates an async function again in each crate that
 //! awaits it.
@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use crate::faults::{self, FailpointOptions};
 use crate::pair;
-use crate::storm::{self, OnProgress, RunOptions, SCENARIOS, Verdict, demo};
+use crate::storm::{self, OnProgress, RunOptions, Verdict};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
+use ratoon_harness::{TemporaryDirectory, own_program};
+use tokio::signal::unix::{SignalKind, signal};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -76,9 +78,6 @@ struct RunArgs {
     /// Draw the transfers, the faults and the latency of clients into this file, as SVG.
     #[arg(long, value_name = "FILE")]
     picture: Option<PathBuf>,
-    /// Print all checks and latencies after the demo, like after the other scenarios.
-    #[arg(long)]
-    checks: bool,
     /// The `ratoon` program to test [default: the one in the directory of this program].
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
@@ -122,14 +121,32 @@ struct FailpointArgs {
 /// Runs the program and returns its exit code.
 #[tokio::main]
 pub async fn run() -> ExitCode {
-    match execute(CommandLine::parse()).await {
+    let result = tokio::select! {
+        // The signal handlers must be installed before the run starts processes.
+        biased;
+        Ok(()) = wait_for_signal() => {
+            eprintln!("interrupted; all processes of the run have ended");
+            return ExitCode::from(130);
+        }
+        result = execute(CommandLine::parse()) => result,
+    };
+    match result {
         Ok(Verdict::Passed) => ExitCode::SUCCESS,
         Ok(Verdict::Failed) => ExitCode::FAILURE,
         Ok(Verdict::Incomplete) => ExitCode::from(3),
         Err(error) => {
             eprintln!("{error:#}");
-            ExitCode::from(if error.is::<storm::Interrupted>() { 130 } else { 70 })
+            ExitCode::from(70)
         }
+    }
+}
+
+/// Waits for Ctrl-C or SIGTERM.
+async fn wait_for_signal() -> std::io::Result<()> {
+    let mut terminated = signal(SignalKind::terminate())?;
+    tokio::select! {
+        interrupted = tokio::signal::ctrl_c() => interrupted,
+        _ = terminated.recv() => Ok(()),
     }
 }
 
@@ -156,7 +173,7 @@ async fn execute(line: CommandLine) -> Result<Verdict> {
             Ok(verdict)
         }
         None if line.run.list => {
-            for scenario in SCENARIOS {
+            for scenario in storm::all_plans() {
                 print(&format!("{:<16} {}", scenario.name, scenario.about))?;
             }
             Ok(Verdict::Passed)
@@ -166,16 +183,17 @@ async fn execute(line: CommandLine) -> Result<Verdict> {
 }
 
 async fn run_scenario(args: RunArgs) -> Result<Verdict> {
-    let options = RunOptions {
-        scenario: args.scenario,
-        duration: args.duration,
-        seed: args.seed,
-        program: program(args.program, "ratoon")?,
-        keep: args.keep,
-    };
-    let report = storm::run(&options, print_progress()).await?;
-    let is_brief = report.scenario == demo::NAME && !args.checks;
-    print(&if is_brief { demo::summary(&report) } else { report.text() })?;
+    let mut plans = storm::all_plans().into_iter();
+    let mut plan = plans.find(|plan| plan.name == args.scenario).with_context(|| {
+        format!("there is no scenario {}; --list prints all of them", args.scenario)
+    })?;
+    if let Some(duration) = args.duration {
+        plan.set_duration(duration).map_err(anyhow::Error::msg)?;
+    }
+    let (program, _copies) = own_programs(&program(args.program, "ratoon")?)?;
+    let options = RunOptions { seed: args.seed, program, keep: args.keep, ..RunOptions::default() };
+    let report = storm::run(&plan, &options, print_progress()).await?;
+    print(&report.text())?;
     if let Some(path) = args.report {
         write(&path, &serde_json::to_string_pretty(&report)?)?;
     }
@@ -186,18 +204,25 @@ async fn run_scenario(args: RunArgs) -> Result<Verdict> {
     Ok(report.verdict)
 }
 
+/// Copies the program and the other builds beside it, so that a build during the run replaces none. Returns
+/// the copy of the program, and the directory of all.
+fn own_programs(program: &Path) -> Result<(PathBuf, TemporaryDirectory)> {
+    let directory = TemporaryDirectory::new()?;
+    for sibling in [storm::FAULTY, storm::PREVIOUS].map(|name| program.with_file_name(name)) {
+        if sibling.is_file() && sibling != program {
+            own_program(&sibling, directory.path())?;
+        }
+    }
+    Ok((own_program(program, directory.path())?, directory))
+}
+
 fn write(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }
 
 async fn run_campaign(args: CampaignArgs) -> Result<Verdict> {
-    let options = RunOptions {
-        scenario: String::new(),
-        duration: None,
-        seed: args.seed,
-        program: program(args.program, "ratoon")?,
-        keep: false,
-    };
+    let (program, _copies) = own_programs(&program(args.program, "ratoon")?)?;
+    let options = RunOptions { seed: args.seed, program, ..RunOptions::default() };
     let verdict = storm::campaign(&args.results, &args.only, &options, print_progress).await?;
     print(&storm::summary(&args.results)?)?;
     Ok(verdict)

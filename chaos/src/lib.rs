@@ -1,7 +1,8 @@
-//! Fault injection on real processes. Nothing here is part of the product.
+//! Fault injection on real processes.
 //!
-//! `faults` crashes a node at every failpoint. `storm` runs a cluster under random faults and
-//! checks every client operation. `pair` does so for two clusters.
+//! `storm` runs a cluster under faults and checks every client operation; `ratoon dev` and
+//! `ratoon chaos` are made of it. The rest is for contributors, in the binary `ratoon-chaos`:
+//! `faults` crashes a node at every failpoint, and `pair` tests two clusters.
 //! `power` is a file system that loses unsynced data.
 
 pub mod command_line;

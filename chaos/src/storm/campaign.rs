@@ -7,31 +7,41 @@ use anyhow::{Context, Result, ensure};
 
 use super::artifacts::digest_of;
 use super::report::{error_row, table_row};
-use super::{Interrupted, OnProgress, Report, RunOptions, SCENARIOS, Verdict, find, run};
+use super::scenario::FOR_CONTRIBUTORS;
+use super::{OnProgress, Plan, Report, RunOptions, Verdict, run};
+
+/// The built-in scenarios, and those for contributors. Campaigns use this order.
+pub fn all_plans() -> Vec<Plan> {
+    Plan::built_in().into_iter().chain(FOR_CONTRIBUTORS.iter().map(Plan::of_rounds)).collect()
+}
 
 /// Runs every scenario, or only those in `only`. Skips a scenario if `results` contains a passed
 /// run with the same program, seed and duration.
 ///
 /// The verdict is Failed if a scenario failed or could not run, and Incomplete if this machine
-/// could not run every part. A signal ends the campaign with [`Interrupted`].
+/// could not run every part.
 pub async fn campaign(
     results: &Path,
     only: &[String],
     options: &RunOptions,
     on_progress: impl Fn() -> OnProgress,
 ) -> Result<Verdict> {
+    let plans = all_plans();
     for name in only {
-        ensure!(find(name).is_some(), "there is no scenario {name}; --list prints all of them");
+        ensure!(
+            plans.iter().any(|plan| plan.name == *name),
+            "there is no scenario {name}; --list prints all of them"
+        );
     }
     std::fs::create_dir_all(results).with_context(|| format!("create {}", results.display()))?;
     let digest = digest_of(&options.program)?;
     let mut verdict = Verdict::Passed;
-    for scenario in SCENARIOS {
-        if !only.is_empty() && !only.iter().any(|name| name == scenario.name) {
+    for scenario in &plans {
+        if !only.is_empty() && !only.contains(&scenario.name) {
             continue;
         }
-        let file = file_of(results, scenario.name, options.seed);
-        let seconds = options.duration.unwrap_or(scenario.duration).as_secs();
+        let file = file_of(results, &scenario.name, options.seed);
+        let seconds = scenario.duration().unwrap_or_default().as_secs();
         let has_passed = |report: &Report| {
             let is_same = report.program_digest == digest && report.duration_seconds == seconds;
             report.verdict == Verdict::Passed && is_same
@@ -40,11 +50,10 @@ pub async fn campaign(
             on_progress()(&format!("{} has already passed: {}", scenario.name, file.display()));
             continue;
         }
-        let options = RunOptions { scenario: scenario.name.to_owned(), ..options.clone() };
         let error_file = file.with_extension("error");
         // Remove the result of an earlier run. Usually there is none, so the error is ignored.
         let _ = std::fs::remove_file(&file);
-        let result = match run(&options, on_progress()).await {
+        let result = match run(scenario, options, on_progress()).await {
             Ok(report) => {
                 write(&file, &report)?;
                 let text = format!("{}{}\n", report.timeline(), report.text());
@@ -55,7 +64,6 @@ pub async fn campaign(
                 on_progress()(&report.text());
                 report.verdict
             }
-            Err(error) if error.is::<Interrupted>() => return Err(error),
             Err(error) => {
                 let message = format!("{error:#}");
                 std::fs::write(&error_file, &message)?;
@@ -80,7 +88,8 @@ fn worse(one: Verdict, other: Verdict) -> Verdict {
 /// without a report are included.
 pub fn summary(results: &Path) -> Result<String> {
     let mut rows: Vec<(Option<usize>, u64, String)> = Vec::new();
-    let position = |name: &str| SCENARIOS.iter().position(|scenario| scenario.name == name);
+    let plans = all_plans();
+    let position = |name: &str| plans.iter().position(|plan| plan.name == name);
     let entries =
         std::fs::read_dir(results).with_context(|| format!("read {}", results.display()))?;
     for entry in entries {
@@ -131,17 +140,8 @@ mod tests {
             seed: 3,
             seconds: 1.0,
             verdict,
-            program_digest: String::new(),
             duration_seconds: 180,
-            checks: Vec::new(),
-            latencies: Vec::new(),
-            recoveries: Vec::new(),
-            totals: Default::default(),
-            transfers: Vec::new(),
-            faults: Vec::new(),
-            events: Vec::new(),
-            course: Default::default(),
-            files: None,
+            ..Report::default()
         }
     }
 
@@ -154,8 +154,7 @@ mod tests {
         let file = file_of(directory.path(), "kills", 3);
         let digest = digest_of(&program).unwrap();
         let passed = Report { program_digest: digest.clone(), ..report("kills", Verdict::Passed) };
-        let options =
-            RunOptions { scenario: String::new(), duration: None, seed: 3, program, keep: false };
+        let options = RunOptions { seed: 3, program, ..RunOptions::default() };
         let run = async |name: &str| {
             let on_progress = || -> OnProgress { Box::new(|_| {}) };
             campaign(directory.path(), &[name.to_owned()], &options, on_progress).await

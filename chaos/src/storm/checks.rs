@@ -43,6 +43,13 @@ const MAJORITY_LOST_US_MIN: u64 = 4_000_000;
 /// Maximum share of keys whose histories are too complex to check, in percent.
 const UNDECIDED_PERCENT_MAX: u64 = 2;
 
+// The names of the checks that do not apply to every run.
+pub const DATASET: &str = "the dataset is unchanged";
+pub const DIGESTS: &str = "digests are equal";
+pub const MEMORY: &str = "memory is bounded";
+pub const DISK: &str = "disk is bounded";
+pub const PROGRESS: &str = "writes continue while a majority is connected";
+
 /// The content digest of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeDigest {
@@ -121,19 +128,22 @@ pub fn check_all(observations: &Observations) -> Vec<Check> {
         check_discarded(&observations.transfers),
         expect_empty("all pins are released", &observations.pins),
         expect_empty("the logs report no defect", &observations.log_lines),
-        check_most("memory is bounded", observations, |peak| peak.memory),
-        check_most("disk is bounded", observations, |peak| peak.disk),
-        check_progress(&observations.load.history, &observations.faults),
+        check_most(MEMORY, observations, |peak| peak.memory),
+        check_most(DISK, observations, |peak| peak.disk),
         check_faults_hit(&observations.faults),
-        check_unknown_outcomes(&observations.load.history, &observations.faults),
     ];
+    // A check that had nothing to judge is left out, and does not count as passed.
+    checks.extend(check_progress(&observations.load.history, &observations.faults));
+    checks.extend(check_unknown_outcomes(&observations.load.history, &observations.faults));
     checks.extend(check_upgrade_pauses(&observations.load.history, &observations.faults));
     checks.extend(check_minimum(observations));
-    checks.push(expect_empty("this machine can run every part", &observations.unsupported));
+    if !observations.unsupported.is_empty() {
+        checks.push(expect_empty("this machine can run every part", &observations.unsupported));
+    }
     checks
 }
 
-fn check(name: &str, ok: bool, detail: String) -> Check {
+pub fn check(name: &str, ok: bool, detail: String) -> Check {
     Check { name: name.to_owned(), ok, detail }
 }
 
@@ -275,17 +285,16 @@ fn check_digests(rounds: &[Vec<NodeDigest>]) -> Check {
     let most = rounds.iter().map(Vec::len).max().unwrap_or(0);
     let summary = format!("compared {} times, up to {most} nodes", rounds.len());
     match most {
-        0 | 1 => check("digests are equal", false, summary),
-        _ => expect_empty_with("digests are equal", summary, &unequal),
+        0 | 1 => check(DIGESTS, false, summary),
+        _ => expect_empty_with(DIGESTS, summary, &unequal),
     }
 }
 
 fn check_dataset(dataset: &DatasetCheck) -> Check {
-    let name = "the dataset is unchanged";
     let summary = format!("{} records, {} wrong", dataset.written, dataset.wrong.len());
     match dataset.written {
-        0 => check(name, false, summary),
-        _ => expect_empty_with(name, summary, &dataset.wrong),
+        0 => check(DATASET, false, summary),
+        _ => expect_empty_with(DATASET, summary, &dataset.wrong),
     }
 }
 
@@ -447,7 +456,7 @@ pub fn acknowledgements(history: &History) -> Vec<u64> {
 }
 
 /// Writes are acknowledged during every long fault that leaves a majority.
-fn check_progress(history: &History, faults: &[Fault]) -> Check {
+fn check_progress(history: &History, faults: &[Fault]) -> Option<Check> {
     let acknowledged = acknowledgements(history);
     let mut checked = 0;
     let mut wrong = Vec::new();
@@ -466,7 +475,7 @@ fn check_progress(history: &History, faults: &[Fault]) -> Check {
     }
     let summary =
         format!("{checked} long faults that left a majority, {} without any write", wrong.len());
-    expect_empty_with("writes continue while a majority is connected", summary, &wrong)
+    (checked > 0).then(|| expect_empty_with(PROGRESS, summary, &wrong))
 }
 
 /// No step of an upgrade stops the writes for longer than the loss of the leader does. None: the run has no upgrade.
@@ -511,7 +520,7 @@ fn check_faults_hit(faults: &[Fault]) -> Check {
 
 /// If there is no majority for long, some writes must have an unknown outcome. Otherwise the run
 /// would not test writes that the cluster applies after their client has given up.
-fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Check {
+fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Option<Check> {
     let lost: Vec<(u64, u64)> = faults
         .iter()
         .filter(|fault| fault.majority == Majority::Lost)
@@ -525,7 +534,8 @@ fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Check {
     let unknown = history.operations.iter().filter(is_unknown).count();
     let summary =
         format!("{unknown} writes of unknown outcome, {} long losses of the majority", lost.len());
-    check("a lost majority causes unknown outcomes", lost.is_empty() || unknown > 0, summary)
+    (!lost.is_empty())
+        .then(|| check("a lost majority causes unknown outcomes", unknown > 0, summary))
 }
 
 fn check_minimum(observations: &Observations) -> Vec<Check> {
@@ -533,12 +543,14 @@ fn check_minimum(observations: &Observations) -> Vec<Check> {
     let ended = observations.transfers.iter().filter(|transfer| transfer.is_installed()).count();
     let resumes = observations.transfers.iter().map(|transfer| transfer.resumes).max().unwrap_or(0);
     let at_least = |name: &str, found: u64, required: u64| {
-        check(name, found >= required, format!("{found}, required {required}"))
+        (required > 0)
+            .then(|| check(name, found >= required, format!("{found}, required {required}")))
     };
-    vec![
+    let checks = [
         at_least("enough writes", observations.acknowledged, writes),
         at_least("enough faults", observations.faults.len() as u64, faults as u64),
         at_least("enough transfers", ended as u64, installed as u64),
         at_least("enough resumes of one transfer", resumes, resumes_of_one),
-    ]
+    ];
+    checks.into_iter().flatten().collect()
 }

@@ -20,7 +20,7 @@ use ratoon_core::types::{
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::load::long_timeout;
+use super::load::{NAMESPACE, long_timeout};
 use super::timeline::Timeline;
 use ratoon_history::random::Random;
 
@@ -74,6 +74,11 @@ impl CloneClient {
         CloneClient { stop, task }
     }
 
+    /// The client completes its round, and runs one more.
+    pub fn stop(&self) {
+        self.stop.cancel();
+    }
+
     /// Waits for the current round and runs one more.
     pub async fn finish(self) -> CloneRounds {
         self.stop.cancel();
@@ -121,7 +126,7 @@ impl CloneWorker {
         self.profile.endpoints.rotate_left(1);
         let client = Client::connect_with(&self.profile, long_timeout())?;
         let [source, sibling, copy] = ["source", "sibling", "copy"]
-            .map(|name| CollectionName::parse("default", &format!("{name}-{number}")))
+            .map(|name| CollectionName::parse(NAMESPACE, &format!("{name}-{number}")))
             .map(|name| name.expect("the name is valid"));
         client.create_collection(&source).await?;
         client.create_collection(&sibling).await?;

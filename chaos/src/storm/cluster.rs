@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Failure, NodeId};
-use ratoon_harness::{Exit, Launcher, POLL_INTERVAL, Ports, SmallDisk, is_voter};
+use ratoon_harness::{Addresses, Exit, Launcher, POLL_INTERVAL, Ports, SmallDisk, is_voter};
 
 use super::checks::NodeDigest;
 use super::kind::{Kind, MustHit};
@@ -32,6 +32,8 @@ pub const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// The run ends when a process exits unexpectedly and `problems` reaches this length.
 const PROBLEMS_MAX: usize = 3;
 pub const INITIAL_NODES: NodeNumber = 3;
+/// For clusters that a user grows.
+pub const NODES_MAX: usize = 9;
 /// Little memory, so that the state has several files and its snapshots several parts.
 const SETTINGS: [&str; 3] = [
     "storage.memtable_bytes=16777216",
@@ -106,20 +108,40 @@ pub struct Dataset {
     pub bytes: u64,
 }
 
-pub struct ClusterOptions {
-    pub program: PathBuf,
-    /// Nodes run it unless the scenario gives them another. Usually it is `program`.
-    pub first_program: PathBuf,
-    /// Parent directory of all files.
-    pub directory: PathBuf,
-    /// Settings of every node in addition to `SETTINGS`, as `key=value`.
+/// How a node is started.
+pub struct NodeSetup {
+    /// The proxies listen at the advertised ones.
+    pub addresses: Addresses,
+    /// As `key=value`.
     pub settings: Vec<String>,
+}
+
+/// Chooses the setup of each node.
+pub type SetUp = Box<dyn Fn(NodeNumber, &mut Ports) -> Result<NodeSetup>>;
+
+/// Free ports, and these settings in addition to `SETTINGS`.
+pub(super) fn with_settings(settings: Vec<String>) -> SetUp {
+    Box::new(move |_, ports| {
+        let settings = SETTINGS.map(str::to_owned).into_iter().chain(settings.clone()).collect();
+        Ok(NodeSetup { addresses: Addresses::draw_with_proxies(ports), settings })
+    })
+}
+
+pub struct ClusterOptions {
+    /// Nodes run its program unless the scenario gives them another. Nodes that already exist in its
+    /// directory are started again.
+    pub launcher: Launcher,
+    /// That of `launcher`, unless the cluster begins with the previous release.
+    pub program: PathBuf,
+    /// Nodes at the start.
+    pub nodes: usize,
+    pub set_up: SetUp,
     /// Determines every random choice.
     pub seed: u64,
     /// The disks of the nodes are file systems that can lose unsynced data.
     pub can_lose_power: bool,
-    /// No round of the scenario begins later than this.
-    pub duration: Duration,
+    /// A person may also stop, kill and remove nodes, which is no problem then.
+    pub is_shared_with_user: bool,
 }
 
 /// Fields drop in order: the nodes before their disks and proxies.
@@ -143,8 +165,8 @@ pub struct ChaosCluster {
     pub admin: Client,
     /// Has the endpoints of the initial nodes.
     pub profile: Profile,
-    /// Includes the logs of removed nodes.
-    pub logs: Vec<PathBuf>,
+    /// Includes the logs of removed nodes. For each, the bytes that earlier runs and checks have left.
+    pub logs: BTreeMap<PathBuf, usize>,
     pub dataset: Dataset,
     /// Processes killed or paused so far.
     stopped: u64,
@@ -159,19 +181,13 @@ pub struct ChaosCluster {
 impl ChaosCluster {
     /// Starts the initial nodes, each behind proxies.
     pub async fn start(options: ClusterOptions, timeline: Arc<Timeline>) -> Result<ChaosCluster> {
-        let launcher = Launcher::new(options.first_program.clone(), &options.directory);
+        let launcher = options.launcher.clone();
         let net = Net::default();
         let mut ports = Ports::default();
-        let addresses = net.add(1, &mut ports, options.seed).await?;
-        let mut first = launcher.node(1, addresses, &settings_of(&options));
         let mut disks = BTreeMap::new();
-        mount_power_fs(&options, &mut first, &mut disks)?;
+        let mut first = new_process(&options, 1, &net, &mut ports, &mut disks).await?;
         launcher.init(&mut first)?;
-        first.start()?;
-        first.wait_until_ready(ANSWER_TIMEOUT).await?;
         let profile = launcher.profile()?;
-        let admin = connect(&profile)?;
-        let client = admin.pinned(&addresses.api.to_string())?;
         let mut cluster = ChaosCluster {
             random: Random::new(options.seed),
             nodes: BTreeMap::new(),
@@ -184,31 +200,66 @@ impl ChaosCluster {
             problems: Vec::new(),
             unsupported: Vec::new(),
             digests: Vec::new(),
-            admin,
+            admin: connect(&profile)?,
             profile,
-            logs: vec![first.log.clone()],
+            logs: BTreeMap::new(),
             launcher,
             ports,
-            until: Instant::now() + options.duration,
+            until: Instant::now(),
             options,
             next: 2,
             timeline,
         };
-        cluster.nodes.insert(1, Node::new(first, client));
-        cluster.wait_until_added(1).await?;
-        for _ in 1..INITIAL_NODES {
-            let number = cluster.join().await?;
-            cluster.wait_until_voter(number).await?;
+        cluster.insert(first)?;
+        while cluster.next <= cluster.options.nodes {
+            cluster.add().await?;
         }
-        let nodes = cluster.nodes.values();
-        cluster.profile.endpoints = nodes.map(|node| api_address(&node.process)).collect();
-        cluster.admin = connect(&cluster.profile)?;
+        cluster.start_initial_nodes().await?;
         Ok(cluster)
     }
 
-    /// The duration of the scenario begins now.
-    pub fn start_clock(&mut self) {
-        self.until = Instant::now() + self.options.duration;
+    async fn start_initial_nodes(&mut self) -> Result<()> {
+        self.nodes.retain(|_, node| !node.process.is_removed());
+        let first = self.nodes.values().next().context("all nodes were removed")?;
+        let peer = first.process.addresses.raft_advertised;
+        self.profile.endpoints = self.endpoints();
+        self.admin = connect(&self.profile)?;
+        // Nodes of an earlier run need each other for a quorum, and their proxies may have moved.
+        for number in self.numbers() {
+            let process = &mut self.node(number).process;
+            if process.is_enrolled() {
+                if process.addresses.raft_advertised != peer {
+                    process.start_flags.push(format!("--peer={peer}"));
+                }
+                self.start_process(number)?;
+            }
+        }
+        for number in self.numbers() {
+            match self.node(number).process.pid() {
+                Some(_) => self.wait_until_added(number).await?,
+                None => self.start_joining(number).await?,
+            }
+        }
+        for number in self.numbers() {
+            self.wait_until_voter(number).await?;
+        }
+        self.save_profile()
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.nodes.values().map(|node| node.process.addresses.api.to_string()).collect()
+    }
+
+    /// Lets the commands of the user reach all nodes.
+    pub fn save_profile(&self) -> Result<()> {
+        let profile = Profile { endpoints: self.endpoints(), ..self.launcher.profile()? };
+        profile.save_to(&self.launcher.config_directory, self.launcher.profile_name)?;
+        Ok(())
+    }
+
+    /// No round of the scenario begins later than `duration` from now.
+    pub fn start_clock(&mut self, duration: Duration) {
+        self.until = Instant::now() + duration;
     }
 
     /// Whether another round of the scenario may begin.
@@ -228,7 +279,7 @@ impl ChaosCluster {
 
     /// The directory of all files of the run.
     pub fn directory(&self) -> &Path {
-        &self.options.directory
+        &self.launcher.directory
     }
 
     /// The normal program of the nodes.
@@ -257,13 +308,18 @@ impl ChaosCluster {
     pub async fn add(&mut self) -> Result<NodeNumber> {
         let number = self.next;
         self.next += 1;
-        let addresses = self.net.add(number, &mut self.ports, self.options.seed).await?;
-        let mut process = self.launcher.node(number, addresses, &settings_of(&self.options));
-        mount_power_fs(&self.options, &mut process, &mut self.disks)?;
-        self.logs.push(process.log.clone());
-        let client = self.admin.pinned(&addresses.api.to_string())?;
-        self.nodes.insert(number, Node::new(process, client));
+        let process =
+            new_process(&self.options, number, &self.net, &mut self.ports, &mut self.disks).await?;
+        self.insert(process)?;
         Ok(number)
+    }
+
+    fn insert(&mut self, process: ratoon_harness::Node) -> Result<()> {
+        let old_bytes = process.log.metadata().map_or(0, |log| log.len() as usize);
+        self.logs.entry(process.log.clone()).or_insert(old_bytes);
+        let client = self.admin.pinned(&process.addresses.api.to_string())?;
+        self.nodes.insert(process.number, Node::new(process, client));
+        Ok(())
     }
 
     /// Starts an added node with a new join token, and waits until it is a member of the cluster.
@@ -289,21 +345,29 @@ impl ChaosCluster {
     }
 
     async fn wait_until_added(&mut self, number: NodeNumber) -> Result<()> {
-        let api = api_address(&self.node(number).process);
         let what = format!("node {number} in the list of nodes");
-        let id = self
-            .wait_for(&what, ANSWER_TIMEOUT, async |cluster| {
-                if cluster.node(number).process.pid().is_none() {
-                    // It crashed at a failpoint.
-                    cluster.node(number).clear_failpoint();
-                    cluster.start_process(number)?;
-                }
-                let Ok(nodes) = cluster.admin.list_nodes().await else { return Ok(None) };
-                let is_node =
-                    |node: &&v1::Node| node.addresses.as_ref().is_some_and(|it| it.api == api);
-                Ok(nodes.iter().filter(is_node).map(|node| node.id).max())
-            })
-            .await?;
+        self.wait_for(&what, ANSWER_TIMEOUT, async |cluster| {
+            let node = cluster.nodes.get_mut(&number).context("the node was removed")?;
+            if node.process.pid().is_none() {
+                // It crashed at a failpoint.
+                node.clear_failpoint();
+                cluster.start_process(number)?;
+            }
+            // This loop asks again sooner than the client would.
+            let client = cluster.admin.with_outage_timeout(Duration::ZERO);
+            let listed = client.list_nodes().await.unwrap_or_default();
+            Ok(cluster.learn_id(number, &listed).then_some(()))
+        })
+        .await
+    }
+
+    /// Returns false if the node is not listed yet.
+    pub fn learn_id(&mut self, number: NodeNumber, listed: &[v1::Node]) -> bool {
+        let raft = self.node(number).process.addresses.raft_advertised.to_string();
+        let is_node = |node: &&v1::Node| node.addresses.as_ref().is_some_and(|at| at.raft == raft);
+        let Some(id) = listed.iter().filter(is_node).map(|node| node.id).max() else {
+            return false;
+        };
         let node = self.node(number);
         node.process.id = id;
         let client = node.client.clone();
@@ -312,7 +376,7 @@ impl ChaosCluster {
         self.monitor.add(number, id, client, &data);
         self.monitor.set_pid(number, pid);
         self.timeline.note(format!("node {number} has joined with id {id}"));
-        Ok(())
+        true
     }
 
     pub fn start_process(&mut self, number: NodeNumber) -> Result<()> {
@@ -450,14 +514,31 @@ impl ChaosCluster {
                 self.monitor.record_fault(&[number]);
                 continue;
             }
+            node.is_paused = false;
+            let is_removed = node.process.is_removed();
+            if self.options.is_shared_with_user && (is_removed || exit.is_stop()) {
+                self.note_ended_by_user(number, is_removed);
+                continue;
+            }
             self.add_problem(format!("node {number} ended unexpectedly: {exit}"));
-            ensure!(
-                self.problems.len() < PROBLEMS_MAX,
-                "nodes end unexpectedly, and the run already has {PROBLEMS_MAX} problems"
-            );
+            ensure!(self.problems.len() < PROBLEMS_MAX, "node {number} keeps failing: {exit}");
             self.start_process(number)?;
         }
         Ok(())
+    }
+
+    fn note_ended_by_user(&mut self, number: NodeNumber, is_removed: bool) {
+        if is_removed {
+            self.monitor.abandon(number);
+            self.monitor.remove(number);
+            self.net.remove(number);
+            self.nodes.remove(&number);
+            self.timeline.note(format!("node {number} was removed from the cluster"));
+        } else {
+            self.monitor.set_pid(number, None);
+            self.monitor.record_fault(&[number]);
+            self.timeline.note(format!("node {number} was stopped from outside, and starts again"));
+        }
     }
 
     fn add_problem(&mut self, problem: String) {
@@ -656,6 +737,21 @@ impl ChaosCluster {
     }
 }
 
+/// Starts the proxies of a node, but not the node.
+async fn new_process(
+    options: &ClusterOptions,
+    number: NodeNumber,
+    net: &Net,
+    ports: &mut Ports,
+    disks: &mut BTreeMap<NodeNumber, PowerFs>,
+) -> Result<ratoon_harness::Node> {
+    let NodeSetup { addresses, settings } = (options.set_up)(number, ports)?;
+    net.add(number, addresses, options.seed).await?;
+    let mut process = options.launcher.node(number, addresses, &settings);
+    mount_power_fs(options, &mut process, disks)?;
+    Ok(process)
+}
+
 /// Puts the data of a node on a file system that can simulate a power loss, if the scenario needs
 /// one.
 fn mount_power_fs(
@@ -667,7 +763,7 @@ fn mount_power_fs(
         return Ok(());
     }
     let number = process.number;
-    let at = options.directory.join(format!("disk-{number}"));
+    let at = options.launcher.directory.join(format!("disk-{number}"));
     std::fs::create_dir(&at)?;
     let disk = PowerFs::mount(&backing_directory(options, number), &at)
         .context("mount a file system that simulates power losses")?;
@@ -678,17 +774,7 @@ fn mount_power_fs(
 
 /// Where a [`PowerFs`] stores the bytes of its files.
 fn backing_directory(options: &ClusterOptions, number: NodeNumber) -> PathBuf {
-    options.directory.join(format!("blocks-{number}"))
-}
-
-fn settings_of(options: &ClusterOptions) -> Vec<String> {
-    let usual = SETTINGS.iter().map(|&setting| setting.to_owned());
-    usual.chain(options.settings.iter().cloned()).collect()
-}
-
-/// Identifies a node in the list of nodes before its id is known.
-fn api_address(process: &ratoon_harness::Node) -> String {
-    process.addresses.api.to_string()
+    options.launcher.directory.join(format!("blocks-{number}"))
 }
 
 fn connect(profile: &Profile) -> Result<Client, Failure> {

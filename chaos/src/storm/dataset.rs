@@ -10,23 +10,20 @@ use futures::TryStreamExt as _;
 use ratoon_core::types::{Action, CollectionName, Condition, ScanOptions, Write, WriteBatch};
 
 use super::checks::DatasetCheck;
-use super::cluster::{ChaosCluster, INITIAL_NODES, LONG_TIMEOUT};
-use super::load::COLLECTION;
+use super::cluster::{ChaosCluster, LONG_TIMEOUT};
 use super::net::NodeNumber;
 
-const DATASET: &str = "default/dataset";
+const DATASET: &str = "ratoon-chaos/dataset";
 const VALUE_BYTES: usize = 64 << 10;
 /// Records per write request.
 const BATCH: u64 = 32;
 
-/// Creates the collections, writes `bytes` of records, and compacts the log, so that every new node
+/// Creates the collection, writes `bytes` of records, and compacts the log, so that every new node
 /// pulls a snapshot.
 pub async fn fill(cluster: &mut ChaosCluster, bytes: u64) -> Result<()> {
-    for name in [COLLECTION, DATASET] {
-        cluster.admin.create_collection(&name.parse()?).await?;
-    }
+    cluster.admin.create_collection(&DATASET.parse()?).await?;
     write(cluster, 0, bytes).await?;
-    compact(cluster, (1..=INITIAL_NODES).collect()).await
+    compact(cluster, cluster.numbers()).await
 }
 
 /// Builds a snapshot on each of these nodes and compacts its log.
@@ -66,6 +63,9 @@ pub async fn write(cluster: &mut ChaosCluster, first: u64, bytes: u64) -> Result
 pub async fn read(cluster: &ChaosCluster, timeout: Duration) -> DatasetCheck {
     let mut missing = cluster.dataset.acknowledged.clone();
     let mut dataset = DatasetCheck { written: missing.len() as u64, wrong: Vec::new() };
+    if missing.is_empty() {
+        return dataset;
+    }
     let collection: CollectionName = DATASET.parse().expect("the name is a valid constant");
     let client = cluster.admin.with_timeout(timeout);
     let mut records = std::pin::pin!(client.scan(&collection, ScanOptions::default()));

@@ -1,31 +1,11 @@
-//! The link of the scenario `demo`, and its result in a few sentences.
+//! The result of the scenario `demo` in a few sentences.
 
 use ratoon_harness::measure::shown;
-use ratoon_harness::proxy::Link;
 
 use super::kind::{self, Kind};
 use super::report::Report;
 
 pub const NAME: &str = "demo";
-
-const MBIT_PER_SECOND: f64 = 20.0;
-const ROUND_TRIP_MS: u64 = 50;
-const LOSS_PERCENT: f64 = 2.0;
-
-/// Between the new node and each old one, in both directions.
-pub fn link() -> Link {
-    Link { loss: LOSS_PERCENT / 100.0, ..Link::new(MBIT_PER_SECOND, ROUND_TRIP_MS) }
-}
-
-pub fn title() -> String {
-    format!("A node joins over {}", link_text())
-}
-
-fn link_text() -> String {
-    format!(
-        "links of {MBIT_PER_SECOND} Mbit/s with a round trip of {ROUND_TRIP_MS} ms and {LOSS_PERCENT} % packet loss"
-    )
-}
 
 /// Four lines if all checks have passed. Otherwise, the failed ones.
 pub fn summary(report: &Report) -> String {
@@ -35,7 +15,7 @@ pub fn summary(report: &Report) -> String {
     };
     let faults = |kind: Kind| report.faults.iter().filter(|fault| fault.kind == kind.name).count();
     let cuts = faults(kind::CUT);
-    let kills = faults(kind::KILL_RECEIVER) + faults(kind::KILL_SOURCE);
+    let kills = faults(kind::KILL_ONE);
     let slowest_ms = report.course.latencies.iter().map(|of| of.max_ms).fold(0.0, f64::max);
     let size = shown(pull.total_bytes);
     let seconds = pull.ended_seconds - pull.began_seconds;
@@ -44,11 +24,10 @@ pub fn summary(report: &Report) -> String {
     let operations = report.totals.operations;
     let checks = report.checks.len();
     format!(
-        "\nA new node pulled {size} in {seconds:.0} s, over {}.\n\
+        "\nA new node pulled {size} in {seconds:.0} s, over slow and lossy links.\n\
          {cuts} cuts of the link and {kills} killed nodes interrupted it. It resumed {resumes} times, and received {wasted} in vain.\n\
          Meanwhile, clients sent {operations} reads and writes. The slowest took {:.1} s.\n\
-         No acknowledged write was lost, and all nodes hold the same data: {checks} checks passed (--checks lists them).",
-        link_text(),
+         No acknowledged write was lost, and all nodes hold the same data: {checks} checks passed.",
         slowest_ms / 1e3,
     )
 }
@@ -64,20 +43,10 @@ mod tests {
         let check = |name: &str, ok| Check { name: name.to_owned(), ok, detail: String::new() };
         Report {
             scenario: NAME.to_owned(),
-            seed: 1,
-            seconds: 60.0,
             verdict: if is_lost { Verdict::Failed } else { Verdict::Passed },
-            program_digest: String::new(),
-            duration_seconds: 1,
             checks: vec![check("digests are equal", true), check("nothing is lost", !is_lost)],
-            latencies: Vec::new(),
-            recoveries: Vec::new(),
-            totals: Default::default(),
             transfers: vec![Transfer { state: "Installed".to_owned(), ..Transfer::default() }],
-            faults: Vec::new(),
-            events: Vec::new(),
-            course: Default::default(),
-            files: None,
+            ..Report::default()
         }
     }
 

@@ -95,6 +95,10 @@ kinds! {
     SWIZZLE = "swizzle", Unknown, Datagrams;
     LOSSY = "lossy", Kept, Datagrams;
     ONE_WAY = "one way", Kept, Datagrams;
+    BAD_LINK = "bad link", Unknown, Nothing;
+    RESTART = "restart", Kept, Processes;
+    // The transfer for which a step has waited never reached its percentage.
+    MISSED = "missed", Unknown, Processes;
     WIPE = "wipe", Kept, Processes;
     NEW_RELEASE = "restart with another release", Kept, Processes;
     FINALIZE = "finalize", Kept, Nothing;

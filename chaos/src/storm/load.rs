@@ -25,7 +25,9 @@ use super::unary::{self, UnaryClient};
 use ratoon_history::random::Random;
 use ratoon_history::{Effect, History, Outcome};
 
-pub const COLLECTION: &str = "default/load";
+/// All that the test clients write is here, apart from the data of a user.
+pub const NAMESPACE: &str = "ratoon-chaos";
+pub const COLLECTION: &str = "ratoon-chaos/load";
 const CLIENTS: usize = 6;
 /// Number of keys that the clients write until they change to new ones.
 const KEYS: u64 = 12;
@@ -109,6 +111,11 @@ impl Load {
             tasks.push(AbortOnDropHandle::new(task));
         }
         Ok(Load { recorder, stop, tasks })
+    }
+
+    /// The clients complete their operations, and begin no more.
+    pub fn stop(&self) {
+        self.stop.cancel();
     }
 
     pub fn acknowledged(&self) -> u64 {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ratoon_client::Client;
 use ratoon_core::proto::v1;
-use ratoon_core::replica::Method;
+use ratoon_core::replica::{Method, add_awaited_packs};
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::measure::{memory, shown};
 use ratoon_snapshot::TransferState;
@@ -128,6 +128,8 @@ pub struct Monitor {
     peaks: Arc<Mutex<BTreeMap<NodeNumber, Peak>>>,
     progress: Arc<Mutex<Vec<Progress>>>,
     has_packs: Arc<Mutex<bool>>,
+    /// The bytes of packs that will follow a snapshot, by receiver and snapshot.
+    awaited_packs: Arc<Mutex<BTreeMap<(u64, String), u64>>>,
 }
 
 impl Monitor {
@@ -204,6 +206,10 @@ impl Monitor {
         lock(&self.progress).clone()
     }
 
+    pub fn clear_progress(&self) {
+        lock(&self.progress).clear();
+    }
+
     pub fn peaks(&self) -> BTreeMap<NodeNumber, Peak> {
         lock(&self.peaks).clone()
     }
@@ -212,6 +218,8 @@ impl Monitor {
     pub fn start(&self, timeline: Arc<Timeline>) -> AbortOnDropHandle<()> {
         let monitor = self.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
+            // The transfers that nodes report by now are no news.
+            monitor.poll(&Timeline::new(Box::new(|_| {}))).await;
             loop {
                 monitor.poll(&timeline).await;
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -230,7 +238,8 @@ impl Monitor {
             }
             let client = node.client.with_timeout(POLL_TIMEOUT);
             // A node that was just killed or started is polled again later.
-            let Ok(reported) = client.list_transfers().await else { return };
+            let Ok(mut reported) = client.list_transfers().await else { return };
+            self.share_awaited_packs(&mut reported);
             let is_unreported = |transfer: &Transfer| {
                 transfer.receiver == node.id
                     && transfer.is_live()
@@ -247,6 +256,19 @@ impl Monitor {
             self.update(*number, node.id, &reported, applied, timeline);
         });
         futures::future::join_all(polls).await;
+    }
+
+    /// A node without a state does not know how large the packs are. The other nodes add them.
+    fn share_awaited_packs(&self, reported: &mut [v1::Transfer]) {
+        let mut awaited = lock(&self.awaited_packs);
+        for transfer in reported.iter_mut().filter(|transfer| transfer.finished_unix_ms == 0) {
+            let known =
+                awaited.entry((transfer.receiver, transfer.snapshot_id.clone())).or_default();
+            match transfer.pack_bytes {
+                0 => add_awaited_packs(transfer, *known),
+                bytes => *known = bytes,
+            }
+        }
     }
 
     /// Updates the resource use of a node.

@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
+use ratoon_harness::Addresses;
 use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
-use ratoon_harness::{Addresses, Ports};
 
 use super::timeline::lock;
 
@@ -63,22 +63,21 @@ pub struct NetTotals {
 }
 
 impl Net {
-    /// Starts the proxies of a new node. Returns the addresses on which the node listens, and those
-    /// it advertises.
-    pub async fn add(&self, number: NodeNumber, ports: &mut Ports, seed: u64) -> Result<Addresses> {
-        let mut addresses = Addresses::draw(ports);
+    /// Starts the proxies of a new node, at its advertised addresses.
+    pub async fn add(&self, number: NodeNumber, addresses: Addresses, seed: u64) -> Result<()> {
         for channel in Channel::BOTH {
-            let (behind, advertised) = match channel {
-                Channel::Raft => (addresses.raft, &mut addresses.raft_advertised),
-                Channel::Bulk => (addresses.bulk, &mut addresses.bulk_advertised),
+            let (behind, listen) = match channel {
+                Channel::Raft => (addresses.raft, addresses.raft_advertised),
+                Channel::Bulk => (addresses.bulk, addresses.bulk_advertised),
             };
             let seed = seed.wrapping_mul(1_000).wrapping_add(2 * number as u64 + channel as u64);
-            let options = ProxyOptions { listen: ports.draw(), target: behind, seed };
-            let proxy = Proxy::start(options).await.context("start a UDP proxy on loopback")?;
-            *advertised = proxy.local_address();
+            let options = ProxyOptions { listen, target: behind, seed };
+            let proxy = Proxy::start(options)
+                .await
+                .with_context(|| format!("start a UDP proxy at {listen}"))?;
             lock(&self.shared).proxies.insert((number, channel), Proxied { proxy, behind });
         }
-        Ok(addresses)
+        Ok(())
     }
 
     /// Stops the proxies of a node, and keeps their counters.
@@ -259,14 +258,22 @@ fn overflow_in(table: &str) -> Option<u64> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_harness::Ports;
+
     use super::*;
+
+    async fn add(net: &Net, number: NodeNumber, ports: &mut Ports) -> Addresses {
+        let addresses = Addresses::draw_with_proxies(ports);
+        net.add(number, addresses, 7).await.unwrap();
+        addresses
+    }
 
     #[tokio::test]
     async fn a_change_affects_only_the_given_links_and_channels() {
         let net = Net::default();
         let mut ports = Ports::default();
         for number in 1..=3 {
-            net.add(number, &mut ports, 7).await.unwrap();
+            add(&net, number, &mut ports).await;
         }
         net.change_pair(1, 2, |link| link.cut = true);
         for channel in Channel::BOTH {
@@ -303,8 +310,8 @@ mod tests {
     async fn payload_to_a_node_is_counted_whichever_side_dialled_and_after_removal() {
         let net = Net::default();
         let mut ports = Ports::default();
-        let one = net.add(1, &mut ports, 7).await.unwrap();
-        let two = net.add(2, &mut ports, 7).await.unwrap();
+        let one = add(&net, 1, &mut ports).await;
+        let two = add(&net, 2, &mut ports).await;
         let bind = async |at| tokio::net::UdpSocket::bind(at).await.unwrap();
         let first = bind(one.bulk).await;
         let second = bind(two.bulk).await;
@@ -323,7 +330,7 @@ mod tests {
         let net = Net::default();
         let mut ports = Ports::default();
         for number in 1..=2 {
-            net.add(number, &mut ports, 7).await.unwrap();
+            add(&net, number, &mut ports).await;
         }
         net.change_pair(1, 2, |link| link.cut = true);
         assert!(!net.is_lossy_to(1));

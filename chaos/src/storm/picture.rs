@@ -6,6 +6,7 @@ use std::fmt::{self, Write as _};
 use std::ops::Range;
 
 use super::course::{Course, Latency};
+use super::html::escaped;
 use super::timeline::{Fault, seconds};
 
 const WIDTH: f64 = 880.0;
@@ -150,7 +151,7 @@ impl Picture {
     }
 
     fn text(&mut self, (x, y): (f64, f64), attributes: &str, text: &str) -> fmt::Result {
-        let text = text.replace('&', "&amp;").replace('<', "&lt;");
+        let text = escaped(text);
         writeln!(self.svg, r#"<text x="{x:.1}" y="{y:.1}" {attributes}>{text}</text>"#)
     }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::checks::{Check, acknowledgements};
 use super::course::Course;
 use super::monitor::Transfer;
+use super::picture;
 use super::timeline::{Event, Fault};
-use super::{demo, picture};
 use ratoon_history::{Effect, History, Outcome};
 
 /// The row of operations during which there was no fault.
@@ -20,19 +20,37 @@ const NO_FAULT: &str = "(no fault)";
 /// Longer latencies are recorded as this one.
 const LATENCY_US_MAX: u64 = 120_000_000;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     Passed,
     /// A check failed.
+    #[default]
     Failed,
-    /// This machine could not run every part of the scenario. All other checks passed.
+    /// This machine could not run every part of the scenario, or the workload met no fault. All
+    /// other checks passed.
     Incomplete,
 }
 
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+/// Something about which the verdict says nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Unchecked {
+    /// It may be the name of a check, which is then left out.
+    pub what: String,
+    pub why: String,
+}
+
+impl Unchecked {
+    pub fn new(what: impl Into<String>, why: impl Into<String>) -> Unchecked {
+        Unchecked { what: what.into(), why: why.into() }
+    }
+}
+
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub scenario: String,
+    #[serde(default)]
+    pub about: String,
     /// Determines every random choice.
     pub seed: u64,
     /// From the start of the load to the end of the checks.
@@ -45,6 +63,8 @@ pub struct Report {
     #[serde(default)]
     pub duration_seconds: u64,
     pub checks: Vec<Check>,
+    #[serde(default)]
+    pub unchecked: Vec<Unchecked>,
     /// Latencies by the kind of fault during which they were measured.
     pub latencies: Vec<Latencies>,
     /// Recovery times by the kind of fault.
@@ -212,13 +232,28 @@ impl Report {
         text
     }
 
+    /// For users: what has happened in one line, the failed checks, what was not checked, and the verdict.
+    pub fn summary(&self) -> String {
+        let Totals { operations, acknowledged, .. } = self.totals;
+        let passed = self.checks.iter().filter(|check| check.ok).count();
+        format!(
+            "faults: {}; operations of the test clients: {operations}, with {acknowledged} acknowledged writes\n\
+             {passed} of {} checks passed{}\n{}",
+            self.faults.len(),
+            self.checks.len(),
+            match self.verdict {
+                Verdict::Passed =>
+                    ": no acknowledged write was lost, and all operations were linearizable",
+                Verdict::Failed | Verdict::Incomplete => "",
+            },
+            self.failures(),
+        )
+    }
+
     /// The course of the run, as SVG.
     pub fn picture(&self) -> String {
-        let title = match self.scenario.as_str() {
-            demo::NAME => demo::title(),
-            name => format!("The storm {name}, seed {}", self.seed),
-        };
-        picture::draw(&title, &self.course, &self.faults)
+        let title = if self.about.is_empty() { &self.scenario } else { &self.about };
+        picture::draw(title, &self.course, &self.faults)
     }
 
     fn write_text(&self, text: &mut String) -> std::fmt::Result {
@@ -269,13 +304,9 @@ impl Report {
             let colon = if check.detail.is_empty() { "" } else { ": " };
             writeln!(text, "{mark} {}{colon}{}", check.name, check.detail)?;
         }
-        let name = &self.scenario;
-        let seed = self.seed;
-        let seconds = self.duration_seconds;
-        writeln!(
-            text,
-            "\nto repeat: ratoon-chaos --scenario {name} --seed {seed} --duration {seconds}s"
-        )?;
+        for Unchecked { what, why } in &self.unchecked {
+            writeln!(text, "not checked: {what} ({why})")?;
+        }
         if let Some(files) = &self.files {
             writeln!(text, "data and logs are kept in {}", files.display())?;
         }
@@ -283,7 +314,7 @@ impl Report {
     }
 
     /// Includes the names of the failed checks.
-    fn verdict_text(&self) -> String {
+    pub(super) fn verdict_text(&self) -> String {
         let broken = self.checks.iter().filter(|check| !check.ok);
         let names: Vec<&str> = broken.map(|check| check.name.as_str()).collect();
         match self.verdict {

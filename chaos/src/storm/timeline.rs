@@ -58,8 +58,9 @@ impl fmt::Display for Event {
     }
 }
 
+/// The position in the timeline, and the beginning. So it differs from the ids after `Timeline::clear`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FaultId(usize);
+pub struct FaultId(usize, u64);
 
 pub struct Timeline {
     began: Instant,
@@ -99,10 +100,11 @@ impl Timeline {
         self.note(format!("{} begins: {detail}", kind.name.to_uppercase()));
         let mut faults = lock(&self.faults);
         lock(&self.before).push(before);
+        let began_us = self.now_us();
         faults.push(Fault {
             kind: kind.name.to_owned(),
             detail,
-            began_us: self.now_us(),
+            began_us,
             ended_us: None,
             recovered_us: None,
             majority: kind.majority,
@@ -110,7 +112,7 @@ impl Timeline {
             dropped_datagrams: 0,
             stopped: 0,
         });
-        FaultId(faults.len() - 1)
+        FaultId(faults.len() - 1, began_us)
     }
 
     /// A fault is repaired now; `totals` includes its effects.
@@ -132,6 +134,20 @@ impl Timeline {
             (fault.kind.clone(), now.saturating_sub(fault.ended_us.unwrap_or(now)))
         };
         self.note(format!("recovered from {kind} in {:.1} s", seconds(took_us)));
+    }
+
+    /// Another fault joins those that are active, so they may leave no majority.
+    pub fn doubt_majority(&self) {
+        for fault in lock(&self.faults).iter_mut().filter(|fault| fault.ended_us.is_none()) {
+            fault.majority = Majority::Unknown;
+        }
+    }
+
+    /// Forgets all faults and events. Their ids become invalid.
+    pub fn clear(&self) {
+        lock(&self.faults).clear();
+        lock(&self.before).clear();
+        lock(&self.events).clear();
     }
 
     /// Ends all faults that are not repaired yet.

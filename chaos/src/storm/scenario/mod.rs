@@ -86,17 +86,6 @@ const CLUSTER: Scenario = Scenario {
 /// Campaigns use this order.
 pub const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: super::demo::NAME,
-        about: "a node joins over a long, lossy link that is cut, while it is killed and the leader dies",
-        duration: Duration::from_secs(1),
-        dataset_bytes: 128 * MIB as u64,
-        bulk_rate: 0,
-        settings: &[],
-        minimum: Minimum { writes: 1_000, ..at_least(5, 1, 4) },
-        run: |cluster| Box::pin(transfer::demo(cluster)),
-        ..TRANSFER
-    },
-    Scenario {
         name: "cuts",
         about: "nodes join one after the other; their links are cut after random numbers of bytes",
         ..TRANSFER
@@ -158,35 +147,6 @@ pub const SCENARIOS: &[Scenario] = &[
         dataset_bytes: 48 * MIB as u64,
         minimum: at_least(3, 3, 1),
         run: |cluster| Box::pin(transfer::joiners(cluster)),
-        ..TRANSFER
-    },
-    Scenario {
-        name: "full-disk",
-        about: "the disk of a pulling node becomes full, and gets free space again",
-        dataset_bytes: 40 * MIB as u64,
-        minimum: at_least(2, 1, 0),
-        run: |cluster| Box::pin(disk::run(cluster)),
-        ..TRANSFER
-    },
-    Scenario {
-        name: "install-kills",
-        about: "a joining node crashes at each failpoint of staging and installing",
-        dataset_bytes: 24 * MIB as u64,
-        // Fast, but slow enough that little data is in flight when a node crashes.
-        bulk_rate: 32 * MIB as u64,
-        settings: &[FILES, "raft.log_bytes_kept=4194304"],
-        minimum: at_least(15, 15, 0),
-        run: |cluster| Box::pin(failpoints::run(cluster)),
-        ..TRANSFER
-    },
-    Scenario {
-        name: "power-loss",
-        about: "power losses of receiver, source, leader or all nodes; disks lose unsynced data",
-        dataset_bytes: 48 * MIB as u64,
-        writes_per_minute_min: 100,
-        minimum: at_least(4, 1, 1),
-        loses_power: true,
-        run: |cluster| Box::pin(power::run(cluster)),
         ..TRANSFER
     },
     Scenario {
@@ -273,6 +233,39 @@ pub const SCENARIOS: &[Scenario] = &[
         run: |cluster| Box::pin(files::run(cluster)),
         ..CLUSTER
     },
+];
+
+/// These need root, FUSE or another build. The binary `ratoon` does not have them.
+pub const FOR_CONTRIBUTORS: &[Scenario] = &[
+    Scenario {
+        name: "full-disk",
+        about: "the disk of a pulling node becomes full, and gets free space again",
+        dataset_bytes: 40 * MIB as u64,
+        minimum: at_least(2, 1, 0),
+        run: |cluster| Box::pin(disk::run(cluster)),
+        ..TRANSFER
+    },
+    Scenario {
+        name: "install-kills",
+        about: "a joining node crashes at each failpoint of staging and installing",
+        dataset_bytes: 24 * MIB as u64,
+        // Fast, but slow enough that little data is in flight when a node crashes.
+        bulk_rate: 32 * MIB as u64,
+        settings: &[FILES, "raft.log_bytes_kept=4194304"],
+        minimum: at_least(15, 15, 0),
+        run: |cluster| Box::pin(failpoints::run(cluster)),
+        ..TRANSFER
+    },
+    Scenario {
+        name: "power-loss",
+        about: "power losses of receiver, source, leader or all nodes; disks lose unsynced data",
+        dataset_bytes: 48 * MIB as u64,
+        writes_per_minute_min: 100,
+        minimum: at_least(4, 1, 1),
+        loses_power: true,
+        run: |cluster| Box::pin(power::run(cluster)),
+        ..TRANSFER
+    },
     Scenario {
         name: "upgrade",
         about: "the previous release is upgraded, taken back, upgraded again and finalized, among faults",
@@ -282,10 +275,6 @@ pub const SCENARIOS: &[Scenario] = &[
         ..CLUSTER
     },
 ];
-
-pub fn find(name: &str) -> Option<&'static Scenario> {
-    SCENARIOS.iter().find(|scenario| scenario.name == name)
-}
 
 impl Scenario {
     /// Settings of every node, as `key=value`.
@@ -302,11 +291,12 @@ mod tests {
 
     #[test]
     fn every_scenario_has_a_unique_name_and_a_minimum() {
-        let mut names: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
+        let all = || SCENARIOS.iter().chain(FOR_CONTRIBUTORS);
+        let mut names: Vec<&str> = all().map(|scenario| scenario.name).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), SCENARIOS.len());
-        for scenario in SCENARIOS {
+        assert_eq!(names.len(), all().count());
+        for scenario in all() {
             assert!(scenario.writes_per_minute_min > 0 && scenario.minimum.faults > 0);
             assert!(!scenario.about.is_empty());
         }

@@ -8,7 +8,6 @@ use ratoon_harness::measure::shown;
 use ratoon_harness::proxy::Link;
 
 use crate::storm::cluster::{ChaosCluster, INITIAL_NODES};
-use crate::storm::demo;
 use crate::storm::kind::{self, Kind};
 use crate::storm::net::{Channel, NodeNumber};
 use crate::storm::pull::PullProgress;
@@ -93,16 +92,6 @@ async fn inject_faults(
         FaultPlan::LostSource => cut_kill_and_lose_source(cluster, number).await,
         FaultPlan::LeaderChanges => leader_changes(cluster, number, total).await,
     }
-}
-
-/// One node joins over a link with delay and loss.
-pub async fn demo(cluster: &mut ChaosCluster) -> Result<()> {
-    let number = cluster.add().await?;
-    cluster.net.change_node(number, &Channel::BOTH, |link| *link = demo::link());
-    cluster.start_joining(number).await?;
-    cut_kill_and_lose_source(cluster, number).await?;
-    cluster.wait_until_joined(number).await?;
-    cluster.compare_digests().await
 }
 
 /// The link of the receiver is cut three times, and between the cuts it is killed. Then the leader, which has sent most,

@@ -1,0 +1,312 @@
+//! The test clients that work during the faults, and the verdict about all that was observed.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use ratoon_client::Client;
+use ratoon_core::types::{Failure, Name};
+use ratoon_history::Outcome;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::checks::{self, Check, Minimum, Observations, check_all};
+use super::clones::CloneClient;
+use super::cluster::{ChaosCluster, RECOVERY_TIMEOUT};
+use super::course::{Course, latencies_over_time};
+use super::kind::Majority;
+use super::load::{COLLECTION, Load, NAMESPACE};
+use super::monitor::{Peak, Transfer};
+use super::report::{Report, Totals, Unchecked, latencies, recoveries};
+use super::timeline::seconds;
+use super::{artifacts, dataset, user_data};
+
+/// Time in which all pins must be released once the cluster is healthy.
+const PINS_TIMEOUT: Duration = Duration::from_secs(90);
+/// The logs contain these strings only if the product has a defect.
+const DEFECTS: [&str; 4] = ["panicked at", " CRIT ", "this is a bug", "Assertion `"];
+/// Resident memory of one node. It is bounded by settings and limits, whatever the size of the
+/// state.
+const MEMORY_BYTES_MAX: u64 = 1 << 30;
+/// Disk space of one node that does not grow with the dataset.
+const DISK_BYTES_FIXED: u64 = 256 << 20;
+/// The clients work at least this long after the last fault, so that each kind of request has its turn.
+const HEALTHY_LOAD_MIN: Duration = Duration::from_secs(1);
+
+pub struct Audit {
+    load: Load,
+    clones: CloneClient,
+    began_us: u64,
+    /// When the clients have stopped early.
+    stopped_us: Option<u64>,
+    _monitoring: AbortOnDropHandle<()>,
+}
+
+/// What a run adds to the checks that all runs have.
+#[derive(Default)]
+pub struct Scope {
+    pub minimum: Minimum,
+    /// The cluster also has data or clients of a user, whose size is unknown.
+    pub has_user: bool,
+    /// The user has changed settings of Raft, so an election may take any time.
+    pub has_own_timing: bool,
+    pub checks: Vec<Check>,
+    pub unchecked: Vec<Unchecked>,
+    /// Write the history of the clients even if the run passes.
+    pub keeps_history: bool,
+}
+
+impl Audit {
+    /// Creates the namespace of the test clients. What an earlier audit has left there is deleted.
+    pub async fn prepare(admin: &Client) -> Result<()> {
+        let collections = admin.list_collections(None).await?;
+        let names = collections.into_iter().filter_map(|collection| collection.name);
+        let names: Vec<String> = names
+            .filter(|name| name.namespace == NAMESPACE)
+            .map(|name| format!("{NAMESPACE}/{}", name.name))
+            .collect();
+        ensure!(
+            names.is_empty() || names.iter().any(|name| name == COLLECTION),
+            "they need the namespace {NAMESPACE}, which has collections of yours"
+        );
+        Audit::clean_up(admin).await?;
+        admin.create_namespace(&namespace()).await?;
+        admin.create_collection(&COLLECTION.parse()?).await?;
+        Ok(())
+    }
+
+    /// Deletes the namespace of the test clients.
+    pub async fn clean_up(admin: &Client) -> Result<(), Failure> {
+        if admin.list_namespaces().await?.iter().any(|known| known.name == NAMESPACE) {
+            admin.drop_namespace_recursively(&namespace(), true).await?;
+        }
+        Ok(())
+    }
+
+    /// Call `prepare` first.
+    pub fn start(cluster: &mut ChaosCluster) -> Result<Audit> {
+        let timeline = cluster.timeline.clone();
+        Ok(Audit {
+            load: Load::start(&cluster.profile, timeline.clone(), &mut cluster.random.fork())?,
+            clones: CloneClient::start(&cluster.profile, timeline.clone(), cluster.random.fork()),
+            began_us: timeline.now_us(),
+            stopped_us: None,
+            _monitoring: cluster.monitor.start(timeline),
+        })
+    }
+
+    /// Stops the clients once they have worked for this time, because their history is kept in memory.
+    pub fn limit_clients(&mut self, cluster: &ChaosCluster, limit: Duration) {
+        let now_us = cluster.timeline.now_us();
+        if self.stopped_us.is_none() && Duration::from_micros(now_us - self.began_us) >= limit {
+            self.stopped_us = Some(now_us);
+            self.load.stop();
+            self.clones.stop();
+            cluster
+                .timeline
+                .note("the test clients stop; after a check, the next step starts new ones");
+        }
+    }
+
+    /// Repairs everything, waits until the cluster is healthy, stops the clients, and checks what was
+    /// observed. Errors become failed checks, so that every run gets a verdict.
+    pub async fn finish(self, cluster: &mut ChaosCluster, mut scope: Scope) -> Report {
+        let Audit { began_us, stopped_us, .. } = self;
+        let mut observations = self.observe(cluster, &mut scope).await;
+        // If this machine cannot run every part, the minimum does not apply.
+        if observations.unsupported.is_empty() {
+            observations.minimum = scope.minimum;
+        }
+        if let Some(stopped_us) = stopped_us {
+            let unobserved =
+                observations.faults.iter_mut().filter(|fault| fault.ended_us > Some(stopped_us));
+            unobserved.for_each(|fault| fault.majority = Majority::Unknown);
+            let why =
+                format!("the test clients stopped after {:.0} s", seconds(stopped_us - began_us));
+            scope.unchecked.push(Unchecked::new("reads and writes during later faults", why));
+        }
+        scope.unchecked.extend(inapplicable(cluster, &observations, scope.has_user));
+        if scope.has_own_timing {
+            scope
+                .unchecked
+                .push(Unchecked::new(checks::PROGRESS, "you have changed settings of Raft"));
+        }
+        let mut checks = check_all(&observations);
+        checks
+            .retain(|check| !scope.unchecked.iter().any(|unchecked| unchecked.what == check.name));
+        let has_progress = checks.iter().any(|check| check.name == checks::PROGRESS);
+        if scope.has_user && !scope.has_own_timing && !has_progress {
+            let why = "no fault has lasted 8 s and surely left a majority";
+            scope.unchecked.push(Unchecked::new(checks::PROGRESS, why));
+        }
+        if observations.dataset.written == 0 {
+            checks.retain(|check| check.name != checks::DATASET);
+        }
+        checks.extend(scope.checks);
+        let verdict = Report::verdict_of(&checks, observations.unsupported.is_empty());
+        let history = &observations.load.history;
+        if (scope.keeps_history || checks.iter().any(|check| !check.ok))
+            && let Err(error) = artifacts::write_history(history, cluster.directory())
+        {
+            cluster.timeline.note(format!("{error:#}"));
+        }
+        Report {
+            seconds: seconds(cluster.timeline.now_us() - began_us),
+            verdict,
+            checks,
+            unchecked: scope.unchecked,
+            latencies: latencies(history, &observations.faults),
+            recoveries: recoveries(history, &observations.faults),
+            totals: totals(cluster, &observations).await,
+            course: Course {
+                progress: cluster.monitor.progress(),
+                latencies: latencies_over_time(history),
+            },
+            transfers: observations.transfers,
+            faults: observations.faults,
+            events: cluster.timeline.events(),
+            ..Report::default()
+        }
+    }
+
+    async fn observe(self, cluster: &mut ChaosCluster, scope: &mut Scope) -> Observations {
+        let repaired = cluster.repair();
+        cluster.note_error("repair the cluster", repaired);
+        cluster.timeline.end_all(cluster.fault_totals());
+        cluster.timeline.note("all faults are repaired; the checks begin");
+        let healthy = cluster.wait_until_healthy().await;
+        // An unhealthy cluster fails the checks anyway, so the remaining requests get short timeouts.
+        let is_healthy = healthy.is_ok();
+        cluster.note_error("at the end", healthy);
+        if is_healthy {
+            let (ended, ()) =
+                tokio::join!(wait_for_transfers(cluster), tokio::time::sleep(HEALTHY_LOAD_MIN));
+            cluster.note_error("at the end", ended);
+        }
+        let clones = self.clones.finish().await;
+        let acknowledged = self.load.acknowledged();
+        let timeout = Duration::from_secs(if is_healthy { 300 } else { 3 });
+        let load = self.load.finish(&cluster.admin.with_timeout(timeout)).await;
+        let dataset = dataset::read(cluster, timeout).await;
+        let mut pins = Vec::new();
+        if is_healthy {
+            let compared = cluster.compare_digests().await;
+            cluster.note_error("compare digests", compared);
+            pins.extend(wait_for_pins(cluster).await.err().map(|error| format!("{error:#}")));
+        }
+        if is_healthy && scope.has_user {
+            scope.checks.push(user_data::check_copies(cluster).await);
+        }
+        cluster.monitor.poll(&cluster.timeline).await;
+        let checked = cluster.check_processes();
+        cluster.note_error("at the end", checked);
+        // The state, stored and staged snapshots of it, and the log including its pinned part.
+        let disk = 4 * cluster.dataset.bytes + DISK_BYTES_FIXED;
+        Observations {
+            load,
+            clones,
+            acknowledged,
+            digests: std::mem::take(&mut cluster.digests),
+            transfers: cluster.monitor.transfers(),
+            faults: cluster.timeline.faults(),
+            problems: std::mem::take(&mut cluster.problems),
+            log_lines: new_defects_in(&mut cluster.logs),
+            pins,
+            peaks: cluster.monitor.peaks(),
+            bounds: Peak { memory: MEMORY_BYTES_MAX, disk },
+            dataset,
+            minimum: Minimum::default(),
+            unsupported: cluster.unsupported.clone(),
+        }
+    }
+}
+
+fn namespace() -> Name {
+    Name::parse("namespace", NAMESPACE).expect("the name is a valid constant")
+}
+
+fn inapplicable(
+    cluster: &ChaosCluster,
+    observations: &Observations,
+    has_user: bool,
+) -> Vec<Unchecked> {
+    let mut unchecked = Vec::new();
+    if observations.faults.is_empty() {
+        unchecked.push(Unchecked::new("behaviour under faults", "there was none"));
+    }
+    if cluster.nodes.len() == 1 {
+        unchecked.push(Unchecked::new(checks::DIGESTS, "there is only one node"));
+    }
+    if has_user {
+        let why = "the limit depends on your data";
+        unchecked.extend([checks::MEMORY, checks::DISK].map(|name| Unchecked::new(name, why)));
+    }
+    unchecked
+}
+
+async fn wait_for_transfers(cluster: &mut ChaosCluster) -> Result<()> {
+    cluster
+        .wait_for("the end of all transfers", RECOVERY_TIMEOUT, async |cluster| {
+            cluster.monitor.poll(&cluster.timeline).await;
+            Ok((!cluster.monitor.transfers().iter().any(Transfer::is_live)).then_some(()))
+        })
+        .await
+}
+
+async fn wait_for_pins(cluster: &mut ChaosCluster) -> Result<()> {
+    cluster
+        .wait_for("the release of all pins", PINS_TIMEOUT, async |cluster| {
+            let Ok(status) = cluster.admin.status(false).await else { return Ok(None) };
+            Ok(status.nodes.iter().all(|node| node.pins.is_empty()).then_some(()))
+        })
+        .await
+}
+
+/// Log lines that show a defect of the product.
+fn new_defects_in(logs: &mut BTreeMap<PathBuf, usize>) -> Vec<String> {
+    let mut found = Vec::new();
+    for (log, checked_bytes) in logs {
+        let text = std::fs::read(log).unwrap_or_default();
+        let unchecked = text.get(std::mem::replace(checked_bytes, text.len())..).unwrap_or(&text);
+        for line in String::from_utf8_lossy(unchecked).lines() {
+            if DEFECTS.iter().any(|defect| line.contains(defect)) {
+                found.push(format!("{}: {line}", log.display()));
+            }
+        }
+    }
+    found
+}
+
+async fn totals(cluster: &mut ChaosCluster, observations: &Observations) -> Totals {
+    let operations = &observations.load.history.operations;
+    let outcomes = operations.iter().map(|operation| operation.ended.as_ref().map(|it| &it.1));
+    let net = cluster.net.totals();
+    // The checks have already reported a cluster that does not answer.
+    let status = cluster.admin.status(false).await.unwrap_or_default();
+    Totals {
+        operations: operations.len(),
+        acknowledged: observations.acknowledged,
+        unknown: outcomes.filter(|it| matches!(it, None | Some(Outcome::Unknown))).count(),
+        proxied_bytes: net.bytes,
+        dropped_datagrams: net.dropped_datagrams,
+        elections: status.nodes.iter().map(|node| node.elections).max().unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_line_that_shows_a_defect_is_found_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("node-1.log");
+        std::fs::write(&log, "data: test_assertions\nthread 'raft' panicked at src/x.rs\n")
+            .unwrap();
+        let mut logs = BTreeMap::from([(log, 0), (directory.path().join("none"), 0)]);
+        let found = new_defects_in(&mut logs);
+        assert!(found.len() == 1 && found[0].contains("src/x.rs"), "{found:?}");
+        assert!(new_defects_in(&mut logs).is_empty());
+    }
+}
