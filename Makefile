@@ -29,8 +29,6 @@ WITH_WHEEL = RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(WHEELS)"/*.whl
 SEEDS ?= 100
 STORM ?= --scenario cuts --duration 30s
 ARGS ?=
-# `make demo` draws its run into this file.
-PICTURE ?= $(CACHE)/demo.svg
 # Duration of `make fuzz` for each parser.
 SECONDS ?= 60
 
@@ -90,9 +88,9 @@ deploy-test: build ## Test the files for Kubernetes and Compose. Needs root; ins
 	tests/deploy/run "$(BIN)/ratoon" $(ARGS)
 
 .PHONY: demo
-demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='--checks --report out.json'.
-	$(BUILD) --bin ratoon --bin ratoon-chaos
-	"$(BIN)/ratoon-chaos" --scenario demo --picture "$(PICTURE)" $(ARGS)
+demo: prepare ## Show how a node joins over a link that fails. Arguments: ARGS='--data DIR'.
+	$(BUILD) --bin ratoon
+	"$(BIN)/ratoon" chaos demo --report "$(TARGET)/demo.html" $(ARGS)
 
 .PHONY: test
 test: prepare ## Run the unit tests, and each feature on real nodes. Only some: ARGS='proto::receiver'.

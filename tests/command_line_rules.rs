@@ -65,10 +65,8 @@ const DRIVING: &str = "push a far:a, backup restore /b a c --key-file key";
 const LOCAL: &str = "
     init --data new --profile new, profile create --data none --profile none, profile list
     backup key other-key, backup verify /b --key-file key, completions bash, dev
-    recover --data none";
-
-/// It replaces the process by another program, which has its own rules.
-const OTHER_PROGRAM: &str = "chaos";
+    recover --data none, chaos, dev add, dev kill 1, dev pause 1, dev restart 1, dev cut 1
+    dev link 1, dev heal, dev wait, dev check";
 
 /// The commands that delete or overwrite data, each with a part of what its dry run prints after
 /// `DRY_RUN_SETUP`.
@@ -116,7 +114,8 @@ const OFFLINE: &str = "recover";
 
 /// All other commands. None of them destroys records, files, history or backups.
 const HARMLESS: &str = "
-    dev, init, start, join, status, du, console, digest, scrub, audit, completions
+    chaos, dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
+    dev check, init, start, join, status, du, console, digest, scrub, audit, completions
     get, scan, history, watch, clone, diff, log, ca rotate, clock confirm
     upgrade status, upgrade finalize
     file stat, file list, file storage, file store, file damaged, backup repair
@@ -272,7 +271,7 @@ fn names(command: &clap::Command) -> Vec<String> {
 
 #[test]
 fn every_command_has_an_example() {
-    let all = examples(CALLING).chain(examples(LOCAL)).chain([OTHER_PROGRAM]);
+    let all = examples(CALLING).chain(examples(LOCAL));
     let mut missing: BTreeSet<String> = names(&ratoon_cli::grammar()).into_iter().collect();
     assert!(missing.contains("tag create"), "{missing:?}");
     for example in all {
@@ -288,7 +287,7 @@ pub fn is_example_of(example: &str, name: &str) -> bool {
 #[test]
 #[ignore = "slow: make test-all"]
 fn every_command_either_has_a_dry_run_or_is_harmless_and_refuses_the_flag() {
-    for name in names(&ratoon_cli::grammar()).iter().filter(|name| *name != OTHER_PROGRAM) {
+    for name in &names(&ratoon_cli::grammar()) {
         let is_destructive =
             name == OFFLINE || DESTRUCTIVE.iter().any(|(example, _)| is_example_of(example, name));
         let is_harmless = examples(HARMLESS).any(|harmless| harmless == name);

@@ -7,10 +7,10 @@ use clap::{Parser, Subcommand};
 
 use super::global_flags::GlobalFlags;
 use super::node_commands::{
-    DevArguments, InitArguments, JoinArguments, RecoverArguments, StartArguments,
+    ChaosArguments, DevArguments, InitArguments, JoinArguments, RecoverArguments, StartArguments,
 };
 use super::{
-    access_token, audit, backup, ca, chaos, client, clock, clone, collection, completions, console,
+    access_token, audit, backup, ca, client, clock, clone, collection, completions, console,
     delete, diff, du, export, fetch, file, get, history, import, increment, lease, log, mirror,
     namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
     upgrade, watch,
@@ -81,14 +81,14 @@ pub enum Verb {
     Join(JoinArguments),
     /// Make a cluster of a stopped node whose majority is lost.
     Recover(RecoverArguments),
-    /// Show nodes, roles, indexes and transfers.
+    /// Show health, nodes and transfers, or recent events.
     Status(status::Arguments),
     /// Show what uses the disk: namespaces, collections, files and history.
     Du(du::Arguments),
     /// Print a link that opens the console in a browser.
     Console(console::Arguments),
-    /// Run fault injection tests with `ratoon-chaos`, which must be in the same directory.
-    Chaos(chaos::Arguments),
+    /// Test a temporary cluster under faults, also with your own data and application.
+    Chaos(ChaosArguments),
     /// Write a record.
     Put(put::Arguments),
     /// Merge a JSON document into a record (RFC 7396).
@@ -417,8 +417,9 @@ mod tests {
         "transfer list",
         "transfer cancel 4",
         "transfer limit 20MiB --node 4",
-        "chaos --scenario cuts --duration 30s",
-        "chaos campaign --results r --help",
+        "chaos cuts --duration 30s",
+        "chaos mine.toml --data d -- pytest --help",
+        "dev cut 4 --at 50% --for 5s",
         "profile list",
         "profile create --data d --profile alice",
         "completions bash",

@@ -11,7 +11,6 @@ mod audit;
 pub mod backup;
 mod ca;
 mod channels;
-mod chaos;
 mod client;
 mod client_key;
 mod clock;
@@ -330,7 +329,7 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Status(arguments) => status::run(context, arguments).boxed_local(),
         Verb::Du(arguments) => du::run(context, arguments).boxed_local(),
         Verb::Console(arguments) => console::run(context, arguments).boxed_local(),
-        Verb::Chaos(arguments) => async move { chaos::run(&arguments) }.boxed_local(),
+        Verb::Chaos(arguments) => context.run(NodeCommand::Chaos(arguments)).boxed_local(),
         Verb::Put(arguments) => put::run(context, arguments).boxed_local(),
         Verb::Get(arguments) => get::run(context, arguments).boxed_local(),
         Verb::Patch(arguments) => patch::run(context, arguments).boxed_local(),

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::grpc::endpoints::EndpointsHeader;
 use self::grpc::server::{Grpc, standard_services};
-pub use self::http::openapi;
+pub use self::http::{console_page, openapi};
 use self::pipeline::{Pipeline, Transport, listen};
 
 /// The listeners of a node.

@@ -4,13 +4,16 @@
 mod flags;
 pub mod steps;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
 use ratoon_api::types::{Moment, NodeId, Scope};
 
 pub use self::flags::NodeFlags;
+use self::steps::Step;
 use crate::address::{self, Scoped};
 use crate::context::Context;
 use crate::failure::CliError;
@@ -19,6 +22,7 @@ use crate::parse;
 #[derive(Debug)]
 pub enum NodeCommand {
     Dev(DevArguments),
+    Chaos(ChaosArguments),
     Init(InitArguments),
     Recover(RecoverArguments),
     Start(StartArguments),
@@ -42,20 +46,42 @@ pub fn refuse(_: &Context, _: NodeCommand) -> LocalBoxFuture<'_, Result<(), CliE
 
 const DEV_EXAMPLES: &str = "\
 Starts real nodes on free ports of this machine, with HTTP and S3, and with the empty collection
-default/demo. Ctrl-C stops them and deletes their data, unless it is in --data. A node that is killed by a
-signal is started again after a second, so you can watch a failover.
+default/demo. Ctrl-C stops them and deletes their data, unless it is in --data.
 
 While it runs, its profile is `dev`. Commands and libraries use that by themselves if you have no profile
 `default`. With --json, it prints one line with url, token, config_dir, s3 and nodes.
 
+The subcommands change the running cluster from another terminal. From the first of them until `check`,
+test clients read and write in the namespace ratoon-chaos. See docs/faults.md.
+
 Examples:
   ratoon dev
   ratoon dev --nodes 3 --data ~/ratoon-dev
-  ratoon dev --set http.cors_origins=http://localhost:5173";
+  ratoon dev --set http.cors_origins=http://localhost:5173
+  ratoon dev add --rate 10Mbit --delay 25ms --loss 1%
+  ratoon dev cut 4 --at 50% --for 5s
+  ratoon dev kill leader
+  ratoon dev check";
+
+#[derive(Debug, Subcommand)]
+pub enum DevVerb {
+    #[command(flatten)]
+    Step(Step),
+    /// Heal everything, and check that no write was lost and all nodes have the same data.
+    ///
+    /// Exit codes: 0 passed; 1 a check has failed, or a fault has hit nothing.
+    Check {
+        /// Also write the report to this file, as HTML.
+        #[arg(long, value_name = "FILE")]
+        report: Option<PathBuf>,
+    },
+}
 
 #[derive(Debug, Args)]
-#[command(after_help = DEV_EXAMPLES)]
+#[command(after_help = DEV_EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct DevArguments {
+    #[command(subcommand)]
+    pub verb: Option<DevVerb>,
     /// Number of nodes [default: 1, or as many as --data has].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub nodes: Option<u8>,
@@ -68,6 +94,54 @@ pub struct DevArguments {
     /// Also stop when stdin is closed, so that the cluster ends with the program that has started it.
     #[arg(long)]
     pub until_eof: bool,
+}
+
+const CHAOS_EXAMPLES: &str = "\
+Starts its own temporary cluster, and never touches another one. It needs no root. Test clients read and
+write during the faults, and all their operations are checked. docs/faults.md describes scenario files.
+
+COMMAND is your own workload. It gets the cluster as its profile, and in RATOON_URL and RATOON_TOKEN. The
+run waits for it, and fails unless it exits with 0. The file $RATOON_CHAOS_DONE appears when the faults
+are over.
+
+Exit codes: 0 passed; 1 a check has failed; 6 the run proves less than was asked for.
+
+Examples:
+  ratoon chaos                               list the scenarios
+  ratoon chaos demo
+  ratoon chaos demo --data ~/photos
+  ratoon chaos partitions --duration 2m -- pytest tests/
+  ratoon chaos my-scenario.toml --report run.html";
+
+#[derive(Debug, Args)]
+#[command(after_help = CHAOS_EXAMPLES)]
+pub struct ChaosArguments {
+    /// The name of a scenario, or the path of a TOML file.
+    pub scenario: Option<String>,
+    /// Import this directory or file into default/data first, and compare it at the end.
+    #[arg(long, value_name = "PATH", requires = "scenario")]
+    pub data: Option<PathBuf>,
+    /// The field or column with the key, if --data is a file of JSON or CSV.
+    #[arg(long, value_name = "FIELD", requires = "data")]
+    pub key: Option<String>,
+    /// For scenarios that repeat random faults: begin no round after this time [default: 30s].
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, requires = "scenario")]
+    pub duration: Option<Duration>,
+    /// Seed of the random faults and of the test clients.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub seed: u64,
+    /// Where to write the HTML report [default: chaos-SCENARIO.html].
+    #[arg(long, value_name = "FILE", requires = "scenario")]
+    pub report: Option<PathBuf>,
+    /// Keep data and logs for a week, even if the run passes.
+    #[arg(long, requires = "scenario")]
+    pub keep: bool,
+    /// Does what the command without arguments does.
+    #[arg(long, hide = true, conflicts_with = "scenario")]
+    pub list: bool,
+    /// Your own workload.
+    #[arg(last = true, value_name = "COMMAND", requires = "scenario")]
+    pub command: Vec<OsString>,
 }
 
 const INIT_EXAMPLES: &str = "\

@@ -36,7 +36,7 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
 }
 
 /// A file, or else the way to the first one. That is relative, so that it also works behind a proxy with a prefix.
-pub(super) fn page(path: &str) -> Response {
+pub fn page(path: &str) -> Response {
     let Some((name, content)) = file(path) else {
         return Redirect::temporary("console/").into_response();
     };

@@ -46,6 +46,7 @@ use ratoon_node::Handle;
 use tokio::sync::Semaphore;
 
 use self::call::Call;
+pub use self::console::page as console_page;
 pub use self::openapi::openapi;
 use self::problem::Problem;
 use self::route::{Matched, Route};

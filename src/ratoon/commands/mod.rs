@@ -1,6 +1,7 @@
 //! The commands that run a node, or read a data directory or a backup. `ratoon-cli` has their grammar, and
 //! all other commands.
 
+mod chaos;
 mod dev;
 mod init;
 mod join;
@@ -25,6 +26,7 @@ pub fn run(context: &Context, command: NodeCommand) -> LocalBoxFuture<'_, Result
     Box::pin(async move {
         match command {
             NodeCommand::Dev(arguments) => dev::run(context, arguments).await,
+            NodeCommand::Chaos(arguments) => chaos::run(context, arguments).await,
             NodeCommand::Init(arguments) => init::run(context, arguments).await,
             NodeCommand::Recover(arguments) => recover::run(context, arguments).await,
             NodeCommand::Start(arguments) => start::run(context, arguments).await,

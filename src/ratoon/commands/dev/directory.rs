@@ -4,25 +4,23 @@
 //! |---|---|
 //! | `node-N/`, `node-N.log` | the data directory of a node, and its log |
 //! | `config/` | the profile `default` of its administrator |
-//! | `credentials.json` | the access tokens and the S3 secret, so that they outlast a restart |
+//! | `credentials.json` | the access tokens, the S3 secret and the address of the gateway, so that they outlast a restart |
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::ops::Range;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use ratoon_chaos::storm::NodeSetup;
 use ratoon_cli::failure::CliError;
 use ratoon_client::Profile;
+use ratoon_harness::{Addresses, Ports, TemporaryDirectory};
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 
 use crate::commands::settings::config_error;
 use crate::config::{Config, FILE_NAME};
 
 const CREDENTIALS: &str = "credentials.json";
 const LOCK: &str = "dev.lock";
-/// Linux gives ports from 32768 on to outgoing connections, also while a node is down.
-const PORTS: Range<u16> = 11_000..32_000;
 const LISTENERS: [&str; 5] =
     ["listen.raft", "listen.bulk", "listen.api", "listen.http", "s3.listen"];
 /// A node then takes a few megabytes of disk instead of 170.
@@ -34,23 +32,27 @@ const SMALL: [(&str, &str); 3] = [
 
 pub struct Directory {
     root: PathBuf,
-    /// Ports that were given to nodes which may not listen yet.
-    ports: Vec<u16>,
     _lock: File,
     /// Deletes the directory when it is dropped.
-    temporary: Option<TempDir>,
+    temporary: Option<TemporaryDirectory>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Credentials {
     pub token: String,
     pub token_id: String,
     pub s3_secret: String,
     /// Read-only. None: the feature level of the cluster has no such tokens.
     pub console_token: Option<String>,
+    /// None: an earlier release has written the file.
+    pub gateway: Option<SocketAddr>,
 }
 
-pub fn has_node(data: &Path) -> bool {
+pub fn data_of(root: &Path, number: usize) -> PathBuf {
+    root.join(format!("node-{number}"))
+}
+
+fn has_node(data: &Path) -> bool {
     data.join("identity").exists()
 }
 
@@ -62,8 +64,7 @@ impl Directory {
             None => {
                 let attempted =
                     format!("could not create a directory in {}", std::env::temp_dir().display());
-                let temporary =
-                    TempDir::with_prefix("ratoon-dev-").map_err(CliError::file(attempted))?;
+                let temporary = TemporaryDirectory::new().map_err(CliError::file(attempted))?;
                 (temporary.path().to_owned(), Some(temporary))
             }
         };
@@ -71,7 +72,8 @@ impl Directory {
         let failed = || CliError::file(format!("could not use {shown}"));
         fs::create_dir_all(&root).map_err(failed())?;
         let root = fs::canonicalize(root).map_err(failed())?;
-        if !root.join(LOCK).exists() && fs::read_dir(&root).map_err(failed())?.next().is_some() {
+        let is_known = temporary.is_some() || root.join(LOCK).exists();
+        if !is_known && fs::read_dir(&root).map_err(failed())?.next().is_some() {
             let message = format!("{shown} is neither empty nor a directory of `ratoon dev`");
             return Err(CliError::refused(
                 "already_exists",
@@ -88,24 +90,24 @@ impl Directory {
                 "stop it, or name another --data",
             ));
         }
-        Ok(Directory { root, ports: Vec::new(), _lock: lock, temporary })
+        Ok(Directory { root, _lock: lock, temporary })
     }
 
     pub fn is_temporary(&self) -> bool {
         self.temporary.is_some()
     }
 
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
     pub fn config_directory(&self) -> PathBuf {
         self.root.join("config")
     }
 
-    fn data(&self, number: usize) -> PathBuf {
-        self.root.join(format!("node-{number}"))
-    }
-
     /// A cluster can grow, but needs a majority of the nodes that it has.
     pub fn node_count(&self, wanted: Option<u8>) -> Result<usize, CliError> {
-        let existing = (1..).take_while(|number| has_node(&self.data(*number))).count();
+        let existing = (1..).take_while(|number| has_node(&data_of(&self.root, *number))).count();
         match wanted.map(usize::from) {
             Some(wanted) if wanted < existing => Err(CliError::usage(
                 format!("the cluster in {} has {existing} nodes", self.root.display()),
@@ -115,47 +117,9 @@ impl Directory {
         }
     }
 
-    /// The settings of a node. A new one gets free ports. The environment is ignored, because its
-    /// variables are meant for another node.
-    pub fn config(
-        &mut self,
-        number: usize,
-        settings: &[(String, String)],
-    ) -> Result<Config, CliError> {
-        let data = self.data(number);
-        let mut flags = Vec::new();
-        if !data.join(FILE_NAME).exists() {
-            flags.extend(SMALL.map(|(key, value)| (key.to_owned(), value.to_owned())));
-            for key in LISTENERS {
-                flags.push((key.to_owned(), self.free_address()?.to_string()));
-            }
-        }
-        flags.extend_from_slice(settings);
-        Config::load(&data, [], &flags).map_err(config_error)
-    }
-
-    fn free_address(&mut self) -> Result<SocketAddr, CliError> {
-        let candidates =
-            PORTS.map(|_| SocketAddr::from((Ipv4Addr::LOCALHOST, rand::random_range(PORTS))));
-        let is_free = |address: &SocketAddr| {
-            !self.ports.contains(&address.port())
-                && UdpSocket::bind(address).is_ok()
-                && TcpListener::bind(address).is_ok()
-        };
-        let address = candidates.into_iter().find(is_free).ok_or_else(|| {
-            CliError::refused(
-                "local_fault",
-                "127.0.0.1 has no free port",
-                "check that the loopback device is up",
-            )
-        })?;
-        self.ports.push(address.port());
-        Ok(address)
-    }
-
     /// None on the first run. A damaged file is replaced, too.
     pub fn saved_credentials(&self) -> Option<Credentials> {
-        serde_json::from_slice(&fs::read(self.root.join(CREDENTIALS)).ok()?).ok()
+        credentials_in(&self.root)
     }
 
     pub fn save_credentials(&self, credentials: &Credentials) -> Result<(), CliError> {
@@ -163,6 +127,62 @@ impl Directory {
         let text = serde_json::json!(credentials).to_string();
         fs::write(&path, text)
             .map_err(CliError::file(format!("could not write {}", path.display())))
+    }
+}
+
+fn credentials_in(root: &Path) -> Option<Credentials> {
+    serde_json::from_slice(&fs::read(root.join(CREDENTIALS)).ok()?).ok()
+}
+
+/// Those of the running `ratoon dev` to which a profile belongs.
+pub fn credentials_of(profile: &Path) -> Option<Credentials> {
+    let profile = profile.canonicalize().ok()?;
+    let root = profile.ancestors().find(|root| root.join(LOCK).exists())?;
+    is_of_running_cluster(&profile).then(|| credentials_in(root))?
+}
+
+/// The settings of a node. The environment is ignored, because its variables are meant for another node.
+pub fn config(data: &Path, settings: &[(String, String)]) -> Result<Config, CliError> {
+    Config::load(data, [], settings).map_err(config_error)
+}
+
+/// A new node gets free ports, and an old one keeps those in its file.
+pub fn set_up(
+    data: &Path,
+    user_settings: &[(String, String)],
+    ports: &mut Ports,
+) -> Result<NodeSetup, CliError> {
+    let mut settings = Vec::new();
+    if !data.join(FILE_NAME).exists() {
+        settings.extend(SMALL.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        settings.extend(LISTENERS.map(|key| (key.to_owned(), ports.draw().to_string())));
+    }
+    settings.extend_from_slice(user_settings);
+    let Config { listen, advertise, .. } = config(data, &settings)?;
+    // The nodes of earlier releases had no proxies.
+    let mut proxy = |advertised: &str| advertised.parse().unwrap_or_else(|_| ports.draw());
+    let addresses = Addresses {
+        raft: on_this_machine(listen.raft),
+        raft_advertised: proxy(&advertise.raft),
+        bulk: on_this_machine(listen.bulk),
+        bulk_advertised: proxy(&advertise.bulk),
+        api: on_this_machine(listen.api),
+        http: on_this_machine(listen.http),
+    };
+    // These take precedence over `addresses`, so that clients on other machines are still served.
+    settings.extend([
+        ("listen.api".to_owned(), listen.api.to_string()),
+        ("listen.http".to_owned(), listen.http.to_string()),
+        ("advertise.api".to_owned(), advertise.api),
+    ]);
+    let settings = settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    Ok(NodeSetup { addresses, settings })
+}
+
+pub fn on_this_machine(listen: SocketAddr) -> SocketAddr {
+    match listen.ip().is_unspecified() {
+        true => SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port())),
+        false => listen,
     }
 }
 
@@ -190,7 +210,7 @@ impl ProfileLink {
         fs::create_dir_all(link.path.parent()?).ok()?;
         if let Ok(profile) = fs::read_link(&link.path) {
             // Commands would silently go to another cluster than before.
-            if profile != link.target && is_of_running_cluster(&profile) {
+            if profile != link.target && !is_of_ended_cluster(&profile, &link.target) {
                 return None;
             }
             fs::remove_file(&link.path).ok()?;
@@ -207,6 +227,15 @@ impl ProfileLink {
 fn is_of_running_cluster(profile: &Path) -> bool {
     let lock = profile.ancestors().find_map(|root| File::open(root.join(LOCK)).ok());
     lock.is_some_and(|lock| lock.try_lock_shared().is_err())
+}
+
+/// Otherwise the link is that of a running cluster, or one of the user.
+fn is_of_ended_cluster(profile: &Path, own_profile: &Path) -> bool {
+    let is_deleted = profile.is_absolute() && !profile.exists();
+    let is_of_cluster = is_deleted || profile.ancestors().any(|root| root.join(LOCK).exists());
+    profile.file_name() == own_profile.file_name()
+        && is_of_cluster
+        && !is_of_running_cluster(profile)
 }
 
 impl Drop for ProfileLink {
@@ -249,6 +278,13 @@ mod tests {
         assert!(ProfileLink::create(&own, &cluster).is_none());
         assert_eq!(Profile::load_from(&own, "dev").unwrap().server_name, "of the team");
         assert_eq!(default(), None);
+
+        let path = Profile::path_in(&own, Profile::DEV).unwrap();
+        let dotfile = root.path().join("dotfile.toml");
+        fs::rename(&path, &dotfile).unwrap();
+        std::os::unix::fs::symlink(&dotfile, &path).unwrap();
+        assert!(ProfileLink::create(&own, &cluster).is_none());
+        assert_eq!(fs::read_link(path).unwrap(), dotfile);
     }
 
     #[test]

@@ -1,0 +1,102 @@
+//! The subcommands of `dev`: each sends one request to the gateway of the running cluster.
+
+use ratoon_chaos::storm::Report;
+use ratoon_cli::context::Context;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::DevVerb;
+use ratoon_client::Profile;
+use ratoon_core::types::{Code, Failure};
+use serde_json::Value;
+
+use super::directory::{Credentials, credentials_of};
+use super::gateway::local_client;
+use crate::commands::chaos::{present, require_writable};
+
+pub async fn run(context: &Context, verb: DevVerb) -> Result<(), CliError> {
+    let credentials = find_cluster(context)?;
+    match verb {
+        DevVerb::Step(step) => {
+            if let Some(percent) = step.aim().and_then(|aim| aim.at) {
+                context.output.note(&format!("waiting until a transfer is at {percent}%"));
+            }
+            let done = post(context, &credentials, "step", step.to_string()).await?;
+            let message = done["message"].as_str().unwrap_or_default().to_owned();
+            context.output.result(done, &message)
+        }
+        DevVerb::Check { report: page } => {
+            page.as_deref().map_or(Ok(()), require_writable)?;
+            context.output.note("healing all nodes, waiting for their transfers, and checking");
+            let answer = post(context, &credentials, "check", String::new()).await?;
+            let report: Report = serde_json::from_value(answer).map_err(CliError::defect)?;
+            present(context, &report, report.summary(), page.as_deref())
+        }
+    }
+}
+
+/// The profile `default` may be that of a real cluster, which these commands cannot touch.
+fn find_cluster(context: &Context) -> Result<Credentials, CliError> {
+    let directory = context.config_directory()?;
+    let chosen = context.global.profile.as_str();
+    let fallback = (chosen == "default").then_some(Profile::DEV);
+    for name in std::iter::once(chosen).chain(fallback) {
+        if let Some(credentials) = credentials_of(&Profile::locate(&directory, name)?) {
+            return Ok(credentials);
+        }
+    }
+    let message = format!("the profile {chosen} does not belong to a running `ratoon dev`");
+    Err(CliError::usage(
+        message,
+        "run `ratoon dev --nodes 3` in another terminal, and wait until it is ready",
+    ))
+}
+
+async fn post(
+    context: &Context,
+    credentials: &Credentials,
+    path: &str,
+    body: String,
+) -> Result<Value, CliError> {
+    let silent = |problem: &str| {
+        let message = format!("`ratoon dev` does not answer: {problem}");
+        Failure::new(Code::Unavailable, message).hint("check that it runs, and is of this release")
+    };
+    let address = credentials.gateway.ok_or_else(|| silent("it has no gateway"))?;
+    let client = local_client().build().map_err(CliError::defect)?;
+    let mut request = client
+        .post(format!("http://{address}/dev/{path}"))
+        .bearer_auth(&credentials.token)
+        .body(body);
+    if let Some(timeout) = context.global.timeout {
+        request = request.timeout(timeout);
+    }
+    let receiving = async {
+        let answer = request.send().await?;
+        Ok::<_, reqwest::Error>((answer.status(), answer.bytes().await?))
+    };
+    let (status, bytes) = receiving.await.map_err(|error| {
+        silent(if error.is_timeout() {
+            "the time limit has passed"
+        } else {
+            "it is not listening, or has stopped"
+        })
+    })?;
+    let document: Value =
+        serde_json::from_slice(&bytes).map_err(|error| silent(&error.to_string()))?;
+    if status.is_success() {
+        return Ok(document);
+    }
+    let detail = document["detail"].as_str().unwrap_or_default();
+    Err(match document["code"].as_str() {
+        Some("fault_missed") => {
+            CliError::negative("fault_missed", detail, "the next `ratoon dev check` fails for this")
+        }
+        Some("step_refused") => {
+            CliError::refused("step_refused", detail, "`ratoon status` shows the nodes")
+        }
+        _ => CliError::refused(
+            "local_fault",
+            detail,
+            "the terminal of `ratoon dev` shows what has happened",
+        ),
+    })
+}
