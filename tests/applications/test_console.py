@@ -24,6 +24,9 @@ new MutationObserver(() => {
 }).observe(document, { childList: true, characterData: true, subtree: true });
 """
 
+CHANGING = ("/v1/token", "/dev/step", "/dev/check")
+"""The only requests that are no GET."""
+
 expect.set_options(timeout=DEADLINE_SECONDS * 1000)
 
 
@@ -41,7 +44,7 @@ def page(browser):
         context.expose_function("reportViolation", incidents.append)
         context.add_init_script(REPORT_VIOLATIONS)
         context.on("request", lambda request: origins.add(urlsplit(request.url).netloc))
-        context.on("request", lambda request: request.method == "GET" or request.url.endswith("/v1/token") or incidents.append(request))
+        context.on("request", lambda request: request.method == "GET" or request.url.endswith(CHANGING) or incidents.append(request))
         context.on("dialog", lambda dialog: (incidents.append(dialog.message), dialog.dismiss()))
         context.on("weberror", lambda error: incidents.append(error.error))
         page = context.new_page()
@@ -141,6 +144,46 @@ def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
             command(cluster, "transfer", "limit", "none")
             expect(rows(page, "Finished transfers")).to_contain_text([re.compile("node 1 → node 2.*installed")])
             expect(transfer).to_have_count(0)
+
+
+def test_under_dev_a_node_is_added_cut_and_healed_by_buttons(page, user):
+    def press(name):
+        page.get_by_role("button", name=name, exact=True).click()
+
+    with user.dev("--nodes=3") as (_, printed):
+        admin = Http(printed["url"], printed["token"])
+        for number in range(32):
+            admin.ok(f"PUT /v1/records/default/demo/{number}", os.urandom(MIB))
+        page.goto(printed["console"])
+        follow(page, "Cluster")
+        picture = page.get_by_role("img", name=re.compile("nodes; "))
+        new_node = picture.locator(".node[data-key='4']")
+        expect(picture.locator(".node.leader")).to_have_count(1)
+
+        press("Add a far node")
+        expect(picture.locator(".flow:not(.stalled)").first).to_be_attached()
+        press("Cut node 4")
+        expect(picture.locator(".link.down")).to_have_count(3)
+        expect(new_node).to_contain_text("no answer")
+        press("Heal node 4")
+        expect(new_node).to_contain_text("follower")
+        expect(picture.locator(".link.down, .flow")).to_have_count(0)
+        expect(rows(page, "Recent events").filter(has_text="the transfer to node 4")).to_contain_text(["installed"])
+
+        # The page outlives the node that has answered so far.
+        press("Kill node 1")
+        expect(picture.locator(".node[data-key='1']")).to_contain_text("killed")
+        expect(picture.locator(".node.leader")).to_have_count(1)
+        press("Check")
+        expect(page.get_by_text("The check has passed")).to_be_visible()
+
+
+def test_the_console_of_a_node_has_the_picture_and_the_events_but_no_faults(page, admin):
+    sign_in(page, admin)
+    follow(page, "Cluster")
+    expect(page.get_by_role("img", name="1 node; node 1 leads")).to_be_visible()
+    expect(rows(page, "Recent events").first).to_be_visible()
+    expect(page.locator("main button")).to_have_count(0)
 
 
 def test_a_condition_appears_and_ends_without_disturbing_the_reader(page, admin, ratoon_cluster, collection):

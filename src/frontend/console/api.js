@@ -1,4 +1,5 @@
 // Calls the HTTP API of the node that has served this page. It changes nothing, except to revoke its own token.
+// `ratoon dev` serves the page itself. It forwards these calls to a node, and also takes steps that hurt the cluster.
 
 // Relative, so that the console also works behind a proxy with a prefix.
 const BASE = new URL("../v1/", import.meta.url);
@@ -7,6 +8,8 @@ const DISPOSABLE_ITEM = "ratoon.disposable";
 const TIMEOUT_MS = 60_000;
 // The status waits a few seconds for nodes that are down. A longer wait means that the called node is in trouble.
 const STATUS_TIMEOUT_MS = 10_000;
+// A step may wait for a transfer, and a check for all of them.
+const STEP_TIMEOUT_MS = 3_600_000;
 
 /** A problem document of the node (docs/errors.md). The code `unreachable` means that there was no answer. */
 export class Failure extends Error {
@@ -38,6 +41,22 @@ export function revokeToken() {
 
 /** From the last status. It saves `evenIfStale` the wait for a read that would fail. */
 let isLeaderMissing = false;
+
+let isServedByDev = false;
+
+/** Null unless `ratoon dev` serves the page. `nodes` says what was done to each node. */
+export function dev() {
+    const call = (path, options) => request(`../dev/${path}`, options, (answer) => answer.json());
+    return isServedByDev ? {
+        nodes: async () => (await call("nodes", { timeoutMs: STATUS_TIMEOUT_MS })).nodes,
+        step: (words) => call("step", { method: "POST", body: words, timeoutMs: STEP_TIMEOUT_MS }),
+        check: () => call("check", { method: "POST", timeoutMs: STEP_TIMEOUT_MS }),
+    } : null;
+}
+
+export async function getEvents() {
+    return (await request("status/events", { timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json())).events;
+}
 
 export async function getStatus() {
     const status = await request("status/details", { timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json());
@@ -98,7 +117,7 @@ export function queryString(parameters = {}) {
     return present.length > 0 ? `?${new URLSearchParams(present)}` : "";
 }
 
-async function request(path, { method, query, headers, timeoutMs = TIMEOUT_MS }, read) {
+async function request(path, { method, body, query, headers, timeoutMs = TIMEOUT_MS }, read) {
     // `fetch` would throw for other characters in a header, which would look like a fault of the network.
     if (!/^[!-~]+$/.test(token.get() ?? "")) {
         throw new Failure({ code: "unauthenticated", detail: "the access token is malformed" });
@@ -106,11 +125,13 @@ async function request(path, { method, query, headers, timeoutMs = TIMEOUT_MS },
     try {
         const answer = await fetch(new URL(path + queryString(query), BASE), {
             method,
+            body,
             headers: { ...headers, Authorization: `Bearer ${token.get()}` },
             // Keeps records out of the browser's cache on disk.
             cache: "no-store",
             signal: AbortSignal.timeout(timeoutMs),
         });
+        isServedByDev ||= answer.headers.has("Ratoon-Dev");
         if (!answer.ok) throw await failureOf(answer);
         return await read(answer);
     } catch (error) {

@@ -4,7 +4,7 @@ import { queryString } from "./api.js";
 import * as format from "./format.js";
 
 const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
-const SVG_TAGS = new Set(["svg", "rect"]);
+const SVG_TAGS = new Set(["svg", "rect", "g", "circle", "path", "text"]);
 const ROWS_AT_FIRST = 100;
 
 /**

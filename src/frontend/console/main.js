@@ -3,6 +3,7 @@
 import { Failure, getStatus, revokeToken, token } from "./api.js";
 import { address, badge, empty, failureNote, h, heading, patch } from "./dom.js";
 import * as format from "./format.js";
+import { clusterPage } from "./pages/cluster.js";
 import { collectionsPage } from "./pages/collections.js";
 import { backupsPage, mirrorsPage } from "./pages/copies.js";
 import { healthPage } from "./pages/health.js";
@@ -14,12 +15,14 @@ import { observeTransfers, transfersPage } from "./pages/transfers.js";
 const POLL_MS = 1000;
 
 /**
- * `render({ parameters, status, statusUnixMs, isOutdated, reload })` returns the content, or a promise of it.
+ * `render({ parameters, status, statusUnixMs, failure, isOutdated, reload, refresh })` returns the content, or a promise of it.
+ * `reload` shows the page anew; `refresh` updates it in place.
  * A page with `isLive` is rendered after each poll; one with `needsStatus` only if there is a status.
  * A page with a `parent` has no entry in the navigation.
  */
 const PAGES = new Map([
     ["health", { title: "Health", render: healthPage, isLive: true, needsStatus: true }],
+    ["cluster", { title: "Cluster", render: clusterPage, isLive: true }],
     ["transfers", { title: "Transfers", render: transfersPage, isLive: true, needsStatus: true }],
     ["collections", { title: "Collections", render: collectionsPage }],
     ["collection", { title: "Collection", render: collectionPage, parent: "collections" }],
@@ -115,7 +118,11 @@ async function poll(ownSession) {
     if (!failure) observeTransfers(status);
     if (!view) return navigate();
     showHealth();
-    if (view.page.isLive && !view.isLoading) render(view, (content) => patch(main, content));
+    if (view.page.isLive) refresh();
+}
+
+function refresh() {
+    if (view && !view.isLoading) render(view, (content) => patch(main, content));
 }
 
 /** A token without the grant `operate` has no status, but that is no reason for an alarm. */
@@ -173,7 +180,8 @@ async function render(ownView, show) {
     ownView.isLoading = true;
     try {
         if (page.needsStatus && !status) throw failure;
-        content = await page.render({ parameters, status, statusUnixMs, isOutdated: isOutdated(), reload: navigate });
+        const actions = { reload: navigate, refresh };
+        content = await page.render({ parameters, status, statusUnixMs, failure, isOutdated: isOutdated(), ...actions });
     } catch (error) {
         // Any other error is a bug of the console. The page shows it, too, because old content would look current.
         if (!(error instanceof Failure)) console.error(error);
