@@ -7,26 +7,27 @@ import json
 import os
 import shutil
 import subprocess
-import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from ._api_blocking import Client, connect
 from ._errors import Error
 
+Node = int | Literal["leader", "source", "all"]
+
 
 @dataclass(frozen=True)
 class DevCluster:
-    """What ``ratoon dev --json`` prints.
+    """A running ``ratoon dev``. Its methods are the subcommands that docs/faults.md describes.
 
     Attributes:
         url: The HTTP API of the first node.
         token: An access token of the administrator.
         config_dir: Has the administrator's profile ``default``.
         s3: ``url``, ``access_key_id`` and ``secret_access_key``.
-        nodes: For each: ``url``, ``grpc``, ``pid`` and ``log``.
+        nodes: For each: ``id``, ``url``, ``grpc``, ``s3_url``, ``pid`` and ``log``, as at the start.
     """
 
     url: str
@@ -39,6 +40,96 @@ class DevCluster:
         """A client with the rights of the administrator."""
         return connect("default", config_dir=self.config_dir)
 
+    def add(self, *, rate: str | None = None, delay: float | None = None, loss: float | None = None) -> int:
+        """Starts another node, and returns its id. It then pulls a snapshot. The arguments are those of `link`."""
+        return int(self._run("add", rate=rate, delay=_seconds(delay), loss=_percent(loss))["node"])
+
+    def kill(self, node: Node, *, at: float | None = None, seconds: float | None = None) -> int:
+        """Sends SIGKILL to a node, and returns its id.
+
+        Args:
+            node: An id, ``"leader"``, or ``"source"`` for the node that has sent most of a transfer.
+            at: First waits until a transfer has this progress, in percent.
+            seconds: Ends the fault after this time, and returns only then. Otherwise it lasts until `heal`.
+
+        Raises:
+            Error: With the code ``fault_missed`` if no transfer reaches `at`, and ``step_refused`` if there is no
+                such node, or it already has this fault.
+        """
+        return self._fault("kill", node, at, seconds)
+
+    def pause(self, node: Node, *, at: float | None = None, seconds: float | None = None) -> int:
+        """Sends SIGSTOP to a node. See `kill`."""
+        return self._fault("pause", node, at, seconds)
+
+    def cut(self, node: Node, other: Node | None = None, *, at: float | None = None, seconds: float | None = None) -> int:
+        """Drops all packets between a node and `other`, or all others. Clients still reach it. See `kill`."""
+        return self._fault("cut", node, at, seconds, **{"from": other})
+
+    def restart(self, node: Node, *, at: float | None = None) -> int:
+        """Stops a node in order, and starts it again. See `kill`."""
+        return self._fault("restart", node, at, None)
+
+    def link(
+        self,
+        node: Node,
+        *,
+        rate: str | None = None,
+        delay: float | None = None,
+        loss: float | None = None,
+        at: float | None = None,
+    ) -> int:
+        """Sets the links between a node and each other one, and returns its id.
+
+        Args:
+            rate: For example ``"10Mbit"``.
+            delay: One way, in seconds.
+            loss: In percent.
+        """
+        return self._fault("link", node, at, None, rate=rate, delay=_seconds(delay), loss=_percent(loss))
+
+    def heal(self, node: Node | None = None) -> None:
+        """Ends the faults of one node or of all, and makes their links fast again."""
+        self._run("heal", *([] if node is None else [node]))
+
+    def wait(self) -> None:
+        """Waits until the transfers to all connected nodes have ended."""
+        self._run("wait")
+
+    def check(self, report: str | os.PathLike[str] | None = None) -> dict[str, Any]:
+        """Heals everything, and checks what the test clients have seen since the first step.
+
+        Returns the document of ``ratoon dev check --json``, and writes it as HTML to `report`.
+
+        Raises:
+            AssertionError: A check has failed, or a fault has hit nothing. The message has the evidence.
+        """
+        document = self._run("check", report=report and os.fspath(report))
+        failed = [f"{check['name']}: {check['detail']}" for check in document["checks"] if not check["ok"]]
+        if failed:
+            raise AssertionError("\n".join(failed))
+        return document
+
+    def _fault(self, verb: str, node: Node, at: float | None, seconds: float | None, **flags: object) -> int:
+        return int(self._run(verb, node, at=_percent(at), **{"for": _seconds(seconds)}, **flags)["node"] or 0)
+
+    def _run(self, *words: object, **flags: object) -> dict[str, Any]:
+        line = [_program(), "dev", *map(str, words), "--json", f"--config-dir={self.config_dir}", "--profile=default"]
+        line += [f"--{name}={value}" for name, value in flags.items() if value is not None]
+        done = subprocess.run(line, capture_output=True, text=True, check=False)
+        if done.stdout:
+            return dict(json.loads(done.stdout))
+        error = json.loads(done.stderr)
+        raise Error(error["code"], error["message"], error["hint"])
+
+
+def _seconds(seconds: float | None) -> str | None:
+    return None if seconds is None else f"{round(seconds * 1000)}ms"
+
+
+def _percent(percent: float | None) -> str | None:
+    return None if percent is None else f"{percent}%"
+
 
 @contextmanager
 def cluster(nodes: int = 1, settings: Mapping[str, str] | None = None) -> Iterator[DevCluster]:
@@ -47,13 +138,9 @@ def cluster(nodes: int = 1, settings: Mapping[str, str] | None = None) -> Iterat
     The program is ``$RATOON_PROGRAM``, or else the one that was installed with this package, or else ``ratoon`` on
     the PATH. `settings` are those of ratoon.toml.
     """
-    program = shutil.which(os.environ.get("RATOON_PROGRAM") or _bundled_program() or "ratoon")
-    if program is None:
-        raise Error("local_fault", "the program `ratoon` was not found", "add it to PATH, or set RATOON_PROGRAM")
     flags = [f"--set={key}={value}" for key, value in (settings or {}).items()]
-    # In its own configuration directory, it does not become the user's profile `dev`.
-    private = os.path.join(tempfile.gettempdir(), f"ratoon-profiles-{os.urandom(8).hex()}")
-    command = [program, "dev", "--json", "--until-eof", f"--nodes={nodes}", f"--config-dir={private}", *flags]
+    # Without a configuration directory, it does not become the user's profile `dev`.
+    command = [_program(), "dev", "--json", "--until-eof", f"--nodes={nodes}", f"--config-dir={os.devnull}", *flags]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, start_new_session=True) as process:
         assert process.stdout and process.stderr
@@ -66,6 +153,13 @@ def cluster(nodes: int = 1, settings: Mapping[str, str] | None = None) -> Iterat
         finally:
             # A child of `fork` may keep stdin open.
             process.terminate()
+
+
+def _program() -> str:
+    program = shutil.which(os.environ.get("RATOON_PROGRAM") or _bundled_program() or "ratoon")
+    if program is None:
+        raise Error("local_fault", "the program `ratoon` was not found", "add it to PATH, or set RATOON_PROGRAM")
+    return program
 
 
 def _bundled_program() -> str | None:
