@@ -1,0 +1,29 @@
+# Sourced by scripts that test `$RATOON` on a temporary cluster. `$directory` is theirs, and is deleted at their end.
+
+directory=$(mktemp -d)
+trap finish EXIT
+
+# start_cluster NODES: afterwards, all commands use the cluster. It ends with the script.
+start_cluster() {
+  coproc DEV { exec "$RATOON" dev --json --until-eof --nodes "$1" --data "$directory/cluster" --config-dir "$directory/unused"; }
+  read -r announcement <&"${DEV[0]}"
+  export RATOON_CONFIG_DIR=$directory/cluster/config
+}
+
+# of_node POSITION FIELD: a field of a node in the output of `ratoon dev --json`.
+of_node() {
+  python3 -c 'import json, sys; print(json.load(sys.stdin)["nodes"][int(sys.argv[1])][sys.argv[2]])' "$@" <<<"$announcement"
+}
+
+finish() {
+  local status=$? pid=${DEV_PID:-}
+  if [ -n "$pid" ]; then
+    kill "$pid"
+    wait "$pid" || true
+  fi
+  if [ "$status" -ne 0 ]; then
+    tail -n 40 "$directory"/cluster/*.log >&2 || true
+  fi
+  rm -rf "$directory"
+  exit "$status"
+}
