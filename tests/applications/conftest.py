@@ -1,7 +1,7 @@
 """Fixtures on top of those of the package's own plugin."""
 
 import pytest
-from support import Http, unique
+from support import Http, User, unique
 
 import ratoon
 from ratoon.dev import DevCluster
@@ -23,3 +23,8 @@ def db(ratoon_client: ratoon.Client) -> ratoon.Client:
 @pytest.fixture
 def items(db: ratoon.Client) -> ratoon.Collection:
     return db["items"]
+
+
+@pytest.fixture
+def user(tmp_path) -> User:
+    return User(tmp_path)

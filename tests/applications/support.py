@@ -10,7 +10,7 @@ import ssl
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -81,6 +81,27 @@ class Http:
         answer = self(request, body, **headers)
         assert answer.status == 200, answer
         return answer.json
+
+
+class User:
+    """Has an empty home directory, and has set no variable of ratoon."""
+
+    def __init__(self, home: Path):
+        self.home = home
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(home), "TMPDIR": str(home)}
+
+    def run(self, *line, timeout=DEADLINE_SECONDS, **variables):
+        environment = self.environment | variables
+        return subprocess.run(line, env=environment, cwd=self.home, capture_output=True, text=True, timeout=timeout)
+
+    @contextmanager
+    def dev(self, *arguments):
+        line = [PROGRAM, "dev", "--json", *arguments]
+        with subprocess.Popen(line, env=self.environment, stdout=subprocess.PIPE) as process:
+            try:
+                yield process, json.loads(process.stdout.readline())
+            finally:
+                process.terminate()
 
 
 def events(response: http.client.HTTPResponse) -> Iterator[tuple[str, Any]]:

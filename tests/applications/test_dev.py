@@ -4,38 +4,12 @@ import contextlib
 import json
 import os
 import signal
-import subprocess
+import socket
 import sys
 from pathlib import Path
 
 import pytest
 from support import DEADLINE_SECONDS, PROGRAM, ROOT, wait_for
-
-
-class User:
-    """Has an empty home directory, and has set no variable of ratoon."""
-
-    def __init__(self, home: Path):
-        self.home = home
-        self.environment = {"PATH": os.environ["PATH"], "HOME": str(home), "TMPDIR": str(home)}
-
-    def run(self, *line, **variables):
-        environment = self.environment | variables
-        return subprocess.run(line, env=environment, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
-
-    @contextlib.contextmanager
-    def dev(self, *arguments):
-        line = [PROGRAM, "dev", "--json", *arguments]
-        with subprocess.Popen(line, env=self.environment, stdout=subprocess.PIPE) as process:
-            try:
-                yield process, json.loads(process.stdout.readline())
-            finally:
-                process.terminate()
-
-
-@pytest.fixture
-def user(tmp_path):
-    return User(tmp_path)
 
 
 def is_running(node):
@@ -60,12 +34,27 @@ def test_ctrl_c_leaves_neither_a_process_nor_a_file(user):
     assert [path for path in user.home.rglob("*") if path.is_symlink() or not path.is_dir()] == []
 
 
-def test_the_nodes_end_with_a_killed_command_and_the_next_one_is_found(user):
+def test_the_nodes_end_with_a_killed_command_and_the_next_one_is_found_and_deletes_their_data(user):
     with user.dev() as (process, printed):
         process.kill()
     wait_for(lambda: not is_running(printed["nodes"][0]))
     with user.dev():
         assert user.run(PROGRAM, "put", "demo", "k", "1").returncode == 0
+        assert not Path(printed["config_dir"]).exists()
+
+
+def test_a_node_that_somebody_else_kills_starts_again(user):
+    with user.dev() as (_, printed):
+        user.run(PROGRAM, "put", "demo", "k", "kept")
+        os.kill(printed["nodes"][0]["pid"], signal.SIGKILL)
+        assert user.run(PROGRAM, "get", "demo", "k").stdout.strip() == "kept"
+
+
+def test_a_wrong_setting_or_a_used_port_ends_the_command_with_the_reason(user):
+    assert "did you mean raft.tick_ms" in user.run(PROGRAM, "dev", "--set=raft.tik_ms=5").stderr
+    with socket.create_server(("127.0.0.1", 0)) as used:
+        refused = user.run(PROGRAM, "dev", f"--set=listen.http=127.0.0.1:{used.getsockname()[1]}")
+    assert refused.returncode != 0 and "in use" in refused.stderr, refused
 
 
 def test_a_data_directory_keeps_records_addresses_and_the_token(user):

@@ -106,6 +106,7 @@ fn collections_and_changes() -> Vec<Method> {
 fn administration() -> Vec<Method> {
     calls! { trial:
         status(true);
+        events(true);
         list_nodes();
         create_token(1_000, true, "");
         audit(0);
