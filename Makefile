@@ -136,6 +136,11 @@ clippy: prepare
 	$(CARGO) clippy $(FLAGS) --all-targets -- -D warnings
 	$(CARGO) clippy $(FLAGS) $(LIBRARY) --all-targets -- -D warnings
 
+.PHONY: book
+book: ## Build the documentation as a site with search, and check its links.
+	@.ci/prepare --python
+	src/packaging/book/build "$(TARGET)/book"
+
 .PHONY: docs
 docs: prepare ## Build the documentation of the code. Warnings are errors.
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(FLAGS) --no-deps

@@ -206,7 +206,7 @@ fn check_links(documents: &[File], exists: impl Fn(&str) -> bool) -> Vec<Violati
 
 /// Finds pages that neither docs/README.md nor README.md links to.
 fn check_index(documents: &[File]) -> Vec<Violation> {
-    let indexes = ["README.md", "docs/README.md"];
+    let indexes = ["README.md", "docs/README.md", "docs/decisions/README.md"];
     let linked: BTreeSet<String> = documents
         .iter()
         .filter(|document| indexes.contains(&document.path.as_str()))
