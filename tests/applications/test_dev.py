@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import sys
@@ -23,6 +24,18 @@ def test_the_first_put_needs_no_setup(user, example):
         done = user.run(example[0], ROOT / "docs/examples" / example[1], URL=printed["url"], TOKEN=printed["token"])
         assert done.returncode == 0, done
         assert json.loads(user.run(PROGRAM, "get", "demo", "alice").stdout) == {"age": 33}
+
+
+def test_the_first_key_of_the_readme_is_stored_and_read(user):
+    readme = (ROOT / "README.md").read_text()
+    session, program = (re.search(f"```{language}\n(.*?)```", readme, re.DOTALL)[1] for language in ("console", "python"))
+    commands = [line[2:] for line in session.splitlines() if line.startswith("$ ")]
+    (user.home / "target").mkdir()
+    (user.home / "target/debug").symlink_to(Path(PROGRAM).parent)
+    with user.dev():
+        done = user.run("bash", "-ec", "\n".join(commands))
+        assert done.returncode == 0 and done.stdout.endswith(session.splitlines()[-1]), done
+        assert user.run(sys.executable, "-c", program).returncode == 0
 
 
 def test_ctrl_c_leaves_neither_a_process_nor_a_file(user):
