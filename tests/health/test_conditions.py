@@ -5,6 +5,7 @@ import os
 import random
 import re
 import shutil
+import signal
 import socket
 import subprocess
 from pathlib import Path
@@ -385,12 +386,15 @@ def used_heap(process: Path) -> list[range]:
 def replace_in_memory(node: Node, old: bytes, new: bytes) -> None:
     """Changes rows that are still in a memtable, where no checksum protects them."""
     process = Path(f"/proc/{node.process.pid}")
+    # A running node could reuse a freed copy of the row between the read and the write.
+    node.process.send_signal(signal.SIGSTOP)
     with (process / "mem").open("r+b", buffering=0) as memory:
         for offset in (offset for addresses in used_heap(process) for offset in addresses[::MIB]):
-            # The node may unmap a region meanwhile.
+            # Not every mapping can be read.
             with contextlib.suppress(OSError):
                 for found in re.finditer(old, os.pread(memory.fileno(), MIB + len(old), offset)):
                     os.pwrite(memory.fileno(), new, offset + found.start())
+    node.process.send_signal(signal.SIGCONT)
 
 
 @proves("replicas_disputed")
