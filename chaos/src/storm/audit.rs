@@ -279,14 +279,17 @@ fn new_defects_in(logs: &mut BTreeMap<PathBuf, usize>) -> Vec<String> {
 
 async fn totals(cluster: &mut ChaosCluster, observations: &Observations) -> Totals {
     let operations = &observations.load.history.operations;
-    let outcomes = operations.iter().map(|operation| operation.ended.as_ref().map(|it| &it.1));
+    let outcomes =
+        operations.iter().map(|operation| operation.ended.as_ref().map(|(_, outcome)| outcome));
     let net = cluster.net.totals();
     // The checks have already reported a cluster that does not answer.
     let status = cluster.admin.status(false).await.unwrap_or_default();
     Totals {
         operations: operations.len(),
         acknowledged: observations.acknowledged,
-        unknown: outcomes.filter(|it| matches!(it, None | Some(Outcome::Unknown))).count(),
+        unknown: outcomes
+            .filter(|outcome| matches!(outcome, None | Some(Outcome::Unknown)))
+            .count(),
         proxied_bytes: net.bytes,
         dropped_datagrams: net.dropped_datagrams,
         elections: status.nodes.iter().map(|node| node.elections).max().unwrap_or(0),
