@@ -49,10 +49,13 @@ impl Events {
 
     /// Returns the events to save at the end of an orderly stop. None: the saved ones were not even loaded.
     pub fn stop(&mut self, node: NodeId, now_unix_ms: u64) -> Option<Vec<ClusterEvent>> {
+        if !self.has_started {
+            return None;
+        }
         let name = node_name(node.0);
         let status = NodeStatus { id: node.0, ..NodeStatus::default() };
         self.add(event(&status, now_unix_ms, STOPPED, name.clone(), format!("{name} has stopped")));
-        self.take_unsaved().filter(|_| self.has_started)
+        self.take_unsaved()
     }
 
     /// Statuses must come in the order in which they were taken.

@@ -95,6 +95,7 @@ async fn serve(
     let session = Session::new(&mut cluster, &settings);
     let nodes = session.nodes().await?;
     gateway.publish(nodes.clone());
+    // Without a home directory there is no profile `dev`, and the cluster's own directory is printed instead.
     let own_directory = context.config_directory().ok();
     let link = own_directory
         .as_ref()
