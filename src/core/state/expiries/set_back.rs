@@ -2,7 +2,8 @@
 //!
 //! That happens if the source's clock was ahead, and the source is then restored or replaced.
 //! Elsewhere, what has expired by the GC horizon has expired for all later readers. Here it has
-//! not, so the layer remembers the last such cut.
+//! not, so the layer remembers the last such cut. It already remembers the pages that lead up to the
+//! cut, because they skip the records that are equal on both sides.
 
 use crate::codec::stored::{AtIndex, Commit, CommitTime, Layer};
 use crate::kv::View;
@@ -14,7 +15,8 @@ use crate::state::rows;
 use crate::state::visibility::cut_at;
 use crate::types::{Index, LayerId};
 
-/// The last index at which expired records may have returned in a layer; 0 if there is none.
+/// The last index at which expired records may have returned in a layer, or were about to; 0 if there
+/// is none.
 pub fn set_back_at(view: &dyn View, layer: LayerId) -> Result<Index, StateError> {
     Ok(rows::find::<AtIndex>(view, &Key::TimeSetBack(layer))?.map_or(0, |row| row.index))
 }
@@ -28,7 +30,7 @@ pub fn for_all_readers(
     horizon: Commit,
 ) -> Result<Commit, StateError> {
     let Some(cut) = cut_at(view, id, layer, horizon.index)? else { return Ok(horizon) };
-    if set_back_at(view, id)? <= horizon.index {
+    if set_back_at(view, id)? <= cut.index {
         return Ok(cut);
     }
     // No cut sets the time back to before this cluster's own.
@@ -36,7 +38,7 @@ pub fn for_all_readers(
 }
 
 impl Execution<'_> {
-    /// Remembers this entry if a cut with this time returns records. Call it before the cut.
+    /// Remembers this entry if a cut with this time would return records. Call it before the cut.
     pub fn note_set_back(
         &mut self,
         id: LayerId,

@@ -269,7 +269,8 @@ pub enum Key {
     TrimmedExpiries(LayerId),
     /// The row of the expiry index at which the thaw of this layer continues.
     ExpiryCursor(LayerId),
-    /// The index of the last cut that returned expired records in this layer.
+    /// The index of the last cut that returned expired records in this layer, or of a page
+    /// that leads up to such a cut.
     TimeSetBack(LayerId),
     /// A version of a record.
     Record {

@@ -73,6 +73,20 @@ impl Execution<'_> {
         Ok(())
     }
 
+    /// Keeps garbage collection from deleting the records that a later publication would show again.
+    /// `time` is the source's.
+    pub(super) fn keep_returning_records(
+        &mut self,
+        replication: &Replication,
+        time: CommitTime,
+    ) -> Result<(), RequestError> {
+        for member in &replication.members {
+            let layer = self.layer(member.layer)?;
+            self.note_set_back(member.layer, &layer, self.not_before_cut(&layer, time))?;
+        }
+        Ok(())
+    }
+
     /// Adds an event for new settings to the change feed.
     fn report_settings(&mut self, layer: &Layer) -> Result<(), RequestError> {
         let place = catalog::placement(&self.transaction, layer.collection_id)?;

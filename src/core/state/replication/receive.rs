@@ -237,6 +237,8 @@ impl Execution<'_> {
             self.note_published(replication, page, age_ms);
             let next = replication.phase().after_publication(page.is_fenced);
             self.enter_phase(scope, replication, &next)?;
+        } else {
+            self.keep_returning_records(replication, time)?;
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Expiries in a mirror, whose time is that of its source, and so can go back.
 
 use super::*;
+use crate::proto::internal::v1::WantedRange;
+use crate::proto::internal::v1::wanted_range::Kind;
 use crate::state::catalog;
 
 const TTL_MS: u64 = 1_000_000;
@@ -152,6 +154,42 @@ fn garbage_collection_keeps_a_record_that_has_returned_in_a_mirror() {
     collect_after(&mut replica, 120_000);
     let layer = catalog::layer(&replica.view(), replica.layer_of("m")).unwrap();
     assert_eq!(layer.stored.versions, 0);
+}
+
+/// A restored source reports a gap, and the mirror publishes nothing until it has compared all keys.
+#[test]
+fn garbage_collection_during_a_comparison_loses_no_record_that_is_about_to_return() {
+    let mut failed = Vec::new();
+    for kind in [Kind::Compare, Kind::Copy] {
+        for collects_after_pages in 0..3 {
+            let mut replica = with_source_ahead_of_history();
+            for pages in 0..3 {
+                if pages == collects_after_pages {
+                    collect_after(&mut replica, 120_000);
+                }
+                let request = replica.replication("m").1.unwrap();
+                let mut page =
+                    replication::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+                if pages == 0 {
+                    let collection_id = catalog::scope_id(&replica.view(), &scope("c")).unwrap();
+                    let all =
+                        WantedRange { kind: kind.into(), collection_id, ..Default::default() };
+                    page.invalidated.push(all);
+                }
+                page.caught_up = pages == 2;
+                replica.receive("m", &page.encode_to_vec()).unwrap();
+            }
+            if replica.shown("m") != replica.shown("c") {
+                failed.push((kind, collects_after_pages));
+            }
+            collect_after(&mut replica, TTL_MS);
+            replica.follow("m").unwrap();
+            collect_after(&mut replica, 120_000);
+            let layer = catalog::layer(&replica.view(), replica.layer_of("m")).unwrap();
+            assert_eq!(layer.stored.versions, 0);
+        }
+    }
+    assert_eq!(failed, []);
 }
 
 #[test]
