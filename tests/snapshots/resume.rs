@@ -1,5 +1,9 @@
 //! An interrupted transfer of a snapshot resumes instead of starting again.
 
+use std::time::{Duration, Instant};
+
+use ratoon_harness::files::directory_bytes;
+
 use crate::support::{Cluster, tree};
 
 const MIB: u64 = 1 << 20;
@@ -61,6 +65,7 @@ fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
     let mut cluster = Cluster::of_one(&[]);
     let input = tree::create_random(cluster.directory(), 80 * MIB, "helpers");
     cluster.import(&input, "lab/files");
+    wait_for_compactions(&mut cluster);
     let second = cluster.join(&[]);
     cluster.wait_until_installed(second);
     let leader = cluster.node(1).id.to_string();
@@ -74,4 +79,20 @@ fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
     assert!(helped >= Some(16 * MIB) && done.number("resent_bytes") == 0, "{helped:?} {done:?}");
     cluster.wait_until_equal();
     tree::assert_equal(&input, &cluster.export_stale(third, "lab/files"));
+}
+
+/// Flushes the state of the only node, and waits until its files stop changing. The flush can start a compaction,
+/// and a member that joined before its end would have other files than the leader.
+fn wait_for_compactions(cluster: &mut Cluster) {
+    const QUIET: Duration = Duration::from_secs(2);
+    cluster.ok(&["snapshot", "create"]);
+    let state = cluster.node(1).data.join("state");
+    let (mut bytes, mut since) = (0, Instant::now());
+    cluster.wait_for("the end of compactions", |_| {
+        let current = directory_bytes(&state);
+        if current != bytes {
+            (bytes, since) = (current, Instant::now());
+        }
+        (since.elapsed() >= QUIET).then_some(())
+    });
 }
