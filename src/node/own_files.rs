@@ -63,20 +63,24 @@ fn restore_identity(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
 }
 
 fn restore_current(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
-    let Some((live, _)) = shared.live.current() else { return Ok(None) };
     let data = &shared.storage.data;
-    // An install changes `state/CURRENT` before it changes the live state.
-    let is_intact = || match data.current_generation() {
-        Err(error) if error.is_corruption() => Ok(false),
-        named => named.map(|named| named >= Some(live)),
+    // The live generation, if `state/CURRENT` does not name it.
+    let find_unnamed = || {
+        let Some((live, _)) = shared.live.current() else { return Ok(None) };
+        match data.current_generation() {
+            // An install changes the file before it changes the live state.
+            Ok(named) if named >= Some(live) => Ok(None),
+            Err(error) if !error.is_corruption() => Err(error),
+            _ => Ok(Some(live)),
+        }
     };
-    if is_intact()? {
+    // The lock can be held for minutes, so the usual case must not wait for it.
+    if find_unnamed()?.is_none() {
         return Ok(None);
     }
+
     let _no_install = shared.live.lock_prepared();
-    if is_intact()? {
-        return Ok(None);
-    }
+    let Some(live) = find_unnamed()? else { return Ok(None) };
     data.set_current_generation(live)?;
     let problem = format!("state/CURRENT in {} was deleted or changed", data.path().display());
     Ok(Some(LostFile::Rewritten(problem)))

@@ -596,9 +596,12 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     shared.salvage.close();
     // Deleting the files of a whole generation must not delay Raft or the next entries.
     let data = shared.storage.data.clone();
+    let live = shared.live.clone();
     let logger = shared.logger.clone();
     shared.runtime.spawn_blocking(move || {
         output.replaced.into_iter().for_each(StateDb::discard);
+        // During the next install, the disk would count a generation as old that still serves reads.
+        let _no_install = live.lock_prepared();
         if let Err(error) = data.remove_old_generations() {
             slog::warn!(logger, "old generations of the state remain until the next start";
                 "error" => %error);

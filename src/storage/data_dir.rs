@@ -39,6 +39,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use prost::Message;
 use rustix::fs::{FlockOperation, StatVfs, flock, statvfs};
 
@@ -61,6 +62,9 @@ pub struct DataDir {
     path: PathBuf,
     /// The locks are held as long as these files are open.
     _locks: Vec<File>,
+    /// Held while EVENTS is replaced. A shutdown saves the events while a slow disk may still delay
+    /// the job that saves them, and both use the same temporary file.
+    saving_events: Mutex<()>,
 }
 
 pub(super) const IDENTITY: &str = "identity";
@@ -153,7 +157,7 @@ impl DataDir {
         {
             return Err(StorageError::InUse { path: path.to_owned() });
         }
-        let directory = DataDir { path: path.to_owned(), _locks: vec![itself, lock] };
+        let directory = DataDir { _locks: vec![itself, lock], ..DataDir::unlocked(path) };
         directory.require_supported()?;
         super::recovery::swap(path)?;
         directory.adopt_new_log()?;
@@ -178,7 +182,7 @@ impl DataDir {
 
     /// The data directory at `path`, for reading only: a node may run in it.
     pub fn unlocked(path: &Path) -> DataDir {
-        DataDir { path: path.to_owned(), _locks: Vec::new() }
+        DataDir { path: path.to_owned(), _locks: Vec::new(), saving_events: Mutex::new(()) }
     }
 
     pub fn path(&self) -> &Path {
@@ -460,6 +464,7 @@ impl DataDir {
     pub fn save_events(&self, events: Vec<ClusterEvent>) -> Result<(), StorageError> {
         let payload = EventLog { events }.encode_to_vec();
         let framed = frame::encode(EVENTS_VERSION, EVENTS_PLACE, &payload);
+        let _saving = self.saving_events.lock();
         durable_file::replace_with(&self.path.join("EVENTS"), &framed, || Ok(()))
     }
 
@@ -745,6 +750,17 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("LEVEL"), "damaged").unwrap();
         assert_eq!(DataDir::open(root.path()).unwrap().feature_level().unwrap(), None);
+    }
+
+    #[test]
+    fn two_threads_can_save_the_events_at_once() {
+        let root = tempfile::tempdir().unwrap();
+        let data = DataDir::open(root.path()).unwrap();
+        let save_repeatedly = || (0..20).for_each(|_| data.save_events(Vec::new()).unwrap());
+        std::thread::scope(|scope| {
+            scope.spawn(save_repeatedly);
+            save_repeatedly();
+        });
     }
 
     #[test]

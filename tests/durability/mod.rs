@@ -1,5 +1,6 @@
-//! Disks that are full or return corrupt data.
+//! Disks that are full, slow or return corrupt data.
 
 mod failpoints;
 pub mod full_disk;
 mod scrub;
+mod slow_disk;

@@ -5,6 +5,8 @@
 //   clock_seconds    is added to the real time
 //   ballast_bytes    memory that the process keeps resident
 //
+// With $FAULTS_SLOW_FILE, sync_ms delays only the first sync of a file whose path contains that text.
+//
 // Bytes on a socket that begin with PANIC cause a panic in the library that reads them.
 
 #define _GNU_SOURCE
@@ -65,16 +67,28 @@ __attribute__((constructor)) static void begin(void) {
     pthread_create(&thread, NULL, follow_faults, NULL);
 }
 
+static int is_slow(int file) {
+    static atomic_flag was_delayed = ATOMIC_FLAG_INIT;
+    const char *slow_file = getenv("FAULTS_SLOW_FILE");
+    if (!slow_file) return 1;
+
+    char link[64], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    if (readlink(link, path, sizeof path - 1) < 0 || !strstr(path, slow_file)) return 0;
+    return !atomic_flag_test_and_set(&was_delayed);
+}
+
 // Waits in steps, so that a sync that hangs returns as soon as the fault ends.
-static int delay_sync(void) {
+static int delay_sync(int file) {
+    if (!is_slow(file)) return 0;
     for (long waited_ms = 0; waited_ms < sync_ms; waited_ms += SYNC_STEP_MS) usleep(SYNC_STEP_MS * 1000);
     return 0;
 }
 
 // The real sync is left out. No test cuts the power, and a busy disk must not look like a fault.
-int fsync(int file) { return delay_sync(); }
+int fsync(int file) { return delay_sync(file); }
 
-int fdatasync(int file) { return delay_sync(); }
+int fdatasync(int file) { return delay_sync(file); }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     // The allocator asks for the time before the constructor has run.

@@ -185,17 +185,15 @@ impl<S: Storage> Applier<S> {
     /// Executes the plan of an install. A step that a crash interrupts is repeated at boot: see
     /// `Generations`.
     fn install(&mut self, plan: &InstallPlan) -> Result<ApplyOutput<S::State>, ReplicaError> {
-        // Hold this lock until the plan is on disk. Without a plan, `next_generation` would remove
-        // the generation as a leftover.
-        let mut prepared = self.live.lock_prepared();
+        let live = self.live.clone();
+        let mut prepared = live.lock_prepared();
         let next = take_prepared(&mut prepared, plan.generation)?;
+
         self.storage.directory().raise_feature_level(next.state.feature_level())?;
         self.storage.directory().begin_install(plan)?;
-        drop(prepared);
         self.storage.log().reset_to(plan.start, plan.hard_state)?;
-        let output = self.switch(next);
         self.storage.directory().finish_install()?;
-        Ok(output)
+        Ok(self.switch(next))
     }
 
     /// Switches to a repaired state. The log stays, so one atomic write on the disk switches the
@@ -240,7 +238,8 @@ impl<S: Storage> Applier<S> {
         Ok(db.write(&batch)?)
     }
 
-    /// Makes a generation live in this process.
+    /// Makes a generation live in this process. It must be live on the disk already, and the caller
+    /// must have held `Live::lock_prepared` since then.
     fn switch(&mut self, next: Prepared<S::State>) -> ApplyOutput<S::State> {
         let Prepared { generation, db, state, .. } = next;
         let report = Input::Installed(InstalledState {

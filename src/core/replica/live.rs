@@ -140,8 +140,9 @@ impl<S: StateStorage> Live<S> {
         current.replace((generation, db)).map(|(_, old)| old)
     }
 
-    /// The prepared generation. Only the owner of this lock may create, fill, remove or activate
-    /// the next generation.
+    /// The prepared generation. Only the owner of this lock may create, fill, remove or activate a
+    /// generation. An install or a repair holds it from its first step to its last, so the owner
+    /// finds the same generation live on the disk and in this process.
     pub fn lock_prepared(&self) -> MutexGuard<'_, Option<Prepared<S>>> {
         self.prepared.lock()
     }

@@ -1,0 +1,43 @@
+//! A slow disk widens the gaps between the steps of a change, and background jobs run in them.
+
+use std::fs;
+use std::process::Command;
+
+use crate::support::Cluster;
+
+/// Longer than the interval at which a node looks for lost files.
+const DELAY_MS: u64 = 3_000;
+
+/// The environment of a node whose first fsync of `file` is slow.
+fn slow_fsync(cluster: &Cluster, file: &str) -> Vec<(String, String)> {
+    let directory = cluster.directory();
+    let library = directory.join("faults.so");
+    let compiled = Command::new("cc")
+        .args(["-shared", "-fPIC", "-pthread", "../../tests/support/faults.c", "-ldl", "-o"])
+        .arg(&library)
+        .status();
+    assert!(compiled.expect("cc starts").success());
+    fs::write(directory.join("sync_ms"), DELAY_MS.to_string()).unwrap();
+
+    vec![
+        ("LD_PRELOAD".to_owned(), library.display().to_string()),
+        ("FAULTS_DIRECTORY".to_owned(), directory.display().to_string()),
+        ("FAULTS_SLOW_FILE".to_owned(), file.to_owned()),
+    ]
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_new_node_survives_a_slow_fsync_during_its_install() {
+    let mut cluster = Cluster::of_one(&[]);
+    let joiner = cluster.add();
+    cluster.node_mut(joiner).environment = slow_fsync(&cluster, "state/CURRENT.tmp");
+
+    cluster.join_node(joiner);
+    cluster.wait_for("the new node to vote", |cluster| {
+        (cluster.status_of(joiner)["role"] == "follower").then_some(())
+    });
+
+    let log = cluster.node(joiner).log_since_start();
+    assert!(!log.contains("was lost"), "{log}");
+}
