@@ -240,7 +240,7 @@ faulty: prepare ## Build `ratoon-faulty`, the program with failpoints.
 	@echo "built: $(BIN)/ratoon-faulty"
 
 .PHONY: faults
-faults: faulty ## Kill real nodes at every failpoint. Arguments: ARGS='--only install'.
+faults: faulty ## Kill and delay real nodes at every failpoint. Arguments: ARGS='--only install'.
 	$(BUILD) --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" failpoints $(ARGS)
 

@@ -48,7 +48,7 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         results: PathBuf,
     },
-    /// Crash a node at every failpoint; it must recover with all acknowledged writes.
+    /// Crash and delay a node at every failpoint; it must recover with all acknowledged writes.
     Failpoints(FailpointArgs),
     /// Copy, watch and mirror between two clusters, with kills and cuts.
     Pair {

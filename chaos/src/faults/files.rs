@@ -13,7 +13,7 @@ use ratoon_harness::{Addresses, Launcher, Ports};
 
 use super::membership::crash_at;
 use super::test_cluster::{
-    TIMEOUT, TestCluster, reports_crash_at, restart, start_with_failpoint, wait_for_crash,
+    TIMEOUT, TestCluster, has_reached, is_slow, restart, start_with_failpoint, wait_for_crash,
 };
 
 const COLLECTION: &str = "faults/files";
@@ -90,15 +90,15 @@ async fn arm(test: &mut TestCluster, failpoint: &str) -> Result<usize> {
     test.node(number).wait_until_ready(TIMEOUT).await.map(|()| number)
 }
 
-/// Restarts a node that crashes at its failpoint. A node that only sleeps there is suspended until all its
-/// connections have timed out, and then continues from that point.
+/// Restarts a node that crashes or is slow at its failpoint. A node that sleeps there only briefly is
+/// suspended until all its connections have timed out, and then continues from that point.
 async fn recover(test: &mut TestCluster, number: usize, failpoint: &str) -> Result<()> {
-    if !failpoint.contains("=sleep") {
+    if !failpoint.contains("=sleep") || is_slow(failpoint) {
         wait_for_crash(test.node(number), failpoint).await?;
         return test.restart_and_check(number).await;
     }
     let reached = test.cluster.wait_for("the failpoint", async |cluster| {
-        reports_crash_at(&cluster.nodes[number].log_since_start(), failpoint).then_some(())
+        has_reached(&cluster.nodes[number].log_since_start(), failpoint).then_some(())
     });
     reached.await?;
     test.node(number).pause()?;

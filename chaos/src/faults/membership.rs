@@ -10,13 +10,13 @@ use ratoon_core::types::{CollectionName, Name};
 use ratoon_harness::{Addresses, Launcher, Outcome, Ports, own_program};
 
 use super::FailpointOptions;
-use super::test_cluster::{FAULT_VARIABLE, TestCluster, reports_crash_at, restart};
+use super::test_cluster::{FAULT_VARIABLE, TestCluster, has_reached, restart};
 
 /// Runs a command that must crash at `failpoint`.
 pub fn crash_at(launcher: &Launcher, arguments: &[String], failpoint: &str) -> Result<()> {
     let Outcome { code, stdout, stderr } =
         launcher.run(arguments, &[(FAULT_VARIABLE, failpoint)])?;
-    let is_reported = reports_crash_at(&stderr, failpoint) || reports_crash_at(&stdout, failpoint);
+    let is_reported = has_reached(&stderr, failpoint) || has_reached(&stdout, failpoint);
     ensure!(code.is_none() && is_reported, "it did not crash at {failpoint}: {stdout}{stderr}");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Triggers every failpoint of the product in a real cluster: a process crashes there, restarts
-//! without the fault, and must still have every acknowledged write.
+//! without the fault, and must still have every acknowledged write. In a second run, the process is
+//! only slow there, so that its background jobs see the half-finished change.
 //!
 //! Nodes are processes of `ratoon-faulty`, with real disks and sockets. The run fails if a node
 //! does not recover, or if a failpoint is never reached. This does not test power losses: what a
@@ -26,8 +27,8 @@ use anyhow::{Context, Result, ensure};
 
 use self::scenarios::{CRASH_SCENARIOS, CrashScenario};
 pub use self::table::{Row, Table};
-use self::test_cluster::TestCluster;
 pub(crate) use self::test_cluster::{FAULT_VARIABLE, crashed_at};
+use self::test_cluster::{TestCluster, name_of, slow};
 
 #[derive(Clone, Debug)]
 pub struct FailpointOptions {
@@ -50,11 +51,9 @@ pub async fn run(options: &FailpointOptions, mut on_row: impl FnMut(&Row)) -> Re
     }
     let mut table = Table::default();
     let mut test: Option<TestCluster> = None;
-    for (scenario, failpoint) in CRASH_SCENARIOS
-        .iter()
-        .flat_map(|(scenario, failpoints)| failpoints.iter().map(|it| (*scenario, *it)))
-    {
-        let name = failpoint.split(':').next().unwrap_or(failpoint);
+    for (scenario, failpoint) in faults() {
+        let failpoint = failpoint.as_str();
+        let name = name_of(failpoint);
         ensure!(names.contains(name), "a scenario names {name}, which is not a failpoint");
         if !options.only.is_empty() && !options.only.iter().any(|it| failpoint.starts_with(it)) {
             continue;
@@ -85,6 +84,22 @@ pub async fn run(options: &FailpointOptions, mut on_row: impl FnMut(&Row)) -> Re
         table.unreached = names.into_iter().filter(|name| !reached.contains(&**name)).collect();
     }
     Ok(table)
+}
+
+/// Every fault of a run, in the format of `RATOON_FAULT`, with its scenario.
+fn faults() -> Vec<(CrashScenario, String)> {
+    let mut faults = Vec::new();
+    for &(scenario, failpoints) in CRASH_SCENARIOS {
+        for &failpoint in failpoints {
+            faults.push((scenario, failpoint.to_owned()));
+
+            let is_crash = !failpoint.contains('=') && scenario != CrashScenario::WrongEntry;
+            if is_crash && scenario.has_background_jobs() {
+                faults.push((scenario, slow(failpoint)));
+            }
+        }
+    }
+    faults
 }
 
 /// Whether a scenario triggers a failpoint with this prefix.
@@ -146,7 +161,16 @@ pub(crate) fn list(program: &Path) -> Result<BTreeSet<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::has_scenario;
+    use super::*;
+
+    #[test]
+    fn a_running_node_crashes_at_a_failpoint_and_is_also_slow_there() {
+        let faults = faults();
+        for fault in ["current.staged", "current.staged=sleep=3000"] {
+            assert!(faults.contains(&(CrashScenario::Pull, fault.to_owned())), "{fault}");
+            assert_eq!(name_of(fault), "current.staged");
+        }
+    }
 
     #[test]
     fn a_prefix_without_a_scenario_is_recognized() {

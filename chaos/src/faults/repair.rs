@@ -6,7 +6,7 @@ use ratoon_core::proto::v1::Repair;
 use ratoon_core::types::{REPAIR_COMPLETED, Write};
 use ratoon_harness::files::{files_ending, flip_bit};
 
-use super::test_cluster::{TIMEOUT, TestCluster, start_with_failpoint};
+use super::test_cluster::{TIMEOUT, TestCluster, name_of, start_with_failpoint};
 
 const WRITERS: usize = 32;
 const WRITES: u32 = 3_000;
@@ -17,7 +17,7 @@ pub async fn repair(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     let number = test.kill_follower().await?;
     let files = files_ending(&test.node(number).data.join("state"), ".sst");
     let largest = files.first().context("the state has no table file")?;
-    if failpoint == "repair.state.replayed" {
+    if name_of(failpoint) == "repair.state.replayed" {
         // Then only the new generation is left, and it is not live yet.
         std::fs::remove_dir_all(largest.with_file_name(""))?;
     } else {

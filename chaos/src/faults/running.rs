@@ -6,7 +6,9 @@ use anyhow::{Result, bail};
 use ratoon_core::types::NodeId;
 use ratoon_harness::POLL_INTERVAL;
 
-use super::test_cluster::{TIMEOUT, TestCluster, start_with_failpoint, wait_for_crash};
+use super::test_cluster::{
+    TIMEOUT, TestCluster, has_reached, start_with_failpoint, wait_for_crash,
+};
 
 /// The leader crashes at `failpoint` while a client writes. The client retries a write that got no
 /// response, and the write is applied once.
@@ -25,7 +27,9 @@ pub async fn lead(test: &mut TestCluster, failpoint: &str) -> Result<String> {
     });
     leads.await?;
     let until = Instant::now() + TIMEOUT;
-    while test.node(number).check().is_ok() {
+    while test.node(number).check().is_ok()
+        && !has_reached(&test.node(number).log_since_start(), failpoint)
+    {
         test.write_record().await?;
         if Instant::now() > until {
             bail!("the leader accepts writes and does not reach {failpoint}");

@@ -52,6 +52,16 @@ pub enum CrashScenario {
     WrongEntry,
 }
 
+impl CrashScenario {
+    /// Whether background jobs run while the process is at its failpoint. Only then can a delay
+    /// there reveal a race.
+    pub fn has_background_jobs(self) -> bool {
+        use CrashScenario::*;
+        // These reach their failpoints in a command, while the node starts, or while it halts.
+        !matches!(self, Init | Join | Restore | Recover | Redo | TornLog | Rollback)
+    }
+}
+
 /// The failpoints of each scenario. Scenarios that need no cluster come first. Scenarios that leave
 /// the most files behind come last.
 pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[

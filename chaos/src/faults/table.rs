@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::CrashScenario;
+use super::{CrashScenario, name_of};
 
 pub struct Row {
     pub scenario: CrashScenario,
-    /// The failpoint, as `POINT:NTH`.
+    /// The failpoint, as `POINT[:NTH][=ACTION]`.
     pub failpoint: String,
     /// How the node recovered, or what went wrong.
     pub outcome: Result<String>,
@@ -28,7 +28,7 @@ impl Row {
     }
 
     pub fn name(&self) -> &str {
-        self.failpoint.split(':').next().unwrap_or(&self.failpoint)
+        name_of(&self.failpoint)
     }
 }
 
@@ -38,10 +38,10 @@ impl fmt::Display for Row {
         let seconds = self.took.as_secs_f64();
         match &self.outcome {
             Ok(how) => {
-                write!(f, "ok      {:30} {scenario:10} {seconds:5.1} s  {how}", self.failpoint)
+                write!(f, "ok      {:40} {scenario:10} {seconds:5.1} s  {how}", self.failpoint)
             }
             Err(error) => {
-                write!(f, "FAILED  {:30} {scenario:10} {seconds:5.1} s  {error:#}", self.failpoint)
+                write!(f, "FAILED  {:40} {scenario:10} {seconds:5.1} s  {error:#}", self.failpoint)
             }
         }
     }
@@ -68,13 +68,13 @@ impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let failed = self.rows.iter().filter(|row| row.outcome.is_err()).count();
         for name in &self.unreached {
-            writeln!(f, "FAILED  {name:30} no scenario reaches it")?;
+            writeln!(f, "FAILED  {name:40} no scenario reaches it")?;
         }
         let seconds: f64 = self.rows.iter().map(|row| row.took.as_secs_f64()).sum();
         let names: std::collections::BTreeSet<&str> = self.rows.iter().map(Row::name).collect();
         write!(
             f,
-            "{} failpoints, {} crashes, {failed} failed, {} failpoints not reached, {seconds:.0} s",
+            "{} failpoints, {} faults, {failed} failed, {} failpoints not reached, {seconds:.0} s",
             names.len(),
             self.rows.len(),
             self.unreached.len()

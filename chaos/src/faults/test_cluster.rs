@@ -18,6 +18,10 @@ use tempfile::TempDir;
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Environment variable that tells `ratoon-faulty` where to crash: `POINT:NTH`.
 pub const FAULT_VARIABLE: &str = "RATOON_FAULT";
+/// The delay at a slow failpoint. It is longer than the pauses of the frequent background jobs.
+const DELAY: Duration = Duration::from_secs(3);
+/// How long a node is watched after that delay.
+const AFTERMATH: Duration = Duration::from_secs(2);
 /// The settings of the nodes: little memory and a short log, so that a follower soon needs a
 /// snapshot. A follower pulls files, however large the state has grown.
 const SETTINGS: [&str; 5] = [
@@ -227,12 +231,32 @@ pub async fn restart(node: &mut Node) -> Result<()> {
     node.wait_until_ready(TIMEOUT).await
 }
 
+/// The fault that delays a process at `failpoint` instead of killing it.
+pub fn slow(failpoint: &str) -> String {
+    format!("{failpoint}=sleep={}", DELAY.as_millis())
+}
+
+pub fn is_slow(failpoint: &str) -> bool {
+    failpoint.ends_with(&slow(""))
+}
+
+/// The name in `POINT[:NTH][=ACTION]`.
+pub fn name_of(failpoint: &str) -> &str {
+    failpoint.split([':', '=']).next().unwrap_or(failpoint)
+}
+
+/// Waits until the node has crashed at `failpoint`. A node that is only slow there must survive the
+/// delay, and is then killed, so that a scenario continues in the same way after both faults.
 pub async fn wait_for_crash(node: &mut Node, failpoint: &str) -> Result<()> {
     let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(exit) = node.take_exit()? {
-            ensure!(crashed_at(&exit, failpoint), "the node ended for another reason: {exit}");
+            let is_expected = !is_slow(failpoint) && crashed_at(&exit, failpoint);
+            ensure!(is_expected, "the node ended for another reason: {exit}");
             return Ok(());
+        }
+        if is_slow(failpoint) && has_reached(&node.log_since_start(), failpoint) {
+            return kill_after_delay(node).await;
         }
         if Instant::now() > until {
             node.end();
@@ -242,13 +266,23 @@ pub async fn wait_for_crash(node: &mut Node, failpoint: &str) -> Result<()> {
     }
 }
 
-/// Whether `failpoint` killed the process.
-pub fn crashed_at(exit: &Exit, failpoint: &str) -> bool {
-    exit.signal == Some(9) && reports_crash_at(&exit.log, failpoint)
+async fn kill_after_delay(node: &mut Node) -> Result<()> {
+    tokio::time::sleep(DELAY + AFTERMATH).await;
+    node.kill()?;
+
+    let log = node.log_since_start();
+    match log.lines().find(|line| line.contains("was deleted or changed")) {
+        Some(line) => bail!("the node took its own change for a lost file: {line}"),
+        None => Ok(()),
+    }
 }
 
-/// Whether the log of a process reports a crash at `failpoint`.
-pub fn reports_crash_at(log: &str, failpoint: &str) -> bool {
-    let name = failpoint.split(':').next().unwrap_or(failpoint);
-    log.contains(&format!("fault: {name}: "))
+/// Whether `failpoint` killed the process.
+pub fn crashed_at(exit: &Exit, failpoint: &str) -> bool {
+    exit.signal == Some(9) && has_reached(&exit.log, failpoint)
+}
+
+/// Whether the log of a process reports a fault at `failpoint`.
+pub fn has_reached(log: &str, failpoint: &str) -> bool {
+    log.contains(&format!("fault: {}: ", name_of(failpoint)))
 }
