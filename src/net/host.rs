@@ -16,8 +16,8 @@ const ELSEWHERE: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
 
-/// Replaces the hosts `0.0.0.0` and `[::]` by this machine's address, as seen by the `peers`. If no
-/// network is up, the host is taken from `last`, the addresses from before the restart.
+/// Replaces the hosts `0.0.0.0` and `[::]` by this machine's address, as seen by the `peers`. The
+/// host of `last`, the addresses that are published now, stays unless the routes show a better one.
 pub fn advertised(
     addresses: Addresses,
     peers: &[SocketAddr],
@@ -28,7 +28,7 @@ pub fn advertised(
             Ok(listen) if listen.ip().is_unspecified() => listen,
             _ => return address,
         };
-        if let Some(own) = own_address(listen.ip(), peers) {
+        if let Some(own) = own_address(listen.ip(), peers, last) {
             return SocketAddr::new(own, listen.port()).to_string();
         }
         match last.and_then(|last| last.rsplit_once(':')) {
@@ -51,20 +51,32 @@ pub fn is_own_address(address: IpAddr) -> bool {
 }
 
 /// The address at which a socket that listens on all addresses, `0.0.0.0` or `[::]`, is reached.
-fn own_address(listen: IpAddr, peers: &[SocketAddr]) -> Option<IpAddr> {
+/// `None` if nothing better than `last` is known.
+fn own_address(listen: IpAddr, peers: &[SocketAddr], last: Option<&String>) -> Option<IpAddr> {
     // A socket on `[::]` also accepts IPv4.
     let is_served = |own: &IpAddr| own.is_ipv4() || listen.is_ipv6();
-    let towards_peers: Vec<IpAddr> = peers
+    let last_ip = last.and_then(|last| last.parse::<SocketAddr>().ok()).map(|last| last.ip());
+    let (towards_local, towards_remote): (Vec<IpAddr>, Vec<IpAddr>) = peers
         .iter()
         .filter_map(|peer| source(peer.ip().to_canonical()))
         .filter(is_served)
-        .collect();
-    let from_outside = towards_peers.iter().find(|own| !own.is_loopback());
-    from_outside
-        .or(towards_peers.first())
-        .copied()
-        .or_else(|| ELSEWHERE.into_iter().filter_map(source).find(is_served))
-        .or_else(|| interface_addresses().into_iter().find(is_served))
+        .partition(IpAddr::is_loopback);
+
+    if let Some(&first) = towards_remote.first() {
+        return Some(last_ip.filter(|last| towards_remote.contains(last)).unwrap_or(first));
+    }
+    if let Some(&loopback) = towards_local.first() {
+        // Peers on this machine reach any of its addresses, but clients may be elsewhere.
+        let working = last_ip.filter(|last| is_served(last) && is_own_address(*last));
+        return Some(working.unwrap_or(loopback));
+    }
+    if !peers.is_empty() && last.is_some() {
+        // The network of the peers is not up yet. Any other, such as a container bridge, is no use.
+        return None;
+    }
+
+    let by_default_route = ELSEWHERE.into_iter().filter_map(source).find(is_served);
+    by_default_route.or_else(|| interface_addresses().into_iter().find(is_served))
 }
 
 /// The source address of packets to `destination`. None: there is no route.
@@ -134,6 +146,18 @@ mod tests {
         if source(peer.ip()).is_some() {
             assert_eq!(advertised(at("[::]"), &[peer], None), at("[::1]"));
         }
+    }
+
+    #[test]
+    fn the_last_host_stays_while_it_works_or_no_peer_has_a_route() {
+        let local: SocketAddr = "127.0.0.1:9".parse().expect("an address");
+        let found = |peer, last| advertised(at("0.0.0.0"), &[peer], Some(&at(last)));
+        assert_eq!(found(local, "127.0.0.7"), at("127.0.0.7"));
+        assert_eq!(found(local, "192.0.2.7"), at("127.0.0.1"));
+
+        // An IPv4 socket has no route to this peer.
+        let unreachable: SocketAddr = "[::1]:9".parse().expect("an address");
+        assert_eq!(found(unreachable, "192.0.2.7"), at("192.0.2.7"));
     }
 
     #[test]

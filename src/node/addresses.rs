@@ -1,15 +1,17 @@
-//! Finds this node's own addresses when it starts, and exchanges addresses with other nodes.
+//! Detects this node's own addresses, and exchanges addresses with other nodes.
 //!
 //! `ratoon_core::replica` decides which peer this node asks, and which address of a node is the
 //! newest, so the simulation tests that. This module has only what depends on a real network:
-//! names, routes, and the addresses given with `--peer`.
+//! names, routes, probes, and the addresses given with `--peer`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use slog::Logger;
 use tokio::sync::watch;
 
 use super::calls::{self, Response};
@@ -20,12 +22,17 @@ use ratoon_core::proto::internal::v1::{KnownAddresses, PeerRequest, peer_request
 use ratoon_core::raft::Input;
 use ratoon_core::replica::calls::{Known, decode_known, encode_known};
 use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
-use ratoon_core::types::{Addresses, Code, Failure, Node, NodeId};
+use ratoon_core::replica::{AddressBook, Probe};
+use ratoon_core::types::{Addresses, Code, Failure, Index, Node, NodeId, Term};
 use ratoon_net::{Endpoint, NetError, advertised, is_own_address};
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(EXCHANGE_MS_MAX);
 /// Pause between two attempts to find a node at the addresses given with `--peer`.
 const SEEK_PAUSE: Duration = Duration::from_millis(1000);
+/// How often a running node looks at its routes. At boot, the network may come up after the node.
+const DETECT_EVERY: Duration = Duration::from_secs(5);
+/// Pause before a node whose new addresses did not answer is probed again.
+const PROBE_PAUSE: Duration = Duration::from_secs(5);
 
 impl Handle {
     /// The replicated list of nodes, with their addresses.
@@ -36,13 +43,14 @@ impl Handle {
 
 /// Determines the current addresses of this node. `known` has all nodes that it knows, perhaps at
 /// old addresses.
-pub(super) async fn own(
+pub(super) async fn detect(
     options: &Options,
     endpoint: &Endpoint,
     node: NodeId,
-    known: &[Node],
+    known: impl IntoIterator<Item = (NodeId, Addresses)>,
 ) -> Addresses {
-    let (own, others): (Vec<&Node>, Vec<&Node>) = known.iter().partition(|it| it.id == node);
+    let mut others = BTreeMap::from_iter(known);
+    let own = others.remove(&node);
     let resolve = async |names: Vec<&String>| {
         let resolved = join_all(names.into_iter().map(|name| endpoint.resolve(name))).await;
         // A name that cannot be resolved says nothing about this machine's address.
@@ -51,8 +59,39 @@ pub(super) async fn own(
     let mut peers = resolve(options.peers.iter().collect()).await;
     // The list may contain this machine, whose own name often leads to a loopback address.
     peers.retain(|peer| !peer.ip().to_canonical().is_loopback());
-    peers.extend(resolve(others.iter().map(|other| &other.addresses.raft).collect()).await);
-    advertised(options.addresses.clone(), &peers, own.first().map(|own| &own.addresses))
+    peers.extend(resolve(others.values().map(|other| &other.raft).collect()).await);
+    advertised(options.addresses.clone(), &peers, own.as_ref())
+}
+
+/// Detects the addresses again and again, unless the settings name them all.
+pub(super) async fn follow_routes(shared: Arc<Shared>) {
+    let Addresses { raft, bulk, api, .. } = &shared.options.addresses;
+    let is_wildcard =
+        |address: &String| address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
+    if ![raft, bulk, api].into_iter().any(is_wildcard) {
+        return;
+    }
+
+    loop {
+        tokio::time::sleep(DETECT_EVERY).await;
+        let known = shared.addresses.all();
+        let detected = detect(&shared.options, shared.peers.endpoint(), shared.id(), known).await;
+        if detected != shared.addresses.detected() {
+            shared.inbox.report(Input::BulkAddress(detected.bulk.clone()));
+            shared.addresses.set_detected(detected);
+            log_own(&shared.addresses, &shared.logger);
+        }
+    }
+}
+
+pub(super) fn log_own(book: &AddressBook, logger: &Logger) {
+    let Addresses { raft, bulk, api, .. } = book.detected();
+    if book.candidate().is_some() && !book.others().is_empty() {
+        slog::info!(logger, "new addresses, which are published once another node has reached them";
+            "raft" => raft, "bulk" => bulk, "api" => api);
+    } else {
+        slog::info!(logger, "others reach this node at"; "raft" => raft, "bulk" => bulk, "api" => api);
+    }
 }
 
 /// Sends `to` all addresses that this node knows, and learns the addresses that `to` knows.
@@ -61,19 +100,21 @@ pub(super) async fn exchange(shared: &Shared, to: NodeId) -> Result<(), Failure>
 }
 
 fn request(shared: &Shared) -> Bytes {
-    let known = encode_known(known(shared));
+    let known = encode_known(known(shared, shared.addresses.all_with_candidate()));
     encode_call(&PeerRequest { body: Some(peer_request::Body::Addresses(known)) })
 }
 
-fn known(shared: &Shared) -> Known {
+fn known(shared: &Shared, addresses: Vec<(NodeId, Addresses)>) -> Known {
     let committed = shared.published.borrow().last_committed;
-    Known { addresses: shared.addresses.all(), committed }
+    Known { addresses, committed }
 }
 
 fn take_answer(shared: &Shared, response: Response) -> Result<(), Failure> {
     match response? {
         Some(peer_response::Body::Addresses(known)) => {
-            learn(shared, decode_known(known)?);
+            let Known { addresses, committed } = decode_known(known)?;
+            shared.addresses.merge(addresses);
+            learn(shared, committed);
             Ok(())
         }
         _ => Err(Failure::new(Code::Internal, "a node answered without the addresses it knows")),
@@ -82,7 +123,7 @@ fn take_answer(shared: &Shared, response: Response) -> Result<(), Failure> {
 
 /// Responds to an exchange that `from` began at the address `caller`.
 pub(super) fn answer(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     from: NodeId,
     caller: IpAddr,
     reported: Known,
@@ -90,14 +131,45 @@ pub(super) fn answer(
     if !is_own_address(caller) {
         reported.admit_from_other_machine(from)?;
     }
-    learn(shared, reported);
-    Ok(encode_known(known(shared)))
+
+    // A handshake may take longer than the caller waits. Its next exchange tells it the result.
+    if let Some(probe) = shared.addresses.merge_call(from, reported.addresses) {
+        tokio::spawn(run_probe(shared.clone(), probe));
+    }
+    learn(shared, reported.committed);
+    Ok(encode_known(known(shared, shared.addresses.all())))
 }
 
-fn learn(shared: &Shared, known: Known) {
-    let (index, term) = known.committed;
+async fn run_probe(shared: Arc<Shared>, probe: Probe) {
+    let reached = tokio::try_join!(reach_raft(&shared, &probe), reach_bulk(&shared, &probe));
+    if let Err(reason) = &reached {
+        slog::warn!(shared.logger, "a node does not answer at its new address, and keeps its old one";
+            "peer" => probe.node.0, "reason" => reason);
+        tokio::time::sleep(PROBE_PAUSE).await;
+    }
+    shared.addresses.end_probe(probe, reached.is_ok());
+    update_links(&shared);
+}
+
+async fn reach_raft(shared: &Shared, probe: &Probe) -> Result<(), String> {
+    let Some(address) = &probe.raft else { return Ok(()) };
+    let connected = shared.peers.endpoint().connect(probe.node, address).await;
+    connected.map_err(|error| format!("UDP {address}: {error}"))?.close("it was only a probe");
+    Ok(())
+}
+
+async fn reach_bulk(shared: &Shared, probe: &Probe) -> Result<(), String> {
+    let Some(address) = &probe.bulk else { return Ok(()) };
+    shared.bulk.reach(probe.node, address).await.map_err(|error| format!("UDP {address}: {error}"))
+}
+
+/// Passes on the result of an exchange, once its addresses are in the book.
+fn learn(shared: &Shared, (index, term): (Index, Term)) {
     shared.inbox.report(Input::Committed(index, term));
-    shared.addresses.merge(known.addresses);
+    update_links(shared);
+}
+
+fn update_links(shared: &Shared) {
     for (node, address) in shared.addresses.others() {
         shared.peers.set_address(node, &address);
     }

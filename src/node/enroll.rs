@@ -73,7 +73,7 @@ impl Handle {
 
     fn token(&self, secret: [u8; 32], ca_fingerprint: [u8; 32]) -> JoinToken {
         let shared = &self.shared;
-        let mut endpoints = vec![shared.options.addresses.api.clone()];
+        let mut endpoints = vec![shared.addresses.detected().api];
         let nodes = shared.nodes.borrow();
         let others = nodes.iter().filter(|node| node.id != shared.id());
         endpoints.extend(others.map(|node| node.addresses.api.clone()));

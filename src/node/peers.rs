@@ -348,6 +348,10 @@ impl Peers {
         self.context.endpoint.find(address).await
     }
 
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.context.endpoint
+    }
+
     pub fn is_connected(&self, node: NodeId) -> bool {
         let peer = self.context.peer(node);
         peer.is_some_and(|peer| matches!(*peer.link.borrow(), Link::Up(_)))

@@ -70,7 +70,8 @@ pub struct Options {
     pub listen_raft: SocketAddr,
     /// UDP listen address of the bulk endpoint.
     pub listen_bulk: SocketAddr,
-    /// Addresses at which others reach this node. The start replaces the hosts `0.0.0.0` and `[::]`.
+    /// Addresses at which others reach this node. The hosts `0.0.0.0` and `[::]` stand for the
+    /// address that the node detects.
     pub addresses: Addresses,
     /// The seeds: the members that this node last knew of. It uses them while it has no state, or
     /// has lost its log.
@@ -304,11 +305,10 @@ impl Node {
         let nodes = disk.opened.state.as_ref().map(State::nodes).unwrap_or_default();
         let known =
             if nodes.is_empty() || live.health.has_lost_log() { &options.seeds } else { &nodes };
-        let own = addresses::own(&options, &raft_endpoint, identity.node(), known).await;
-        slog::info!(logger, "others reach this node at"; "raft" => &own.raft, "bulk" => &own.bulk,
-            "api" => &own.api);
-        let addresses = Arc::new(AddressBook::new(identity.node(), own.clone(), known));
-        let options = Options { addresses: own, ..options };
+        let listed = known.iter().map(|node| (node.id, node.addresses.clone()));
+        let own = addresses::detect(&options, &raft_endpoint, identity.node(), listed).await;
+        let addresses = Arc::new(AddressBook::new(identity.node(), own, known));
+        addresses::log_own(&addresses, &logger);
         let start_peers = || Peers::start(raft_endpoint, logger.clone(), inbound_sender);
         let peers = within(&runtimes.raft, start_peers);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
@@ -319,7 +319,7 @@ impl Node {
             Snapshots::start(&options, &storage, &live, &identity, &bulk, &logger)?;
         drop(inside);
         let clock = Clock::new();
-        let core = start_core(&options, &identity, &disk, offer, clock, &logger)?;
+        let core = start_core(&options, &identity, &addresses, &disk, offer, clock, &logger)?;
         let published = Published::of(&core);
         snapshots.replica.log_starts_at(published.first_index.saturating_sub(1));
         let last_time = disk.opened.state.as_ref().map(State::time).unwrap_or_default();
@@ -525,6 +525,7 @@ impl Node {
         until_stopped(Box::pin(disk::measure(shared.clone())));
         until_stopped(Box::pin(super::snapshots::run(shared.clone())));
         until_stopped(Box::pin(watch_membership(shared.clone())));
+        until_stopped(Box::pin(addresses::follow_routes(shared.clone())));
         until_stopped(Box::pin(addresses::seek(shared.clone())));
         until_stopped(Box::pin(administrators::register(shared.clone())));
         let serving =
@@ -682,6 +683,7 @@ fn report_clock(state: &State, logger: &Logger) {
 fn start_core(
     options: &Options,
     identity: &Identity,
+    addresses: &AddressBook,
     disk: &Disk,
     offer: Option<raft::Offer>,
     clock: Clock,
@@ -692,7 +694,7 @@ fn start_core(
     let config = raft::Config {
         node: identity.node(),
         cluster: identity.cluster(),
-        bulk_address: options.addresses.bulk.clone(),
+        bulk_address: addresses.detected().bulk,
         seed: rand::random(),
         boot: now.unix_ms,
         tick_ms: raft.tick_ms,

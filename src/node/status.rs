@@ -49,7 +49,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         shared.live.current().and_then(|(_, db)| db.approximate_bytes().ok()).unwrap_or(0);
     v1::NodeStatus {
         id: shared.id().0,
-        addresses: Some(shared.options.addresses.clone()),
+        addresses: Some(shared.addresses.published()),
         reachable: true,
         role: role_to_proto(published.raft_status.role).into(),
         term: published.raft_status.term,

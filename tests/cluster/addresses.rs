@@ -5,6 +5,7 @@ use std::process::Command;
 
 use ratoon_client::{Client, Code, Profile};
 use ratoon_core::types::ClusterId;
+use ratoon_harness::Addresses;
 
 use crate::security::bad_input::callers::{profile, runtime};
 use crate::support::{Cluster, link_program};
@@ -83,6 +84,35 @@ fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
     }
     wait_until_listed(&mut cluster);
     cluster.wait_until_equal();
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn an_advertised_address_that_leads_elsewhere_does_not_replace_a_working_one() {
+    let mut cluster = Cluster::of_one(&[]);
+    let second = cluster.join(&[]);
+    cluster.wait_until_installed(second);
+    let working = cluster.node(second).addresses;
+    let first = cluster.node(1).addresses;
+
+    for wrong in [
+        Addresses { raft_advertised: first.raft, ..working },
+        Addresses { bulk_advertised: first.bulk, ..working },
+    ] {
+        let refusals = |cluster: &Cluster| {
+            cluster.node(1).log_since_start().matches("does not answer at its new address").count()
+        };
+        let before = refusals(&cluster);
+        cluster.kill(second);
+        cluster.node_mut(second).addresses = wrong;
+        cluster.start(second);
+        cluster.wait_for("a failed probe", |cluster| (refusals(cluster) > before).then_some(()));
+
+        cluster.wait_until_equal();
+        let listed = &cluster.ok(&["node", "list"])["nodes"][1]["addresses"];
+        assert_eq!(listed["raft"], working.raft.to_string());
+        assert_eq!(listed["bulk"], working.bulk.to_string());
+    }
 }
 
 #[test]
@@ -239,6 +269,12 @@ fn nodes_find_their_addresses_on_a_network_without_a_default_route() {
 #[ignore = "slow: make test-all"]
 fn nodes_find_their_addresses_on_an_ipv6_network() {
     run_on_lan("run", "6");
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn nodes_that_start_before_their_network_publish_no_other_address() {
+    run_on_lan("late-network", "4");
 }
 
 #[test]

@@ -209,6 +209,19 @@ impl Cluster {
         }
     }
 
+    /// Like `learn`, from an exchange that `caller` has begun. A probe takes no time.
+    fn learn_from_caller(&mut self, node: NodeId, caller: NodeId, known: Known) {
+        let book = self.machine_mut(node).alive().book.clone();
+        if let Some(probe) = book.merge_call(caller, known.addresses) {
+            let machine = self.machine(caller);
+            let has_answered = machine.process.is_some()
+                && probe.claimed.raft == addresses(caller, machine.moves).raft
+                && self.network.is_connected(node, caller);
+            book.end_probe(probe, has_answered);
+        }
+        self.learn(node, Known { addresses: Vec::new(), committed: known.committed });
+    }
+
     /// Sends a packet that arrives unless the connection breaks.
     pub(super) fn send_on_stream(&mut self, from: NodeId, to: NodeId, packet: Packet) {
         if let Some(delay) = self.stream_delay(Channel::Raft, from, to, packet.bytes()) {
@@ -312,7 +325,7 @@ impl Cluster {
         known: Known,
     ) -> Result<peer_response::Body, Failure> {
         known.admit_from_other_machine(from)?;
-        self.learn(node, known);
+        self.learn_from_caller(node, from, known);
         let known = self.machine_mut(node).alive().known();
         Ok(peer_response::Body::Addresses(calls::encode_known(known)))
     }
@@ -327,7 +340,7 @@ impl Cluster {
         match process.membership.next(now_ms, raft_status, &process.nodes, condition) {
             None => self.membership_answered(node, None),
             Some(Question::Addresses(to)) => {
-                let known = calls::encode_known(process.known());
+                let known = calls::encode_known(process.known_with_candidate());
                 let body = peer_request::Body::Addresses(known);
                 let request = encode_call(&PeerRequest { body: Some(body) });
                 self.call(node, to, request, EXCHANGE_MS_MAX, CallFor::Membership);
@@ -376,10 +389,10 @@ impl Cluster {
             return;
         }
         self.hear(node, found);
-        let own = self.machine_mut(node).alive().known();
+        let own = self.machine_mut(node).alive().known_with_candidate();
         let theirs = self.machine_mut(found).alive().known();
         self.learn(node, theirs);
-        self.learn(found, own);
+        self.learn_from_caller(found, node, own);
     }
 
     /// Whether a node refuses a peer because it was removed. Then it tells the peer.

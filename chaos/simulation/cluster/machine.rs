@@ -208,6 +208,11 @@ impl Process {
         Known { addresses: self.book.all(), committed: self.core.last_committed() }
     }
 
+    /// Like `known`, for an exchange that this node begins.
+    pub fn known_with_candidate(&self) -> Known {
+        Known { addresses: self.book.all_with_candidate(), ..self.known() }
+    }
+
     /// The applied index; None if the node drops the entries that it has yet to apply.
     pub fn applying(&self) -> Option<Index> {
         (self.live.health.condition() != Condition::Frozen).then(|| self.core.applied_index())

@@ -138,7 +138,7 @@ impl NodeHost {
     }
 
     pub(super) fn api_address(&self) -> String {
-        self.parts.book.own().api
+        self.parts.book.detected().api
     }
 
     pub fn set_readings(&self, readings: Readings) {

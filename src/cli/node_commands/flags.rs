@@ -21,7 +21,7 @@ pub struct NodeFlags {
     /// loopback [default: 0.0.0.0:7400].
     #[arg(long, value_name = "IP:PORT", value_parser = first_address)]
     listen: Option<SocketAddr>,
-    /// Address at which others reach --listen and the next two ports [default: detected at each start].
+    /// Address at which others reach --listen and the next two ports [default: detected].
     #[arg(long, value_name = "HOST:PORT", value_parser = first_endpoint)]
     advertise: Option<(String, u16)>,
     /// Raft between nodes, UDP [default: 0.0.0.0:7400].
@@ -36,13 +36,13 @@ pub struct NodeFlags {
     /// The HTTP API, metrics and health, TCP [default: 127.0.0.1:7403].
     #[arg(long, value_name = "IP:PORT", hide_short_help = true)]
     listen_http: Option<String>,
-    /// Address at which other nodes reach --listen-raft [default: detected at each start].
+    /// Address at which other nodes reach --listen-raft [default: detected].
     #[arg(long, value_name = "HOST:PORT", hide_short_help = true)]
     advertise_raft: Option<String>,
-    /// Address at which other nodes reach --listen-bulk [default: detected at each start].
+    /// Address at which other nodes reach --listen-bulk [default: detected].
     #[arg(long, value_name = "HOST:PORT", hide_short_help = true)]
     advertise_bulk: Option<String>,
-    /// Address at which clients reach --listen-api [default: detected at each start].
+    /// Address at which clients reach --listen-api [default: detected].
     #[arg(long, value_name = "HOST:PORT", hide_short_help = true)]
     advertise_api: Option<String>,
     /// critical, error, warning, info, debug or trace [default: info].

@@ -260,6 +260,11 @@ impl Core {
             Input::Installed(state) => self.finish_install(state)?,
             Input::Unreachable(node) if is_raft_running => cx.raw.report_unreachable(node.0),
             Input::Committed(index, term) if is_raft_running => cx.note_committed(index, term),
+            Input::BulkAddress(address) => {
+                if let Some((_, source)) = &mut cx.raw.mut_store().offering.source {
+                    source.address = address;
+                }
+            }
             Input::DiskSpace { spare_bytes } => self.disk.spare_bytes = spare_bytes,
             Input::KeepLog { after } => self.compaction.backed_up = after,
             // Only a leader uses the first two inputs, and a node that is installing a snapshot

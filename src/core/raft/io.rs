@@ -152,6 +152,8 @@ pub enum Input {
     Unreachable(NodeId),
     /// Another node knows that the entry with this index and term is committed.
     Committed(Index, Term),
+    /// Replaces `Config::bulk_address`.
+    BulkAddress(String),
     /// This node's data may grow by this many bytes before its disk reaches the reserve. Measured
     /// regularly.
     DiskSpace {

@@ -6,10 +6,19 @@
 //! newest. An address is only a hint where to connect: the certificate proves which node responds
 //! there.
 //!
+//! A new address replaces a working one only after it has led to its node:
+//!
+//! ```text
+//! node that has moved                                   any other node
+//!   detects a candidate ── exchange, with the candidate ──►
+//!                       ◄───────────── probe ────────────── connects there, and checks the certificate
+//!   publishes it        ◄── a later exchange reports it ─── uses it, and passes it on
+//! ```
+//!
 //! A node forgets the versions that have not reached the list when it restarts, and may use them
 //! again. So a move that the list records replaces whatever was only learned by gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -21,9 +30,24 @@ pub struct AddressBook {
     known: Mutex<Known>,
 }
 
+/// The addresses that a node claims. They count once connections to them have reached that node.
+#[derive(Debug)]
+pub struct Probe {
+    pub node: NodeId,
+    pub claimed: Addresses,
+    /// The Raft address to connect to; `None` if it has not changed.
+    pub raft: Option<String>,
+    /// The bulk address to connect to; `None` if it has not changed.
+    pub bulk: Option<String>,
+}
+
 struct Known {
-    /// The newest addresses of each node, including this node.
+    /// The newest published addresses of each node, including this node.
     newest: BTreeMap<NodeId, Addresses>,
+    /// Where this node believes that it is. The version has no meaning.
+    detected: Addresses,
+    /// The nodes with a probe in flight.
+    probing: BTreeSet<NodeId>,
     /// The newest node that the replicated list has contained. Ids are assigned in order, so a node
     /// that has a lower id and is not in the list was removed.
     last_enrolled: NodeId,
@@ -41,11 +65,17 @@ impl Known {
 }
 
 impl AddressBook {
-    /// Creates the address book. `own` are the current addresses of this node. `nodes` are the
-    /// nodes in the state, or the nodes that this node learned of when it enrolled.
-    pub fn new(node: NodeId, own: Addresses, nodes: &[Node]) -> Self {
-        let newest = BTreeMap::from([(node, own)]);
-        let known = Known { newest, last_enrolled: NodeId(0), listed: BTreeMap::new() };
+    /// Creates the address book. `nodes` are the nodes in the state, or the nodes that this node
+    /// learned of when it enrolled. For `detected`, see `set_detected`.
+    pub fn new(node: NodeId, detected: Addresses, nodes: &[Node]) -> Self {
+        let known = Known {
+            // With version 0, this gives way to whatever others know of this node.
+            newest: BTreeMap::from([(node, Addresses { version: 0, ..detected.clone() })]),
+            detected,
+            probing: BTreeSet::new(),
+            last_enrolled: NodeId(0),
+            listed: BTreeMap::new(),
+        };
         let book = AddressBook { node, known: Mutex::new(known) };
         book.merge(nodes.iter().map(|node| (node.id, node.addresses.clone())));
         book
@@ -55,14 +85,41 @@ impl AddressBook {
         self.known.lock()
     }
 
-    /// This node's addresses, with the version under which others know them.
-    pub fn own(&self) -> Addresses {
+    /// The addresses at which others know this node.
+    pub fn published(&self) -> Addresses {
         self.lock().newest[&self.node].clone()
     }
 
-    /// All nodes, this one included.
+    pub fn detected(&self) -> Addresses {
+        self.lock().detected.clone()
+    }
+
+    /// Takes the addresses that this node's settings and routes suggest.
+    pub fn set_detected(&self, detected: Addresses) {
+        self.lock().detected = detected;
+    }
+
+    /// The detected addresses with their next version, unless they are published already.
+    pub fn candidate(&self) -> Option<Addresses> {
+        let known = self.lock();
+        let published = &known.newest[&self.node];
+        let with_version = |version| Addresses { version, ..known.detected.clone() };
+        if with_version(published.version) == *published {
+            return None;
+        }
+        Some(with_version(published.version.saturating_add(1)))
+    }
+
+    /// The published addresses of all nodes, this one included.
     pub fn all(&self) -> Vec<(NodeId, Addresses)> {
         self.lock().newest.iter().map(|(node, known)| (*node, known.clone())).collect()
+    }
+
+    /// What this node sends to begin an exchange: like `all`, but with its candidate.
+    pub fn all_with_candidate(&self) -> Vec<(NodeId, Addresses)> {
+        let mut all = self.lock().newest.clone();
+        all.extend(self.candidate().map(|candidate| (self.node, candidate)));
+        all.into_iter().collect()
     }
 
     /// The other nodes, with the addresses of their Raft endpoints.
@@ -95,13 +152,49 @@ impl AddressBook {
         removed
     }
 
-    /// Merges the addresses that another node knows into this book.
+    /// Merges what `caller` has sent to begin an exchange. What it says about itself may be only a
+    /// candidate. If that is news, this returns a probe, which must end with `end_probe`.
+    pub fn merge_call(&self, caller: NodeId, theirs: Vec<(NodeId, Addresses)>) -> Option<Probe> {
+        let mut theirs = BTreeMap::from_iter(theirs);
+        let claimed = theirs.remove(&caller);
+        self.merge(theirs);
+
+        let claimed = claimed?;
+        let mut known = self.lock();
+        let before = known.newest.get(&caller).cloned();
+        let is_news = before.as_ref().is_none_or(|before| claimed.version > before.version);
+        if !is_news || known.probing.contains(&caller) {
+            return None;
+        }
+        known.probing.insert(caller);
+
+        let before = before.unwrap_or_default();
+        Some(Probe {
+            node: caller,
+            raft: (claimed.raft != before.raft).then(|| claimed.raft.clone()),
+            bulk: (claimed.bulk != before.bulk).then(|| claimed.bulk.clone()),
+            claimed,
+        })
+    }
+
+    pub fn end_probe(&self, probe: Probe, has_answered: bool) {
+        if has_answered {
+            self.merge([(probe.node, probe.claimed)]);
+        }
+        self.lock().probing.remove(&probe.node);
+    }
+
+    /// Merges published addresses into this book.
     pub fn merge(&self, theirs: impl IntoIterator<Item = (NodeId, Addresses)>) {
         let mut known = self.lock();
         for (node, reported) in theirs {
             let is_new = node > known.last_enrolled && known.newest.len() < KNOWN_NODES_MAX;
             match known.newest.get_mut(&node) {
-                Some(own) if node == self.node => renumber(own, &reported),
+                // This node may have used the same version twice. Its next candidate must outnumber
+                // the addresses that others have.
+                Some(own) if node == self.node && reported.version == own.version => {
+                    *own = reported
+                }
                 Some(older) if reported.version > older.version => *older = reported,
                 Some(_) => {}
                 None if is_new => {
@@ -111,17 +204,6 @@ impl AddressBook {
                 None => {}
             }
         }
-    }
-}
-
-/// Raises the version of this node's real addresses, `own`, so that they replace older addresses
-/// everywhere. `reported` are the addresses that another node has for this node.
-fn renumber(own: &mut Addresses, reported: &Addresses) {
-    let is_current = Addresses { version: own.version, ..reported.clone() } == *own;
-    if is_current {
-        own.version = own.version.max(reported.version);
-    } else if reported.version >= own.version {
-        own.version = reported.version.saturating_add(1);
     }
 }
 
@@ -172,6 +254,50 @@ mod tests {
         book.others().into_iter().find(|(other, _)| *other == node).map(|(_, raft)| raft)
     }
 
+    /// An exchange that `caller` begins. A probe succeeds if it connects to the host `reachable`.
+    fn exchange(caller: &AddressBook, called: &AddressBook, reachable: &str) {
+        let probe = called.merge_call(caller.node, caller.all_with_candidate());
+        caller.merge(called.all());
+        if let Some(probe) = probe {
+            let has_answered = probe.claimed.raft == at(reachable, 0).raft;
+            called.end_probe(probe, has_answered);
+        }
+    }
+
+    #[test]
+    fn a_working_address_is_kept_until_the_new_one_has_answered() {
+        let nodes = [node(ONE, "old", 4), node(TWO, "two", 0)];
+        let moved = AddressBook::new(ONE, at("bridge", 0), &nodes);
+        let other = AddressBook::new(TWO, at("two", 0), &nodes);
+        for _ in 0..2 {
+            exchange(&moved, &other, "new");
+            exchange(&other, &moved, "two");
+        }
+        assert_eq!(raft_of(&other, ONE).as_deref(), Some("old:1"));
+        assert_eq!(moved.published(), at("old", 4));
+
+        moved.set_detected(at("new", 0));
+        exchange(&moved, &other, "new");
+        assert_eq!(raft_of(&other, ONE).as_deref(), Some("new:1"));
+        exchange(&moved, &other, "new");
+        assert_eq!(moved.published(), at("new", 5));
+        assert_eq!(moved.candidate(), None);
+    }
+
+    #[test]
+    fn only_changed_addresses_are_probed_and_only_once_at_a_time() {
+        let book = AddressBook::new(ONE, at("one", 0), &[node(TWO, "two", 0)]);
+        assert!(book.merge_call(TWO, vec![(TWO, at("two", 0))]).is_none());
+
+        let claim = || vec![(TWO, Addresses { bulk: "new:2".to_owned(), ..at("two", 1) })];
+        let probe = book.merge_call(TWO, claim()).expect("it is news");
+        assert_eq!((probe.raft.as_deref(), probe.bulk.as_deref()), (None, Some("new:2")));
+        assert!(book.merge_call(TWO, claim()).is_none());
+
+        book.end_probe(probe, false);
+        assert!(book.merge_call(TWO, claim()).is_some());
+    }
+
     #[test]
     fn the_newest_address_wins_whatever_the_order() {
         let reported = [at("old", 0), at("new", 2), at("older", 1)];
@@ -208,17 +334,17 @@ mod tests {
     fn a_node_that_moved_outnumbers_its_earlier_addresses() {
         let nodes = [node(ONE, "first", 4), node(TWO, "two", 0)];
         let moved = AddressBook::new(ONE, at("third", 0), &nodes);
-        assert_eq!(moved.own(), at("third", 5));
+        assert_eq!(moved.candidate(), Some(at("third", 5)));
         // Another node heard of a move that never reached the replicated list.
         let other = AddressBook::new(TWO, at("two", 0), &nodes);
         other.merge([(ONE, at("second", 5))]);
-        other.merge(moved.all());
-        moved.merge(other.all());
-        other.merge(moved.all());
+        exchange(&moved, &other, "third");
+        exchange(&moved, &other, "third");
         assert_eq!(raft_of(&other, ONE).as_deref(), Some("third:1"));
         // A node that did not move keeps its version, and so causes no write.
         let stayed = AddressBook::new(ONE, at("first", 0), &nodes);
-        assert_eq!(stayed.own(), at("first", 4));
+        assert_eq!(stayed.published(), at("first", 4));
+        assert_eq!(stayed.candidate(), None);
     }
 
     #[test]
@@ -232,8 +358,8 @@ mod tests {
         // Each exchanges its book with its neighbour only, in both directions.
         for _ in 0..books.len() {
             for pair in books.windows(2) {
-                pair[0].merge(pair[1].all());
-                pair[1].merge(pair[0].all());
+                exchange(&pair[0], &pair[1], &format!("new{}", pair[0].node));
+                exchange(&pair[1], &pair[0], &format!("new{}", pair[1].node));
             }
         }
         for (book, own) in books.iter().zip(&ids) {

@@ -33,8 +33,8 @@ pub struct MembershipWatch {
     addresses: Arc<AddressBook>,
     led_at_ms: u64,
     attempts: usize,
-    /// Whether another node has accepted this node's addresses, so that they may be replicated.
-    is_accepted: bool,
+    /// Whether the last question was a proposal of this node's addresses.
+    has_proposed: bool,
     /// Whether the last question was about addresses.
     is_exchanging: bool,
 }
@@ -46,7 +46,7 @@ impl MembershipWatch {
             addresses,
             led_at_ms: now_ms,
             attempts: 0,
-            is_accepted: false,
+            has_proposed: false,
             is_exchanging: false,
         }
     }
@@ -60,28 +60,37 @@ impl MembershipWatch {
         condition: Condition,
     ) -> Option<Question> {
         self.is_exchanging = false;
+        let has_proposed = std::mem::take(&mut self.has_proposed);
         if raft_status.leader.is_some() {
             self.led_at_ms = now_ms;
         }
-        let own = self.addresses.own();
+
+        let others = self.addresses.others();
+        let candidate = self.addresses.candidate();
+        let own = match &candidate {
+            // There is no node that could probe the candidate, or that could be misled by it.
+            Some(candidate) if others.is_empty() => candidate.clone(),
+            _ => self.addresses.published(),
+        };
+        let is_unlisted = nodes.iter().any(|node| node.id == self.node && node.addresses != own);
+        // Proposals alternate with exchanges. The leader that this node knows may be gone, and a
+        // learner hears of a new leader only after that leader has learned where the learner is.
+        if is_unlisted && raft_status.leader.is_some() && !has_proposed {
+            self.has_proposed = true;
+            let command = Command::set_node_addresses(self.node, own);
+            let request = codec::encode_request(&Request::from(command));
+            return Some(Question::Request(None, ClientRequest::Propose(request)));
+        }
+
         let is_enrolled = raft_status.role == Role::Enrolled;
-        let has_moved = nodes.iter().any(|node| node.id == self.node && node.addresses != own);
+        let has_moved = candidate.is_some() || is_unlisted;
         // The list of a frozen state is outdated, but its repair needs the current voters.
         let is_lost = now_ms.saturating_sub(self.led_at_ms) >= LEADERLESS_MS
             || condition == Condition::Frozen;
         if !(is_enrolled || has_moved || is_lost) {
             return None;
         }
-        let others = self.addresses.others();
-        // If no other node responds, a leader replicates its addresses without their consent.
-        let is_alone = raft_status.role == Role::Leader && self.attempts >= others.len();
-        if has_moved && raft_status.leader.is_some() && (self.is_accepted || is_alone) {
-            // A frozen state never shows the new addresses, so the node must also go on asking.
-            self.is_accepted &= condition != Condition::Frozen;
-            let command = Command::set_node_addresses(self.node, own);
-            let request = codec::encode_request(&Request::from(command));
-            return Some(Question::Request(None, ClientRequest::Propose(request)));
-        }
+
         let count = others.len().max(1);
         let round = self.attempts / count;
         let position = self.attempts % count;
@@ -112,18 +121,8 @@ impl MembershipWatch {
             {
                 Err(failure)
             }
-            Some(Ok(())) if self.is_exchanging => {
-                self.is_accepted = true;
-                Ok(CHECK_MS)
-            }
-            Some(Ok(())) => Ok(ANSWERED_MS),
-            Some(Err(_)) => {
-                // The leader that this node knows may be gone. A learner only hears of a new leader
-                // after that leader has learned where the learner is.
-                self.is_accepted = false;
-                Ok(CHECK_MS)
-            }
-            None => Ok(CHECK_MS),
+            Some(Ok(())) if !self.is_exchanging => Ok(ANSWERED_MS),
+            _ => Ok(CHECK_MS),
         }
     }
 }
@@ -160,20 +159,32 @@ mod tests {
         (MembershipWatch::new(OWN, Arc::new(book), 0), status, nodes)
     }
 
-    #[test]
-    fn new_addresses_are_replicated_only_after_another_node_has_accepted_them() {
-        let (mut watch, status, nodes) = moved();
-        assert!(matches!(
-            watch.next(0, &status, &nodes, Condition::Intact),
-            Some(Question::Addresses(_))
-        ));
-        assert_eq!(watch.answered(Some(Ok(()))), Ok(CHECK_MS));
-        assert!(matches!(
-            watch.next(0, &status, &nodes, Condition::Intact),
-            Some(Question::Request(None, _))
-        ));
-        assert_eq!(watch.answered(Some(Ok(()))), Ok(ANSWERED_MS));
+    /// Tells the node that another node has reached it at its new addresses.
+    fn confirm(watch: &MembershipWatch) {
+        watch.addresses.merge(watch.addresses.all_with_candidate());
+    }
 
+    #[test]
+    fn new_addresses_are_replicated_only_after_another_node_has_reached_them() {
+        for role in [Role::Learner, Role::Leader] {
+            let (mut watch, status, nodes) = moved();
+            let status = RaftStatus { role, ..status };
+            let silence = Err(Failure::new(Code::Unavailable, "no route"));
+            for answer in [silence.clone(), silence, Ok(()), Ok(())] {
+                let question = watch.next(0, &status, &nodes, Condition::Intact);
+                assert!(matches!(question, Some(Question::Addresses(_))), "{question:?}");
+                assert_eq!(watch.answered(Some(answer)), Ok(CHECK_MS));
+            }
+
+            confirm(&watch);
+            let question = watch.next(0, &status, &nodes, Condition::Intact);
+            assert!(matches!(question, Some(Question::Request(None, _))), "{question:?}");
+            assert_eq!(watch.answered(Some(Ok(()))), Ok(ANSWERED_MS));
+        }
+    }
+
+    #[test]
+    fn a_node_whose_addresses_are_refused_stops() {
         let (mut watch, status, nodes) = moved();
         watch.next(0, &status, &nodes, Condition::Intact);
         let refused = Failure::new(Code::MembershipRefused, "a loopback address");
@@ -181,21 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_learners_are_dead_replicates_its_addresses() {
-        let (mut watch, mut status, nodes) = moved();
-        status.role = Role::Leader;
-        status.leader = Some(OWN);
-        for _ in 0..2 {
-            assert!(matches!(
-                watch.next(0, &status, &nodes, Condition::Intact),
-                Some(Question::Addresses(_))
-            ));
-            watch.answered(Some(Err(Failure::new(Code::Unavailable, "dead")))).expect("it goes on");
-        }
-        assert!(matches!(
-            watch.next(0, &status, &nodes, Condition::Intact),
-            Some(Question::Request(None, _))
-        ));
+    fn the_only_node_of_a_cluster_replicates_its_addresses_at_once() {
+        let (_, status, nodes) = moved();
+        let status = RaftStatus { role: Role::Leader, leader: Some(OWN), ..status };
+        let book = AddressBook::new(OWN, at("new"), &nodes[..1]);
+        let mut watch = MembershipWatch::new(OWN, Arc::new(book), 0);
+        let question = watch.next(0, &status, &nodes[..1], Condition::Intact);
+        assert!(matches!(question, Some(Question::Request(None, _))), "{question:?}");
     }
 
     #[test]
@@ -215,6 +218,7 @@ mod tests {
     #[test]
     fn a_learner_tells_every_node_where_it_is_while_the_leader_it_knows_is_gone() {
         let (mut watch, status, nodes) = moved();
+        confirm(&watch);
         let mut receivers = Vec::new();
         for _ in 0..8 {
             let answer = match watch.next(0, &status, &nodes, Condition::Intact) {

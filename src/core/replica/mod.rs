@@ -33,7 +33,7 @@ mod transfer_choice;
 
 use thiserror::Error;
 
-pub use address_book::{AddressBook, refuse_loopback};
+pub use address_book::{AddressBook, Probe, refuse_loopback};
 pub use applier::{Applier, ApplierOptions, ApplyJob, ApplyOutput};
 pub use channels::{ChannelSample, ConnectionSample, Dialled, PeerChannels, Traffic};
 pub use commit_clock::CommitClock;

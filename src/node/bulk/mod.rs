@@ -27,7 +27,7 @@ use ratoon_core::types::NodeId;
 
 use content::Peer;
 pub use error::TransportError;
-use pool::Pool;
+use pool::{Patience, Pool};
 use ratoon_net::Endpoint;
 use ratoon_snapshot::Limiter;
 pub use serve::Holder;
@@ -88,6 +88,11 @@ impl Transport {
     pub fn sample(&self, node: NodeId, address: String) -> ChannelSample {
         let dialled = self.pool.dialled(node, &address);
         ChannelSample { address, dialled, connections: self.endpoint.sample(node) }
+    }
+
+    /// Succeeds if `node` answers at `address`.
+    pub async fn reach(&self, node: NodeId, address: &str) -> Result<(), TransportError> {
+        self.pool.connect(node, address, Patience::Handshake).await.map(drop)
     }
 
     /// Limits what this node sends, and what it receives, in bytes per second; 0 removes the limits.

@@ -84,8 +84,7 @@ settings! {
         http: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 7403));
     }
 
-    /// Addresses at which others reach the node, `host:port` each. An empty one is detected at each
-    /// start.
+    /// Addresses at which others reach the node, `host:port` each. An empty one is detected.
     advertise: Advertise {
         /// host:port at which other nodes reach listen.raft.
         raft: String = String::new();

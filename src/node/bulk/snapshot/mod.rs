@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use ratoon_core::codec::bulk::BulkFile;
+use ratoon_core::replica::Dialled;
 use ratoon_core::types::NodeId;
 use ratoon_snapshot::SnapshotSource;
 use ratoon_snapshot::proto::ByteRange;
@@ -22,8 +23,14 @@ use super::pool::Patience;
 #[async_trait]
 impl Connector for Transport {
     async fn connect(&self, _: u64, source: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
-        let SnapshotSource { node, address } = source;
-        let node = NodeId(*node);
+        let node = NodeId(source.node);
+        // An offer has the address that its source has detected, which no node may have reached yet.
+        // It is needed if the source has moved while this node was away.
+        let published = self.others().remove(&node);
+        let working =
+            published.filter(|address| matches!(self.pool.dialled(node, address), Dialled::Up));
+        let address = working.as_ref().unwrap_or(&source.address);
+
         match self.pool.connect(node, address, Patience::Handshake).await {
             Ok(connection) => Ok(Arc::new(Pooled { connection, peer: self.peer(node) })),
             Err(error) => Err(io::Error::other(format!("UDP {address}: {error}"))),
