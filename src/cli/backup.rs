@@ -35,8 +35,11 @@ Examples:
 pub enum Verb {
     /// Generate a backup key and write it to a file. No backup can be restored without its key.
     Key {
-        /// The file to create; it must not exist.
+        /// The file to create. An existing file is never overwritten.
         file: PathBuf,
+        /// Succeed if the file contains a key already.
+        #[arg(long)]
+        if_not_exists: bool,
     },
     /// Back up the cluster now, and wait until the backup completes.
     #[command(after_help = CREATE_EXAMPLES)]
@@ -130,7 +133,12 @@ pub fn read_key(file: &Path) -> Result<Bytes, CliError> {
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     match verb {
-        Verb::Key { file } => {
+        Verb::Key { file, if_not_exists: true } if file.exists() => {
+            read_key(&file)?;
+            let shown = file.display().to_string();
+            context.output.result(json!({"key_file": shown}), &format!("{shown} exists already"))
+        }
+        Verb::Key { file, .. } => {
             let created =
                 std::fs::File::options().write(true).create_new(true).mode(0o600).open(&file);
             let written = created.and_then(|mut it| {

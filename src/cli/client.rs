@@ -45,6 +45,9 @@ pub enum Verb {
         /// A permission to grant; may be repeated.
         #[arg(long = "grant", value_name = "GRANT")]
         grants: Vec<String>,
+        /// Succeed if the client exists and has these grants. It keeps its key, so no profile is written.
+        #[arg(long)]
+        if_not_exists: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -108,11 +111,24 @@ pub struct Output {
     output: Option<PathBuf>,
 }
 
+impl Output {
+    fn is_printed(&self) -> bool {
+        self.output.as_deref() == Some(Path::new("-"))
+    }
+}
+
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let client = context.default_client()?;
     match verb {
-        Verb::Create { name, grants, output } => {
+        Verb::Create { name, grants, if_not_exists, output } => {
             let grants = Grants::parse(&grants)?;
+            if if_not_exists {
+                let clients = client.list_clients().await?;
+                if let Some(found) = clients.iter().find(|found| found.name == name.as_str()) {
+                    return keep_existing(context, found, &grants, &output);
+                }
+            }
+
             let new = NewProfile::stage(context, &client, &name, output, false).await?;
             let created = client.create_client(&name, &grants, &new.request).await;
             let is_printed = new.is_printed;
@@ -188,6 +204,38 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     }
 }
 
+/// `client create --if-not-exists` for a client that exists.
+fn keep_existing(
+    context: &Context,
+    found: &v1::Client,
+    grants: &Grants,
+    output: &Output,
+) -> Result<(), CliError> {
+    let name = &found.name;
+    if found.grants != grants.to_texts() {
+        let message = format!("the client {name} exists, with other grants");
+        return Err(CliError::refused(
+            "already_exists",
+            message,
+            "`ratoon client set` changes them",
+        ));
+    }
+    // Whoever reads the output would take any text for the profile.
+    if output.is_printed() {
+        let message = format!("the client {name} exists, and its key cannot be printed again");
+        return Err(CliError::refused(
+            "already_exists",
+            message,
+            "`ratoon client renew` replaces it",
+        ));
+    }
+
+    let document = json!({"client": name, "grants": found.grants, "profile_path": null});
+    context
+        .output
+        .result(document, &format!("client {name} exists already; no profile was written"))
+}
+
 fn update(name: &Name) -> v1::UpdateClientRequest {
     v1::UpdateClientRequest { name: name.to_string(), ..Default::default() }
 }
@@ -250,7 +298,7 @@ impl NewProfile {
         context: &Context,
         client: &Client,
         name: &Name,
-        Output { output }: Output,
+        output: Output,
         replaces: bool,
     ) -> Result<NewProfile, CliError> {
         let directory = context.config_directory()?;
@@ -259,10 +307,10 @@ impl NewProfile {
             CliError::usage("the profile has no certificate of a client", "use another --profile")
         })?;
         let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
-        let is_printed = output.as_deref() == Some(Path::new("-"));
+        let is_printed = output.is_printed();
         let loaded_from = profile.file.take();
         let replaced = if own == subject { loaded_from } else { None };
-        let path = match output.or(replaced) {
+        let path = match output.output.or(replaced) {
             Some(_) if is_printed => Profile::path_in(&directory, name.as_str())?
                 .with_extension(format!("unprinted-{:08x}", rand::random::<u32>())),
             Some(path) => path,

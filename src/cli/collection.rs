@@ -76,7 +76,7 @@ pub struct CreateArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
     target: Address,
-    /// Succeed if the collection exists, and leave it as it is.
+    /// Succeed if the collection exists and has the given settings.
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
@@ -268,8 +268,10 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
         Err(failure) if if_not_exists && failure.code == Code::AlreadyExists => {
             let found = client.describe_collection(name).await?.collection.unwrap_or_default();
             if !settings.are_met_by(&found.settings.clone().unwrap_or_default()) {
-                context.output.note(&format!(
-                    "{name} has other settings; `ratoon collection set` changes them"
+                return Err(CliError::refused(
+                    "already_exists",
+                    format!("the collection {name} exists, with other settings"),
+                    "`ratoon collection set` changes them",
                 ));
             }
             (found, format!("collection {name} exists already"))

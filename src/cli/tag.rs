@@ -8,7 +8,8 @@ use super::context::Context;
 use super::failure::CliError;
 use super::log::NoteFlags;
 use super::{describe, text};
-use ratoon_api::types::Name;
+use ratoon_api::types::{Name, Note, Scope};
+use ratoon_client::Client;
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
@@ -54,7 +55,9 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     match verb {
         Verb::Create { target: Location { profile, what, revision }, tag, note } => {
             let client = context.client_of(profile.as_deref())?;
-            let made = client.create_tag_with(what.scope(), &tag, &revision, note.note()?).await?;
+            let note = note.note()?;
+            let made = client.create_tag_with(what.scope(), &tag, &revision, note.clone()).await?;
+            require_note(&client, what.scope(), &tag, &note).await?;
             let shown =
                 format!("tagged {what}@{tag}: {}", describe::revision(made.index, made.unix_ms));
             output.result(json!(made), &shown)
@@ -79,4 +82,26 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             output.result(document, &format!("dropped tag {what}@{tag}"))
         }
     }
+}
+
+/// Fails if the tag lacks the message or the author of `note`. Creating a tag that exists at the same
+/// revision succeeds, but changes neither.
+async fn require_note(
+    client: &Client,
+    scope: Scope,
+    tag: &Name,
+    note: &Note,
+) -> Result<(), CliError> {
+    if note.message.is_empty() && note.author.is_empty() {
+        return Ok(());
+    }
+    let tags = client.list_tags(scope).await?;
+    let Some(found) = tags.iter().find(|found| found.name == tag.as_str()) else { return Ok(()) };
+
+    let differs = |given: &str, stored: &str| !given.is_empty() && given != stored;
+    if differs(&note.message, &found.message) || differs(&note.author, &found.author) {
+        let message = format!("the tag {tag} exists, with another message or author");
+        return Err(CliError::refused("already_exists", message, "drop it first, to replace it"));
+    }
+    Ok(())
 }

@@ -130,10 +130,6 @@ fn steps_that_are_done_already_succeed() {
     let data = cluster.node(1).data.to_str().unwrap().to_owned();
     let again = cluster.ok(&["init", "--data", &data]);
     assert_eq!((&again["node"], &again["created"]), (&1.into(), &false.into()));
-    let other = cluster.run(&["init", "--data", &data, "--set", "raft.tick_ms=77"]);
-    assert_eq!(other.code, Some(0), "{other:?}");
-    let text = cluster.script(&format!("ratoon init --data {data} --set raft.tick_ms=77"));
-    assert!(text.stdout.contains("keeps its own raft.tick_ms"), "{}", text.stdout);
 
     for what in ["namespace", "collection"] {
         let name = if what == "namespace" { "lab" } else { "lab/c" };
@@ -176,10 +172,6 @@ fn who_holds_the_data_of_a_node_can_replace_a_lost_profile() {
     cluster.ok(&create);
     cluster.start(1);
     cluster.ok(&["put", "default/t", "k", "x"]);
-    // A start script repeats `init`, which also needs a profile.
-    fs::remove_file(&path).unwrap();
-    cluster.ok(&["init", "--data", &data]);
-    cluster.ok(&["get", "default/t", "k"]);
 }
 
 #[test]

@@ -262,7 +262,7 @@ fn full_stream() -> (UnixStream, OwnedFd) {
 }
 
 /// The names of all commands below `command`, like `tag create`.
-fn names(command: &clap::Command) -> Vec<String> {
+pub fn names(command: &clap::Command) -> Vec<String> {
     let below = |verb: &clap::Command| match verb.has_subcommands() {
         true => names(verb).iter().map(|name| format!("{} {name}", verb.get_name())).collect(),
         false => vec![verb.get_name().to_owned()],

@@ -3,4 +3,5 @@
 mod command_line;
 pub mod command_line_rules;
 mod names;
+mod playbooks;
 mod s3;

@@ -155,8 +155,8 @@ connect to the cluster. --profile sets the name of the profile, --config-dir (or
 directory.
 
 The command is idempotent, so a start script may repeat it. An existing node stays as it is, and
-gets a new profile only if there is none. The command fails if the profile belongs to another
-cluster.
+gets no new profile. The command fails if a flag differs from the node's settings, or if the profile
+belongs to another cluster.
 
 With --from, the new cluster has the content of a backup. Its clients need new profiles, and its
 backups need another URL. The original cluster may still run, so the new cluster does not interfere
@@ -269,8 +269,10 @@ pub struct StartArguments {
 
 const JOIN_EXAMPLES: &str = "\
 Gets the node's identity from the cluster, and writes it to the data directory together with
-ratoon.toml. A machine that has already joined remains unchanged. `ratoon start --join-file FILE`
-joins and then runs the node.
+ratoon.toml. `ratoon start --join-file FILE` joins and then runs the node.
+
+The command is idempotent: a node that has already joined stays as it is, and may be running. The
+command fails if a flag differs from the node's settings.
 
 Examples:
   ratoon join --data /var/lib/ratoon --join-file token.txt

@@ -6,11 +6,10 @@ use super::losses::{losses_json, losses_text};
 use super::lost_time::{lost_time_json, lost_time_text};
 use super::restore::{Restored, restore_cluster};
 use super::settings;
-use crate::config::FILE_NAME;
 use crate::service::{self, Succession};
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::{InitArguments, NodeFlags};
+use ratoon_cli::node_commands::InitArguments;
 
 const AFTER_NEW_CLUSTER: &str = "
 
@@ -51,17 +50,21 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
     let restored = restore_cluster(context, (&config, &options), &arguments, succession).await?;
     let made = match restored {
         Some(_) => service::adopt_profile(&config, &options)?,
-        None => service::init(&config, &options).await?,
+        None => {
+            settings::refuse_changes(&arguments.node)?;
+            service::init(&config, &options).await?
+        }
     };
     let data = config.data.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
+    let profile_path = made.has_profile.then(|| made.profile_path.display().to_string());
     let mut document = json!({
         "cluster_id": made.cluster.to_string(),
         "node": made.node.0,
         "data": data,
         "created": made.is_new,
         "profile": context.global.profile,
-        "profile_path": made.profile_path.display().to_string(),
+        "profile_path": profile_path,
         "endpoints": made.endpoints,
         "next_command": next,
     });
@@ -70,10 +73,7 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
     let mut done = match made.is_new {
         true if arguments.take_over => format!("restored cluster {cluster} with node {node}"),
         true => format!("created cluster {cluster} with node {node}"),
-        false => {
-            note_ignored_settings(context, &arguments.node)?;
-            format!("this is already node {node} of cluster {cluster}")
-        }
+        false => format!("this is already node {node} of cluster {cluster}"),
     };
     let mut steps = String::new();
     if let Some((Restored { point, losses }, lost_time)) = restored {
@@ -88,25 +88,14 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
             losses_text(&losses),
         );
     }
+    let profile = match profile_path {
+        Some(path) => format!("{} ({path})", context.global.profile),
+        None => format!("none here; if it is lost: ratoon profile create --data {}", quoted(&data)),
+    };
     let text = format!(
-        "{done}\n  data     {data}\n  profile  {} ({})\n\nstart the node:\n\n  {next}{steps}",
-        context.global.profile,
-        made.profile_path.display(),
+        "{done}\n  data     {data}\n  profile  {profile}\n\nstart the node:\n\n  {next}{steps}"
     );
     context.output.result(document, &text)
-}
-
-/// Names the flags that differ from the settings of a node that exists already.
-fn note_ignored_settings(context: &Context, node: &NodeFlags) -> Result<(), CliError> {
-    let ignored = settings::of(node)?.differences(&settings::load(&node.data, &[])?);
-    if !ignored.is_empty() {
-        context.output.note(&format!(
-            "the node keeps its own {}; to change it, edit {FILE_NAME} in the data directory or \
-             pass the flag to `ratoon start`",
-            ignored.join(", ")
-        ));
-    }
-    Ok(())
 }
 
 /// Quotes `text` for a shell.

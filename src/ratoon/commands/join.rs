@@ -58,7 +58,10 @@ pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliE
     let token = token.ok_or_else(|| {
         CliError::usage("no join token", "pass --join-file FILE; `ratoon token create` makes one")
     })?;
+    settings::refuse_changes(&arguments.node)?;
+
     let cluster = token.cluster;
+    let is_new = !config.data.join("identity").exists();
     let node = enrol(context, &config, token).await?;
     if let Some(news) = super::restore::bootstrap(context, &arguments.backup, &config).await {
         context.output.note(&news);
@@ -69,10 +72,11 @@ pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliE
         "cluster_id": cluster.to_string(),
         "node": node.0,
         "data": data,
+        "created": is_new,
         "next_command": next,
     });
-    let text =
-        format!("enrolled as node {node} of cluster {cluster}\n\nstart the node:\n\n  {next}");
+    let done = if is_new { "enrolled as" } else { "this is already" };
+    let text = format!("{done} node {node} of cluster {cluster}\n\nstart the node:\n\n  {next}");
     context.output.result(document, &text)
 }
 

@@ -20,6 +20,27 @@ pub fn load(data: &Path, flags: &[(String, String)]) -> Result<Config, CliError>
     Config::load(data, environment, flags).map_err(config_error)
 }
 
+/// Fails if the directory contains a node with other settings than the flags. A repeated `init` or
+/// `join` changes nothing, so it must not seem to have saved them.
+pub fn refuse_changes(flags: &NodeFlags) -> Result<(), CliError> {
+    if !flags.data.join("identity").exists() {
+        return Ok(());
+    }
+    let changed = of(flags)?.differences(&load(&flags.data, &[])?);
+    if changed.is_empty() {
+        return Ok(());
+    }
+
+    let data = flags.data.display();
+    Err(CliError::refused(
+        "already_exists",
+        format!("{data} contains a node with other settings: {}", changed.join(", ")),
+        format!(
+            "edit {data}/{FILE_NAME} and restart the node, or pass the flag only to `ratoon start`"
+        ),
+    ))
+}
+
 pub fn config_error(error: ConfigError) -> CliError {
     let hint = match &error {
         ConfigError::Unreadable { .. } => "check the file's owner and permissions".to_owned(),

@@ -92,6 +92,8 @@ pub struct Initialized {
     pub is_new: bool,
     /// The profile with an administrator's certificate.
     pub profile_path: PathBuf,
+    /// False if the node existed before, and its profile was moved away or lost.
+    pub has_profile: bool,
     /// The endpoints in the profile.
     pub endpoints: Vec<String>,
 }
@@ -145,7 +147,8 @@ async fn create_cluster(
     // Publish the profile last, so that no command finds a profile of a cluster that does not
     // exist.
     let profile_path = Profile::publish_in(&options.config_directory, &options.profile, cluster)?;
-    Ok(Initialized { cluster, node, is_new: true, profile_path, endpoints: profile.endpoints })
+    let endpoints = profile.endpoints;
+    Ok(Initialized { cluster, node, is_new: true, profile_path, has_profile: true, endpoints })
 }
 
 /// Locks a directory without a node, and deletes what an interrupted attempt has left.
@@ -176,31 +179,49 @@ fn endpoints(config: &Config, addresses: &Addresses) -> Vec<String> {
     endpoints
 }
 
-/// `init` of a directory that contains a node: only ensures that there is a profile.
+/// `init` of a directory that contains a node: only completes an interrupted `init`.
+///
+/// It never replaces a missing profile. Operators move the profile to another account, and a new
+/// one would add an administrator, or revoke the key of one.
 fn init_again(config: &Config, options: &InitOptions) -> Result<Initialized, Failure> {
     let identity = Identity::load(&config.data.join("identity")).map_err(of_net)?;
     let cluster = identity.cluster();
-    let node = identity.node();
     let InitOptions { profile, config_directory } = options;
-    let profile_path = match Profile::load_from(config_directory, profile) {
-        Ok(known) if known.server_name == cluster.server_name() => {
-            Profile::path_in(config_directory, profile)?
-        }
+
+    let endpoints = match Profile::load_from(config_directory, profile) {
+        Ok(known) if known.server_name == cluster.server_name() => Some(known.endpoints),
         _ if Profile::is_staged_in(config_directory, cluster) => {
             // An `init` was interrupted, or is still running: then this fails.
             let _data = open_data(config)?;
-            Profile::publish_in(config_directory, profile, cluster)?
+            Profile::publish_in(config_directory, profile, cluster)?;
+            Some(Profile::load_from(config_directory, profile)?.endpoints)
         }
-        // This fails if the profile is that of another cluster.
-        _ => create_profile(config, options)?.path,
+        _ => {
+            // The profile may be that of another cluster.
+            Profile::refuse_existing(config_directory, profile)?;
+            None
+        }
     };
-    let endpoints = Profile::load_from(config_directory, profile)?.endpoints;
-    Ok(Initialized { cluster, node, is_new: false, profile_path, endpoints })
+
+    Ok(Initialized {
+        cluster,
+        node: identity.node(),
+        is_new: false,
+        profile_path: Profile::path_in(config_directory, profile)?,
+        has_profile: endpoints.is_some(),
+        endpoints: endpoints.unwrap_or_default(),
+    })
 }
 
 /// Enrolls this machine with a join token, unless it is already enrolled; returns the node's id.
 pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure> {
-    let data = open_data(config)?;
+    let data = if config.data.join("identity").exists() {
+        // The node may be running, and hold the lock.
+        require_owner(&config.data)?;
+        Arc::new(DataDir::unlocked(&config.data))
+    } else {
+        open_data(config)?
+    };
     if data.identity().exists() {
         let identity = Identity::load(&data.identity()).map_err(of_net)?;
         if identity.cluster() != token.cluster {

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::failure::{of_net, of_node, of_storage};
 use super::others::{OldNodes, OtherTakeOvers, survey};
 use super::{
-    InitOptions, Initialized, begin_first_node, create_cluster, endpoints, init_again,
-    save_settings, storage_options, unix_ms,
+    InitOptions, Initialized, begin_first_node, create_cluster, create_profile, endpoints,
+    init_again, save_settings, storage_options, unix_ms,
 };
 use crate::config::Config;
 use ratoon_client::Profile;
@@ -165,6 +165,10 @@ fn refuse_foreign_profile(options: &InitOptions, cluster: ClusterId) -> Result<(
 /// Makes the profile reach the new node in `config.data`, which may have a new address. If there is no
 /// profile, it creates one.
 pub fn adopt_profile(config: &Config, options: &InitOptions) -> Result<Initialized, Failure> {
+    if !init_again(config, options)?.has_profile {
+        create_profile(config, options)?;
+    }
+
     let mut made = init_again(config, options)?;
     let own = endpoints(config, &advertised(config.addresses(), &[], None));
     made.endpoints.retain(|endpoint| !own.contains(endpoint));
