@@ -84,6 +84,8 @@ pub(super) struct Published {
     pub silent_members: Vec<NodeId>,
     /// See `Core::sync_ms`.
     pub sync_ms: Option<u64>,
+    /// See `Core::clock_ahead_ms`.
+    pub clock_ahead_ms: i64,
 }
 
 impl Published {
@@ -103,6 +105,7 @@ impl Published {
             matched: core.matched_indexes(),
             silent_members: core.silent_members(),
             sync_ms: core.sync_ms(),
+            clock_ahead_ms: core.clock_ahead_ms(),
         }
     }
 }

@@ -588,8 +588,7 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     }
     shared.jobs.note_applied(&output);
     let is_install = matches!(output.report, Input::Installed(_));
-    let caught_up_ms = shared.published.borrow().caught_up_ms;
-    shared.commit_clock.note(&output.report, shared.clock.now(), caught_up_ms);
+    shared.commit_clock.note(&output.report, shared.clock.now());
     shared.inbox.report(output.report);
     if !is_install {
         return;

@@ -75,7 +75,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         spare_disk_bytes: published.spare_disk_bytes,
         data_age_ms: data_age_ms(shared),
         clock_unconfirmed_ms: clock_unconfirmed_ms(shared),
-        clock_ahead_ms: clock_ahead_ms(shared),
+        clock_ahead_ms: published.clock_ahead_ms,
         ca_rotations: shared.keyring.borrow().rotations,
         integrity: Some(v1::Integrity {
             suspect_packs: shared.jobs.suspect_packs.lock().len() as u64,
@@ -127,15 +127,6 @@ fn pack_bytes(shared: &Shared) -> u64 {
     let Some((_, db)) = shared.live.current() else { return 0 };
     // The status shows the corruption if the state cannot be read.
     files::storage(&*db.view()).map_or(0, |storage| storage.bytes)
-}
-
-fn clock_ahead_ms(shared: &Shared) -> i64 {
-    let now = shared.clock.now();
-    match shared.live.current() {
-        Some(_) => shared.commit_clock.machine_ahead_ms(now),
-        // A joining node does not know the clock of the cluster yet.
-        None => 0,
-    }
 }
 
 fn clock_unconfirmed_ms(shared: &Shared) -> u64 {

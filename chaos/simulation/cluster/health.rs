@@ -94,7 +94,7 @@ impl Cluster {
             spare_disk_bytes: core.spare_disk_bytes(),
             sync_ms: core.sync_ms(),
             data_age_ms: last_unix_ms.map(|unix_ms| data_age_ms(core.caught_up_ms(), unix_ms, now)),
-            clock_ahead_ms: process.commit_clock.machine_ahead_ms(now),
+            clock_ahead_ms: core.clock_ahead_ms(),
             clock_unconfirmed_ms: view
                 .as_deref()
                 .and_then(|view| read::clock_unconfirmed_ms(view).ok())

@@ -190,7 +190,7 @@ impl Cluster {
         }
         let now = self.machine(node).now(self.now_us);
         let process = self.machine_mut(node).alive();
-        process.commit_clock.note(&output.report, now, process.core.caught_up_ms());
+        process.commit_clock.note(&output.report, now);
         process.jobs.iter().for_each(|jobs| jobs.note_applied(&output));
         self.report(node, output.report);
         Ok(())

@@ -196,6 +196,7 @@ fn envelopes() {
             mark: None,
             sync_ms: None,
             needed_after: None,
+            clock_ahead_ms: 0,
         })
         .to_vec()
     };

@@ -234,10 +234,8 @@ impl Node<'_> {
     }
 
     fn clock(&mut self) {
-        let NodeStatus { clock_ahead_ms, clock_unconfirmed_ms, data_age_ms, .. } = *self.status;
-        // After a start, a node knows the time of the cluster only from its last entry.
-        let knows_time = data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX);
-        if knows_time && clock_ahead_ms.unsigned_abs() > CLOCK_DIFFERENCE_MS_MAX {
+        let NodeStatus { clock_ahead_ms, clock_unconfirmed_ms, .. } = *self.status;
+        if clock_ahead_ms.unsigned_abs() > CLOCK_DIFFERENCE_MS_MAX {
             let side = if clock_ahead_ms > 0 { "ahead of" } else { "behind" };
             self.add(
                 Code::ClockWrong,
@@ -387,11 +385,6 @@ mod tests {
     #[test]
     fn a_site_that_was_off_for_a_night_gets_no_warning_about_its_clock() {
         let night_ms = DAY_MS / 2;
-        let starting = codes(|status| {
-            status.data_age_ms = Some(night_ms);
-            status.clock_ahead_ms = night_ms.cast_signed();
-        });
-        assert_eq!(starting, [Code::DataOld]);
         assert_eq!(
             codes(|status| status.clock_unconfirmed_ms = night_ms),
             [Code::ClockUnconfirmed]

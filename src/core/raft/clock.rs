@@ -4,7 +4,12 @@
 //! monotonic clock. The wall-clock time of the state thus keeps running, whatever happens to the
 //! clocks of the machines. The leader compares it with those clocks: it follows a small difference,
 //! and commits a step for a larger difference.
+//!
+//! Whether the clock of a machine is wrong is judged by the clocks of the voters, never by an entry:
+//! an entry can be of any age when it is applied. The leader hears all those clocks, and its
+//! heartbeats, which overtake appends, pass the result on.
 
+use super::PeerReport;
 use super::context::Leadership;
 use super::core::Core;
 use crate::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN, TIME_STEP_MS_MAX};
@@ -22,6 +27,8 @@ pub(super) struct StateClock {
     /// How far the wall-clock time has jumped forward without a confirmation, as of the newest
     /// applied entry; `None` before the first entry.
     unconfirmed_ms: Option<u64>,
+    /// See `Core::clock_ahead_ms`.
+    machine_ahead_ms: i64,
 }
 
 impl StateClock {
@@ -32,6 +39,7 @@ impl StateClock {
             offset_ms: 0,
             started_after,
             unconfirmed_ms: None,
+            machine_ahead_ms: 0,
         };
         clock.set(now, applied.monotonic_ms);
         clock
@@ -51,6 +59,11 @@ impl StateClock {
             true => now_ms.max(self.newest_ms),
             false => self.newest_ms,
         }
+    }
+
+    /// The wall-clock time of an entry proposed now.
+    fn unix_ms(&self, now: Now) -> u64 {
+        self.applied.after(self.now_ms(now).saturating_sub(self.applied.monotonic_ms)).unix_ms
     }
 
     /// Returns the timestamp for a new entry.
@@ -80,9 +93,31 @@ impl StateClock {
         }
         before_ms.is_some_and(|before_ms| before_ms < unconfirmed_ms)
     }
+
+    /// Compares this machine's clock with the time in a heartbeat of the leader.
+    pub fn note_heartbeat(&mut self, now: Now, report: &PeerReport) {
+        let ahead_of_leader_ms = now.unix_ms.wrapping_sub(report.sent_unix_ms).cast_signed();
+        self.machine_ahead_ms = ahead_of_leader_ms.saturating_add(report.clock_ahead_ms);
+    }
 }
 
 impl Core {
+    /// How far this machine's clock is ahead of the clocks of most voters; negative: behind. It is
+    /// 0 while no leader is reachable.
+    pub fn clock_ahead_ms(&self) -> i64 {
+        if self.membership.is_led() { self.cx.clock.machine_ahead_ms } else { 0 }
+    }
+
+    /// Compares this machine's clock with those of the voters, while this node leads.
+    pub(super) fn compare_clocks(&mut self) {
+        let cx = &mut self.cx;
+        if cx.leads()
+            && let Some(agreed_ms) = self.membership.time_of_day(cx, cx.clock.unix_ms(cx.now))
+        {
+            cx.clock.machine_ahead_ms = cx.now.unix_ms.wrapping_sub(agreed_ms).cast_signed();
+        }
+    }
+
     /// Keeps the wall-clock time of the state correct while this node leads.
     pub(super) fn keep_time(&mut self) {
         let cx = &mut self.cx;
@@ -93,11 +128,10 @@ impl Core {
         // All nodes were down, and the log contains nothing since.
         let has_time = term.has_time;
         let were_all_off = !has_time && term.first_index == cx.clock.started_after + 1;
-        let applied = cx.clock.applied;
         let entry_ms = cx.clock.now_ms(cx.now);
-        let shown = applied.after(entry_ms.saturating_sub(applied.monotonic_ms));
-        let unix_ms = self.membership.time_of_day(cx, shown.unix_ms);
-        let by_ms = unix_ms.wrapping_sub(shown.unix_ms).cast_signed();
+        let shown_ms = cx.clock.unix_ms(cx.now);
+        let unix_ms = self.membership.time_of_day(cx, shown_ms).unwrap_or(shown_ms);
+        let by_ms = unix_ms.wrapping_sub(shown_ms).cast_signed();
         let proposed = if by_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX {
             // A short step after a restart of all nodes needs no confirmation.
             let is_confirmed = were_all_off && by_ms < CLOCK_STEP_MS_MIN.cast_signed();

@@ -394,6 +394,7 @@ impl Core {
         if !is_campaign_next || self.may_campaign() {
             self.cx.raw.tick();
         }
+        self.compare_clocks();
         let cx = &mut self.cx;
         let is_hanging = self.writes.is_hanging(cx)
             || (cx.condition == Condition::Frozen && cx.raw.raft.lead_transferee.is_none())
@@ -552,6 +553,7 @@ impl Core {
         }
         if kind == MessageType::MsgHeartbeat && self.cx.leader() == Some(from) {
             self.catch_up.note_leader_message(report.needed_after);
+            self.cx.clock.note_heartbeat(self.cx.now, &report);
         }
         Ok(())
     }

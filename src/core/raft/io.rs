@@ -215,6 +215,8 @@ impl Condition {
 pub struct PeerReport {
     /// When the message was sent, by the clock of the sender.
     pub sent_unix_ms: u64,
+    /// See `Core::clock_ahead_ms`.
+    pub clock_ahead_ms: i64,
     /// See `Input::DiskSpace`.
     pub spare_disk_bytes: u64,
     /// How long writes to the sender's log have recently taken; `None` if that is unknown.
@@ -299,6 +301,7 @@ pub enum Output {
         spare_disk_bytes: u64,
         sync_ms: Option<u64>,
         needed_after: Option<Index>,
+        clock_ahead_ms: i64,
     },
     /// Send the leader `Input::PullProgress`. May be lost.
     SendProgress { to: NodeId, id: SnapshotId, index: Index, source: NodeId, wants_new_offer: bool },

@@ -259,8 +259,9 @@ impl Membership {
     }
 
     /// The wall-clock time by the clocks of this node and of the members that it hears from. If
-    /// these clocks disagree, the result is the time nearest to `expected_unix_ms`.
-    pub fn time_of_day(&self, cx: &Context, expected_unix_ms: u64) -> u64 {
+    /// these clocks disagree, the result is the time nearest to `expected_unix_ms`. `None` without
+    /// the clocks of a quorum.
+    pub fn time_of_day(&self, cx: &Context, expected_unix_ms: u64) -> Option<u64> {
         let others = self.contacts.iter().filter(|(node, _)| self.is_reachable(cx, **node));
         let others = others.map(|(node, contact)| {
             let unix_ms = cx.now.monotonic_ms.wrapping_add_signed(contact.clock_offset_ms);
@@ -271,7 +272,7 @@ impl Membership {
         if 2 * by_voters().count() <= self.conf_state.voters.len() {
             // This node will soon no longer lead. Until then, its clock may be the clock that is
             // wrong.
-            return expected_unix_ms;
+            return None;
         }
         let is_agreed = |unix_ms: &u64| {
             let agree = clocks.iter().filter(|(_, it)| it.abs_diff(*unix_ms) <= CLOCK_SKEW_MS_MAX);
@@ -279,7 +280,7 @@ impl Membership {
             agree.count() >= 2 && 2 * voters > self.conf_state.voters.len()
         };
         let nearest = || by_voters().min_by_key(|unix_ms| unix_ms.abs_diff(expected_unix_ms));
-        by_voters().find(is_agreed).or_else(nearest).unwrap_or(expected_unix_ms)
+        by_voters().find(is_agreed).or_else(nearest)
     }
 
     /// Proposes a change and returns its index; None if there is nothing to change.
@@ -512,6 +513,11 @@ impl Membership {
         if is_led {
             self.led_at = self.ticks;
         }
+    }
+
+    /// Whether a leader was reachable at the last tick.
+    pub fn is_led(&self) -> bool {
+        self.led_at == self.ticks
     }
 
     /// Adopts the membership of an installed snapshot. It also restarts the count of time without a

@@ -75,11 +75,16 @@ impl Core {
             }
             let urgent = !matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot);
             let bytes = encode_message(&message);
-            let spare_disk_bytes = self.disk.spare_bytes;
-            let sync_ms = self.sync_ms();
-            let needed_after = self.catch_up.announcement(&self.cx);
-            let output =
-                Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms, needed_after };
+            let output = Output::Send {
+                to,
+                urgent,
+                bytes,
+                offers,
+                spare_disk_bytes: self.disk.spare_bytes,
+                sync_ms: self.sync_ms(),
+                needed_after: self.catch_up.announcement(&self.cx),
+                clock_ahead_ms: self.clock_ahead_ms(),
+            };
             self.cx.outputs.push_back(output);
         }
     }

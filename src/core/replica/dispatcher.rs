@@ -83,14 +83,25 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             mark: None,
             sync_ms: None,
             needed_after: None,
+            clock_ahead_ms: 0,
         };
         match output {
-            Output::Send { to, urgent, bytes, offers, spare_disk_bytes, sync_ms, needed_after } => {
+            Output::Send {
+                to,
+                urgent,
+                bytes,
+                offers,
+                spare_disk_bytes,
+                sync_ms,
+                needed_after,
+                clock_ahead_ms,
+            } => {
                 let mark = self.snapshots.live.health.mark();
                 let frame = Envelope {
                     spare_disk_bytes,
                     sync_ms,
                     needed_after,
+                    clock_ahead_ms,
                     mark,
                     ..frame(envelope::Body::Raft(bytes))
                 };

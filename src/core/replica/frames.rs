@@ -30,12 +30,17 @@ pub(super) fn progress(
 /// Compares the chains, and converts a frame for the Raft core. Returns `None` if this release does
 /// not know the frame.
 pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<Input>, DecodeError> {
-    let Envelope { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, mark, .. } = frame;
-    let is_intact = mark.inspect(|mark| health.note_peer(from, *mark)).is_some();
+    let is_intact = frame.mark.inspect(|mark| health.note_peer(from, *mark)).is_some();
     Ok(match frame.body {
         Some(envelope::Body::Raft(bytes)) => {
-            let report =
-                PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, needed_after, is_intact };
+            let report = PeerReport {
+                sent_unix_ms: frame.sent_unix_ms,
+                clock_ahead_ms: frame.clock_ahead_ms,
+                spare_disk_bytes: frame.spare_disk_bytes,
+                sync_ms: frame.sync_ms,
+                needed_after: frame.needed_after,
+                is_intact,
+            };
             let embedded = frame
                 .embedded
                 .map(|all| EmbeddedSnapshot { manifest: all.manifest, parts: all.parts });

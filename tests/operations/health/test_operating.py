@@ -1,12 +1,13 @@
 """What an operator sees of a healthy cluster, of a slow disk, of the sites, and of lists and counts."""
 
+import contextlib
 import fcntl
 import os
 import re
 import time
 
 from nodes import COLLECTION, DEADLINE_SECONDS, Cluster, wait_for
-from places import begins, console_data
+from places import begins, console_data, ends
 
 MEASURED_SECONDS = 4
 LONGEST_GRACE_SECONDS = 30
@@ -39,6 +40,22 @@ def test_a_node_that_returns_to_an_idle_cluster_has_no_wrong_clock(lab):
     node.start()
     time.sleep(LONGEST_GRACE_SECONDS)
     assert "clock_wrong" not in node.log.read_text()
+
+
+def test_an_entry_that_waits_long_for_its_commit_is_no_wrong_clock(lab):
+    # The leader must not step down.
+    cluster = lab.cluster(2, settings={"raft.election_ticks": 6_000})
+    [follower] = cluster.followers()
+    follower.faults.set(sync_ms=3_600_000)
+    with contextlib.suppress(AssertionError):
+        cluster.try_put("key")
+    begins(cluster, "commits_stalled")
+    # The entry becomes older than the tolerated clock skew, and stays the last one.
+    time.sleep(3)
+    follower.faults.set(sync_ms=0)
+    ends(cluster, "commits_stalled")
+    time.sleep(15)
+    assert not any("clock_wrong" in node.log.read_text() for node in cluster.nodes)
 
 
 def test_a_node_ends_although_nobody_reads_its_log(lab):

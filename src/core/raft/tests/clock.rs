@@ -1,9 +1,11 @@
 //! The clock of the replicated state while a node leads: it follows the clocks of the machines, and
 //! a clock that is wrong expires nothing.
 
-use super::{ELECTION_TICKS, START, TICK_MS, Tester, boot, start};
+use raft::eraftpb::MessageType;
+
+use super::{ELECTION_TICKS, START, TICK_MS, Tester, boot, message, start};
 use crate::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN, TIME_STEP_MS_MAX};
-use crate::raft::Boot;
+use crate::raft::{Boot, Input, Output};
 use crate::storage::LogStorage as _;
 use crate::types::{ConfState, Role};
 
@@ -37,6 +39,15 @@ impl Tester {
         self.write(10);
         let difference = self.clock.time.unix_ms.wrapping_sub(self.now.unix_ms).cast_signed();
         assert!(difference.abs_diff(ahead_ms) <= TICK_MS, "{difference} ms, not {ahead_ms}");
+    }
+
+    /// Delivers a heartbeat of node 1, which says that its own clock is `leader_ahead_ms` ahead.
+    fn hear_leader(&mut self, leader_ahead_ms: i64) {
+        let mut input = self.message_input(&message(MessageType::MsgHeartbeat, 1, 2, 2));
+        if let Input::Message { report, .. } = &mut input {
+            report.clock_ahead_ms = leader_ahead_ms;
+        }
+        self.input(input);
     }
 
     fn unconfirmed_ms(&self) -> u64 {
@@ -166,4 +177,60 @@ fn an_idle_leader_commits_the_time() {
     let before = node.core.applied_index();
     node.ticks((3 * TIME_STEP_MS_MAX / TICK_MS) as usize + 10);
     assert_eq!(node.core.applied_index(), before + 3);
+}
+
+#[test]
+fn a_backlog_is_no_wrong_clock_on_the_leader_and_does_not_hide_one() {
+    let mut leader = Tester::leader();
+    let committed = leader.core.commit_index();
+
+    // The followers answer heartbeats, but the entry takes a minute to reach them.
+    let peers = std::mem::take(&mut leader.peers);
+    leader.write(10);
+    for _ in 0..60_000 / TICK_MS {
+        leader.ticks(1);
+        for peer in [2, 3] {
+            leader.deliver(message(MessageType::MsgHeartbeatResponse, peer, 1, leader.term()));
+        }
+    }
+    assert_eq!(leader.core.commit_index(), committed);
+    assert_eq!(leader.core.clock_ahead_ms(), 0);
+
+    // Only the clock of the leader jumps.
+    leader.set_clock(HOUR_MS);
+    assert_eq!(leader.core.clock_ahead_ms(), HOUR_MS);
+    leader.set_clock(-HOUR_MS);
+
+    leader.peers = peers;
+    leader.ticks(3 * ELECTION_TICKS);
+    assert!(leader.core.applied_index() > committed);
+    assert_eq!(leader.core.clock_ahead_ms(), 0, "the entry was a minute old when it was applied");
+}
+
+#[test]
+fn a_leader_tells_how_wrong_its_own_clock_is() {
+    let mut leader = Tester::leader();
+    leader.ahead_ms = -HOUR_MS;
+    leader.set_clock(HOUR_MS);
+
+    // The messages to peers that do not respond are kept.
+    leader.peers.clear();
+    leader.ticks(ELECTION_TICKS / 2);
+    let tells = |output: &Output| matches!(output, Output::Send { clock_ahead_ms: HOUR_MS, .. });
+    assert!(leader.take(tells) > 0);
+}
+
+#[test]
+fn a_follower_judges_its_clock_by_heartbeats_however_old_its_last_entry_is() {
+    let mut follower = Tester::follower(2);
+    follower.now.monotonic_ms += HOUR_MS as u64;
+    follower.now.unix_ms += HOUR_MS as u64;
+    follower.hear_leader(0);
+    assert_eq!(follower.core.clock_ahead_ms(), 0);
+
+    follower.ahead_ms = -HOUR_MS;
+    follower.hear_leader(0);
+    assert_eq!(follower.core.clock_ahead_ms(), HOUR_MS);
+    follower.hear_leader(-HOUR_MS);
+    assert_eq!(follower.core.clock_ahead_ms(), 0, "it is the clock of the leader that is wrong");
 }

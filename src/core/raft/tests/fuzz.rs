@@ -172,6 +172,7 @@ fn conversations_with_a_node() {
             let from = decode_message(&bytes).map_or(1, |message| message.from);
             let report = PeerReport {
                 sent_unix_ms: from,
+                clock_ahead_ms: from.cast_signed(),
                 spare_disk_bytes: from,
                 sync_ms: Some(from),
                 needed_after: Some(from),

@@ -323,6 +323,7 @@ impl Tester {
         let sent_unix_ms = self.now.unix_ms.saturating_add_signed(self.ahead_ms);
         let report = PeerReport {
             sent_unix_ms,
+            clock_ahead_ms: 0,
             spare_disk_bytes: self.peer_disk_bytes,
             sync_ms: None,
             needed_after: self.needed_after,
