@@ -47,6 +47,24 @@ pub(super) fn findings(
     Ok(found)
 }
 
+/// Whether an earlier finding may still be true, although `findings` no longer has it.
+pub(super) fn is_undecided(
+    view: &dyn View,
+    observation: &Observation<'_>,
+    earlier: &Finding,
+) -> Result<bool, StateError> {
+    Ok(match earlier.code {
+        // Only the leader reports it.
+        Code::ScrubOverdue => {
+            let created_unix_ms = read::created_unix_ms(view)?;
+            overdue_scrub_ms(&scrub::status(view)?, created_unix_ms, observation).is_some()
+        }
+        // Packs without an intact copy are not reported as missing.
+        Code::PacksMissing => files::storage(view)?.lacking(NodeId(observation.status.id)) > 0,
+        _ => false,
+    })
+}
+
 /// Reports the nodes that have enrolled but never connected. Raft knows nothing of these nodes, so
 /// no rule about voters sees them.
 fn outsiders(view: &dyn View) -> Result<Vec<Finding>, StateError> {
@@ -101,6 +119,21 @@ fn scrubs(
     if !status.alarm.is_empty() {
         found.push(Finding::new(Code::ReplicasDisputed, "", status.alarm.clone()));
     }
+    // Only the setting of the leader counts.
+    let leads = observation.status.leader == observation.status.id;
+    if leads && let Some(passed_ms) = overdue_scrub_ms(status, created_unix_ms, observation) {
+        let message = format!("no full scrub has ended for {}", seconds(passed_ms));
+        found.push(Finding::new(Code::ScrubOverdue, "", message));
+    }
+    found
+}
+
+/// The time since the last full scrub, if the next one is overdue.
+fn overdue_scrub_ms(
+    status: &v1::ScrubStatus,
+    created_unix_ms: u64,
+    observation: &Observation<'_>,
+) -> Option<u64> {
     let last_unix_ms =
         status.last_cycle.as_ref().map_or(created_unix_ms, |cycle| cycle.finished_unix_ms);
     // An unconfirmed clock jump does not count as time in which a scrub could have run.
@@ -109,19 +142,8 @@ fn scrubs(
         .unix_ms
         .saturating_sub(last_unix_ms)
         .saturating_sub(observation.status.clock_unconfirmed_ms);
-    // Only the setting of the leader counts.
-    let leads = observation.status.leader == observation.status.id;
-    if leads
-        && observation.scrub_every_ms > 0
-        && passed_ms > 2 * observation.scrub_every_ms + SCRUB_CYCLE_MS
-    {
-        found.push(Finding::new(
-            Code::ScrubOverdue,
-            "",
-            format!("no full scrub has ended for {}", seconds(passed_ms)),
-        ));
-    }
-    found
+    let every_ms = observation.scrub_every_ms;
+    (every_ms > 0 && passed_ms > 2 * every_ms + SCRUB_CYCLE_MS).then_some(passed_ms)
 }
 
 fn backup(backup: &v1::Backup) -> Option<Finding> {

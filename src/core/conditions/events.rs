@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::tracker::Change;
-use super::{DATA_AGE_MS_MAX, node_name, seconds};
+use super::{is_current, node_name, seconds};
 use crate::proto::v1::{ClusterEvent, NodeStatus, Transfer};
 use crate::types::{ConditionCode, NodeId, ShownDuration};
 
@@ -81,7 +81,7 @@ impl Events {
     /// because it would report old changes as new.
     fn observe_voters(&mut self, status: &NodeStatus, now_unix_ms: u64) {
         let earlier = self.voters.take();
-        if status.data_age_ms.is_none_or(|age_ms| age_ms > DATA_AGE_MS_MAX) {
+        if !is_current(status) {
             return;
         }
         let voters: BTreeSet<u64> = status.voters.iter().copied().collect();

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::tracker::UNDECIDED_ADVICE;
 use super::{Finding, node_name};
 use crate::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX};
 use crate::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
@@ -12,13 +13,14 @@ use crate::types::ConditionCode;
 const STARTING_MS: u64 = HANDSHAKE_MS_MAX + CHANNEL_DOWN_MS;
 
 /// Returns the health conditions of the whole cluster, the most severe first. Each appears once,
-/// with its highest age.
+/// as the node that has seen it longest reports it. An undecided report counts only if there is no
+/// other.
 pub fn of_cluster(status: &StatusResponse) -> Vec<HealthCondition> {
     let reported = status.nodes.iter().flat_map(|node| &node.conditions);
     let reported =
         reported.filter(|condition| !is_about_starting_node(condition, &status.nodes)).cloned();
     let mut all: Vec<HealthCondition> = seen_by_caller(status).chain(reported).collect();
-    all.sort_by_key(|condition| condition.age_ms);
+    all.sort_by_key(|condition| (condition.advice != UNDECIDED_ADVICE, condition.age_ms));
     let position = |condition: &HealthCondition| {
         (
             Reverse(condition.severity),
@@ -109,5 +111,13 @@ mod tests {
             ["node_unreachable node 2 7"],
             "a partial partition"
         );
+    }
+
+    #[test]
+    fn what_a_node_sees_now_counts_more_than_what_another_last_knew() {
+        let mut former_leader = node(2, &[(ConditionCode::MajorityAtRisk, "", 9)]);
+        former_leader.conditions[0].advice = UNDECIDED_ADVICE.to_owned();
+        let leader = node(1, &[(ConditionCode::MajorityAtRisk, "", 5)]);
+        assert_eq!(merged(vec![leader, former_leader]), ["majority_at_risk  5"]);
     }
 }

@@ -5,6 +5,7 @@
 //! | to | see |
 //! |---|---|
 //! | add a kind of condition | `ConditionCode`, and a rule in `node.rs` or `cluster.rs` |
+//! | say when a rule cannot see its problem | `is_undecided` in the same file |
 //! | know when a finding becomes a condition, and when that clears | `tracker.rs` |
 //! | know what a client sees of several nodes | `merge.rs` |
 //! | know which past events are recorded | `events.rs` |
@@ -95,8 +96,7 @@ pub struct Conditions {
 #[derive(Default)]
 struct Trackers {
     of_node: Tracker,
-    /// Tracks the conditions of the whole cluster. It is left unchanged while the node cannot
-    /// evaluate the cluster's health.
+    /// The conditions that follow from the replicated state.
     of_cluster: Tracker,
 }
 
@@ -104,21 +104,28 @@ impl Conditions {
     /// Evaluates all rules, logs the conditions that were raised or cleared, and returns the list.
     pub fn update(&self, observation: &Observation<'_>, logger: &Logger) -> Vec<HealthCondition> {
         let now_ms = observation.local_time.monotonic_ms;
-        let is_current =
-            observation.status.data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX);
-        let state = if is_current { observation.state } else { None };
-        // A row that cannot be read is corruption, which the status reports.
-        let of_cluster = state.and_then(|view| cluster::findings(view, observation).ok());
-        let mut of_node = node::findings(observation.status, observation.local_time);
+        let status = observation.status;
+        let mut of_node = node::findings(status, observation.local_time);
         of_node.extend(node::stores(observation));
+
+        let state = if is_current(status) { observation.state } else { None };
+        // A row that cannot be read is corruption, which the status reports.
+        let of_cluster =
+            state.and_then(|view| Some((view, cluster::findings(view, observation).ok()?)));
+
         let mut trackers = self.trackers.lock();
-        let mut changes = trackers.of_node.update(now_ms, of_node);
-        changes.extend(
-            of_cluster.into_iter().flat_map(|found| trackers.of_cluster.update(now_ms, found)),
-        );
+        let mut changes =
+            trackers.of_node.update(now_ms, of_node, |earlier| node::is_undecided(status, earlier));
+        changes.extend(match of_cluster {
+            Some((view, found)) => trackers.of_cluster.update(now_ms, found, |earlier| {
+                cluster::is_undecided(view, observation, earlier).unwrap_or(true)
+            }),
+            None => trackers.of_cluster.update(now_ms, Vec::new(), |_| true),
+        });
+
         for change in &changes {
             log(logger, change);
-            self.events().note_change(observation.status, observation.local_time.unix_ms, change);
+            self.events().note_change(status, observation.local_time.unix_ms, change);
         }
         drop(trackers);
         self.list(now_ms)
@@ -152,6 +159,11 @@ fn log(logger: &Logger, change: &Change) {
             slog::warn!(logger, "{message}"; "advice" => advice, "severity" => severity.name())
         }
     }
+}
+
+/// Whether the node has a state, and was up to date recently.
+fn is_current(status: &v1::NodeStatus) -> bool {
+    status.data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX)
 }
 
 /// Rounds a duration down to whole seconds, for display.

@@ -1,10 +1,10 @@
 //! The health rules that read the status of one node. They also work on a node without a state, or
 //! with a corrupt one.
 
-use super::{DATA_AGE_MS_MAX, Finding, Observation, node_name, seconds};
+use super::{DATA_AGE_MS_MAX, Finding, Observation, is_current, node_name, seconds};
 use crate::limits::SLOW_SYNC_MS;
 use crate::proto::v1::peer_channel::{Kind, State};
-use crate::proto::v1::{self, NodeRole, NodeStatus};
+use crate::proto::v1::{self, NodeRole, NodeStatus, PeerChannel};
 use crate::types::{ConditionCode as Code, Now, PUSHED_MIRRORS, ShownSize, ShownTime};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -42,6 +42,68 @@ pub(super) fn stores(observation: &Observation<'_>) -> impl Iterator<Item = Find
     })
 }
 
+/// Whether an earlier finding may still be true, although `findings` no longer has it.
+pub(super) fn is_undecided(status: &NodeStatus, earlier: &Finding) -> bool {
+    let leads = status.role() == NodeRole::Leader;
+    let has_leader = status.leader != 0;
+    let has_state = status.data_age_ms.is_some();
+    let mut down = status.channels.iter().filter(|channel| channel.state() != State::Up);
+    let is_subject = |channel: &PeerChannel| link_name(status.id, channel.peer) == earlier.subject;
+
+    match earlier.code {
+        // Only a leader hears from all members. Other nodes see their return in the channels.
+        Code::NodeUnreachable => down.any(|channel| {
+            channel.kind() == Kind::Raft && node_name(channel.peer) == earlier.subject
+        }),
+        Code::MajorityAtRisk => {
+            !leads && (!has_leader || is_at_risk(connected_voters(status), status.voters.len()))
+        }
+        Code::ChannelBlocked => down.any(is_subject),
+        Code::ChannelLossy => {
+            down.any(|channel| channel.kind() == Kind::Raft && is_subject(channel))
+        }
+
+        // Only a leader reports these two.
+        Code::CommitsStalled => status.commit_index == earlier.progress,
+        Code::CommitsSlow => match status.commit_ms {
+            Some(commit_ms) => commit_ms >= SLOW_COMMIT_MS,
+            None => !has_leader || status.commit_index < status.last_index,
+        },
+
+        Code::ClockWrong => !has_leader || !is_current(status),
+        // Without a leader, no snapshot is offered, and the jobs of the leader do not run.
+        Code::TransferStalled | Code::JobFailing => !has_leader,
+        Code::DataOld | Code::ClockUnconfirmed | Code::ClockJumped | Code::UpgradeUnfinalized => {
+            !has_state
+        }
+        _ => false,
+    }
+}
+
+/// Whether the loss of one more voter would be quorum loss. Fewer than three voters are a problem
+/// of their own.
+fn is_at_risk(reachable: usize, voters: usize) -> bool {
+    voters >= 3 && reachable <= voters / 2 + 1
+}
+
+/// The number of voters to which a node has a Raft connection, including itself.
+fn connected_voters(status: &NodeStatus) -> usize {
+    let is_connected = |voter: &&u64| {
+        **voter == status.id
+            || raft_channel(status, **voter).is_some_and(|channel| channel.state() == State::Up)
+    };
+    status.voters.iter().filter(is_connected).count()
+}
+
+fn raft_channel(status: &NodeStatus, peer: u64) -> Option<&PeerChannel> {
+    status.channels.iter().find(|channel| channel.peer == peer && channel.kind() == Kind::Raft)
+}
+
+/// The subject of the conditions about the channels from one node to another.
+fn link_name(from: u64, to: u64) -> String {
+    format!("node {from} to node {to}")
+}
+
 struct Node<'a> {
     status: &'a NodeStatus,
     name: String,
@@ -74,7 +136,7 @@ impl Node<'_> {
             let message =
                 format!("the cluster has only {voters}, and would not survive the loss of one");
             self.found.push(Finding::new(Code::TooFewVoters, "", message));
-        } else if all > 0 && heard <= all / 2 + 1 {
+        } else if is_at_risk(heard, all) {
             let message = format!(
                 "only {heard} of {all} voters are reachable: one more loss stops the cluster"
             );
@@ -98,7 +160,7 @@ impl Node<'_> {
         for channel in &self.status.channels {
             let name = &self.name;
             let peer = channel.peer;
-            let subject = || format!("{name} to node {peer}");
+            let subject = || link_name(self.status.id, peer);
             self.found.push(match (channel.state(), channel.kind()) {
                 (State::Blocked, _) => Finding::new(
                     Code::ChannelBlocked,
@@ -340,24 +402,117 @@ mod tests {
     use super::*;
 
     const GIB: u64 = 1 << 30;
+    const NOW: Now = Now { monotonic_ms: 0, unix_ms: 100 * DAY_MS };
 
-    /// The findings on the healthy leader of three nodes, after a change.
-    fn codes(change: impl FnOnce(&mut NodeStatus)) -> Vec<Code> {
+    /// The healthy leader of three nodes, after a change.
+    fn leader(change: impl FnOnce(&mut NodeStatus)) -> NodeStatus {
+        let channel = |(peer, kind): (u64, Kind)| PeerChannel {
+            peer,
+            kind: kind.into(),
+            state: State::Up.into(),
+            ..Default::default()
+        };
+        let channels = [(2, Kind::Raft), (2, Kind::Bulk), (3, Kind::Raft), (3, Kind::Bulk)];
         let mut status = NodeStatus {
             id: 1,
             leader: 1,
             role: NodeRole::Leader.into(),
             voters: vec![1, 2, 3],
+            channels: channels.map(channel).into(),
             data_age_ms: Some(0),
             spare_disk_bytes: 9 * GIB,
             free_bytes: 10 * GIB,
             ..Default::default()
         };
         change(&mut status);
-        findings(&status, Now { monotonic_ms: 0, unix_ms: 100 * DAY_MS })
-            .into_iter()
-            .map(|finding| finding.code)
-            .collect()
+        status
+    }
+
+    fn codes(change: impl FnOnce(&mut NodeStatus)) -> Vec<Code> {
+        findings(&leader(change), NOW).into_iter().map(|finding| finding.code).collect()
+    }
+
+    fn set_channels(status: &mut NodeStatus, peer: u64, state: State) {
+        for channel in status.channels.iter_mut().filter(|channel| channel.peer == peer) {
+            channel.set_state(state);
+        }
+    }
+
+    /// `leader` is 0 if none is known.
+    fn follow(status: &mut NodeStatus, leader: u64) {
+        status.leader = leader;
+        status.set_role(NodeRole::Follower);
+        status.silent_members.clear();
+    }
+
+    /// The codes that end if `change` follows `fault`.
+    fn ended(fault: fn(&mut NodeStatus), change: impl FnOnce(&mut NodeStatus)) -> Vec<Code> {
+        let mut status = leader(fault);
+        let earlier = findings(&status, NOW);
+        assert!(!earlier.is_empty());
+        change(&mut status);
+        let later = findings(&status, NOW);
+        let has_ended = |earlier: &Finding| {
+            !later.iter().any(|found| found.code == earlier.code) && !is_undecided(&status, earlier)
+        };
+        earlier.into_iter().filter(has_ended).map(|finding| finding.code).collect()
+    }
+
+    #[test]
+    fn a_dead_voter_is_a_risk_until_it_returns_or_is_removed_whoever_leads() {
+        let dead = |status: &mut NodeStatus| {
+            status.silent_members = vec![3];
+            set_channels(status, 3, State::Connecting);
+        };
+        assert_eq!(ended(dead, |status| follow(status, 2)), []);
+        assert_eq!(ended(dead, |status| follow(status, 0)), []);
+
+        let returned = ended(dead, |status| {
+            follow(status, 2);
+            set_channels(status, 3, State::Up);
+        });
+        let removed = ended(dead, |status| {
+            follow(status, 2);
+            status.voters.pop();
+            status.channels.retain(|channel| channel.peer != 3);
+        });
+        assert_eq!(returned, [Code::NodeUnreachable, Code::MajorityAtRisk]);
+        assert_eq!(removed, returned);
+    }
+
+    #[test]
+    fn commits_are_stalled_until_one_succeeds_even_if_the_leader_steps_down() {
+        let stalled = |status: &mut NodeStatus| status.last_index = 1;
+        assert_eq!(ended(stalled, |status| follow(status, 0)), []);
+        let committed = ended(stalled, |status| {
+            follow(status, 2);
+            status.commit_index = 1;
+        });
+        assert_eq!(committed, [Code::CommitsStalled]);
+    }
+
+    #[test]
+    fn a_channel_does_not_recover_because_its_node_dies() {
+        let faulty = |status: &mut NodeStatus| {
+            status.channels[0].loss = 0.5;
+            status.channels[1].set_state(State::Blocked);
+        };
+        assert_eq!(ended(faulty, |status| set_channels(status, 2, State::Unreachable)), []);
+        assert_eq!(
+            ended(faulty, |status| set_channels(status, 2, State::Up)),
+            [Code::ChannelBlocked]
+        );
+    }
+
+    #[test]
+    fn a_clock_is_not_right_because_no_other_one_is_heard() {
+        let wrong = |status: &mut NodeStatus| status.clock_ahead_ms = 60_000;
+        let cut_off = ended(wrong, |status| {
+            follow(status, 0);
+            status.clock_ahead_ms = 0;
+        });
+        assert_eq!(cut_off, []);
+        assert_eq!(ended(wrong, |status| status.clock_ahead_ms = 0), [Code::ClockWrong]);
     }
 
     #[test]

@@ -6,6 +6,9 @@
 //! | is new, or has made progress | pending |
 //! | is pending, and has lasted for the grace period of its code | a condition |
 //! | is absent | forgotten; a measurement that varies must first be absent for a while |
+//! | is absent only because its rule cannot see it at present | an *undecided* condition, if it was one |
+//!
+//! An undecided condition stays in all lists, so that nobody is told that it has ended.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,8 @@ use crate::proto::v1::HealthCondition;
 use crate::types::ConditionCode;
 
 const LINGER_MS: u64 = 12_000;
+pub(super) const UNDECIDED_ADVICE: &str =
+    "this cannot be checked at present; resolve the other conditions first";
 
 #[derive(PartialEq, Debug)]
 pub(super) enum Change {
@@ -29,6 +34,7 @@ struct Tracked {
     first_seen_ms: u64,
     last_seen_ms: u64,
     is_condition: bool,
+    is_undecided: bool,
 }
 
 impl Tracked {
@@ -38,13 +44,19 @@ impl Tracked {
     }
 
     fn condition(&self, now_ms: u64) -> HealthCondition {
-        self.finding.condition(self.age_ms(now_ms))
+        let mut condition = self.finding.condition(self.age_ms(now_ms));
+        if self.is_undecided {
+            condition.message.insert_str(0, "last known: ");
+            UNDECIDED_ADVICE.clone_into(&mut condition.advice);
+        }
+        condition
     }
 
     fn has_ended(&self, now_ms: u64, found: Option<&Finding>) -> bool {
         use ConditionCode::{ChannelLossy, CommitsSlow, DiskSlow};
         match found {
             Some(found) => found.progress != self.finding.progress,
+            None if self.is_undecided => false,
             None if matches!(self.finding.code, ChannelLossy | CommitsSlow | DiskSlow) => {
                 self.last_seen_ms + LINGER_MS <= now_ms
             }
@@ -56,15 +68,30 @@ impl Tracked {
 impl Tracker {
     /// Updates the tracked findings, and returns which conditions have changed. `findings` must be
     /// everything that is true now. If several have the same code and subject, the last counts.
-    pub fn update(&mut self, now_ms: u64, findings: Vec<Finding>) -> Vec<Change> {
+    /// `is_undecided` says whether an earlier finding may still be true although it is absent.
+    pub fn update(
+        &mut self,
+        now_ms: u64,
+        findings: Vec<Finding>,
+        is_undecided: impl Fn(&Finding) -> bool,
+    ) -> Vec<Change> {
         let found: BTreeMap<_, _> = findings
             .into_iter()
             .map(|finding| ((finding.code, finding.subject.clone()), finding))
             .collect();
+
+        for ((code, subject), tracked) in &mut self.0 {
+            let is_found = |code: &ConditionCode| found.contains_key(&(*code, subject.clone()));
+            tracked.is_undecided = tracked.is_condition
+                && !is_found(code)
+                && (hidden_by(*code).iter().any(is_found) || is_undecided(&tracked.finding));
+        }
+
         let ended = self.0.extract_if(.., |key, tracked| tracked.has_ended(now_ms, found.get(key)));
         let ended = ended.filter(|(_, tracked)| tracked.is_condition);
         let mut changes: Vec<Change> =
             ended.map(|(_, tracked)| Change::Ended(tracked.condition(now_ms))).collect();
+
         for (key, finding) in found {
             let (first_seen_ms, was_condition) = self
                 .0
@@ -75,6 +102,7 @@ impl Tracker {
                 first_seen_ms,
                 last_seen_ms: now_ms,
                 is_condition: was_condition,
+                is_undecided: false,
             };
             if !was_condition && tracked.age_ms(now_ms) >= tracked.finding.code.grace_ms() {
                 tracked.is_condition = true;
@@ -93,19 +121,37 @@ impl Tracker {
     }
 }
 
+/// The codes that the rules report instead of `code`, if both are true of one subject.
+fn hidden_by(code: ConditionCode) -> &'static [ConditionCode] {
+    use ConditionCode::*;
+    match code {
+        DiskFilling => &[DiskFull],
+        ClockUnconfirmed => &[ClockJumped],
+        CertificateExpiring => &[CertificateExpired],
+        StateDamaged => &[RepairFailing],
+        BackupLate => &[BackupFailing],
+        SlotLost => &[FollowerBehind],
+        MirrorDisconnected => &[CopyFailed],
+        MirrorEmpty => &[MirrorFailing, MirrorDiverged],
+        MirrorFailing => &[MirrorDisconnected, MirrorDiverged, CopyFailed],
+        MirrorLagging => &[MirrorDisconnected, MirrorFailing, MirrorDiverged, CopyFailed],
+        _ => &[],
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// One character for each second: `x` is the finding, a digit is the finding with this progress, and `.` is
-    /// none. In the result, `B` and `E` are the beginning and the end of a condition.
+    /// One character for each second: `x` is the finding, a digit is the finding with this progress,
+    /// `.` is none, and `?` is none while the rule cannot see it. In the result, `B` and `E` are the
+    /// beginning and the end of a condition.
     fn changes(finding: &Finding, seconds: &str) -> String {
         let mut tracker = Tracker::default();
         let step = |(second, sign): (u64, char)| {
             let progress = sign.to_digit(10).unwrap_or(0).into();
-            let found =
-                Vec::from_iter((sign != '.').then(|| finding.clone().unless_changing(progress)));
-            match tracker.update(second * 1_000, found)[..] {
+            let found = sign.is_alphanumeric().then(|| finding.clone().unless_changing(progress));
+            match tracker.update(second * 1_000, Vec::from_iter(found), |_| sign == '?')[..] {
                 [] => '.',
                 [Change::Began(_)] => 'B',
                 [Change::Ended(_)] => 'E',
@@ -142,5 +188,26 @@ mod tests {
         let slow = finding(ConditionCode::DiskSlow);
         assert_eq!(changes(&slow, "x...x.....x..x............."), "..........B..............E.");
         assert_eq!(changes(&slow, "xx..............."), ".................");
+    }
+
+    #[test]
+    fn what_cannot_be_seen_neither_begins_nor_ends() {
+        let finding = finding(ConditionCode::NoLeader);
+        assert_eq!(changes(&finding, "xxxxxx???x??."), ".....B......E");
+        assert_eq!(changes(&finding, "xxx???x."), "........");
+    }
+
+    #[test]
+    fn a_condition_that_a_worse_one_hides_ends_with_that_one() {
+        let mut tracker = Tracker::default();
+        tracker.update(0, vec![finding(ConditionCode::DiskFilling)], |_| false);
+
+        let changes = tracker.update(1, vec![finding(ConditionCode::DiskFull)], |_| false);
+        assert!(matches!(changes[..], [Change::Began(_)]), "{changes:?}");
+        let advice: Vec<_> = tracker.conditions(1).map(|condition| condition.advice).collect();
+        assert_eq!(advice, [ConditionCode::DiskFull.advice(), UNDECIDED_ADVICE]);
+
+        let changes = tracker.update(2, Vec::new(), |_| false);
+        assert!(matches!(changes[..], [Change::Ended(_), Change::Ended(_)]), "{changes:?}");
     }
 }
