@@ -6,22 +6,25 @@ use super::text;
 
 /// All jobs of all nodes.
 pub fn table(status: &v1::StatusResponse) -> String {
-    let rows = all(status).map(|(node, job)| {
+    let rows = status.nodes.iter().flat_map(rows).collect();
+    text::table(&["NODE", "JOB", "SUBJECT", "STATE", "FOR", "LAST FAILURE"], &[0], rows)
+}
+
+fn rows(node: &v1::NodeStatus) -> Vec<Vec<String>> {
+    if !node.reachable {
+        return vec![vec![node.id.to_string(), "no answer".to_owned()]];
+    }
+    let row = |job: &v1::Job| {
         vec![
-            node.to_string(),
+            node.id.to_string(),
             job.name.clone(),
             job.subject.clone(),
             job.state().name(),
             text::seconds(job.state_ms),
             last_failure(job).to_owned(),
         ]
-    });
-    text::table(&["NODE", "JOB", "SUBJECT", "STATE", "FOR", "LAST FAILURE"], &[0], rows.collect())
-}
-
-/// Each job with the id of its node.
-fn all(status: &v1::StatusResponse) -> impl Iterator<Item = (u64, &v1::Job)> {
-    status.nodes.iter().flat_map(|node| node.jobs.iter().map(|job| (node.id, job)))
+    };
+    node.jobs.iter().map(row).collect()
 }
 
 fn last_failure(job: &v1::Job) -> &str {
@@ -46,11 +49,15 @@ mod tests {
             overdue_step_ms: Default::default(),
             failure: Some(v1::Failure { message: "refused".into(), ..Default::default() }),
         };
-        let node = |id, jobs| v1::NodeStatus { id, jobs, ..Default::default() };
-        let nodes = vec![node(1, vec![idle.clone(), failing]), node(2, vec![idle])];
+        let node = |id, jobs| v1::NodeStatus { id, jobs, reachable: true, ..Default::default() };
+        let dead = v1::NodeStatus { id: 3, ..Default::default() };
+        let nodes = vec![node(1, vec![idle.clone(), failing]), node(2, vec![idle]), dead];
         let table = table(&v1::StatusResponse { nodes, ..Default::default() });
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let rows: Vec<String> = table.lines().skip(1).map(words).collect();
-        assert_eq!(rows, ["1 packs idle 5s", "1 link prod failing 2s refused", "2 packs idle 5s"]);
+        assert_eq!(
+            rows,
+            ["1 packs idle 5s", "1 link prod failing 2s refused", "2 packs idle 5s", "3 no answer"]
+        );
     }
 }

@@ -131,12 +131,18 @@ fn with_fallback(
     context.default_client()
 }
 
+/// A node that is down keeps its role in the membership, but must not look as if it played it.
+pub fn role_text(role: v1::NodeRole, is_reachable: bool) -> String {
+    let silence = if is_reachable { "" } else { ", no answer" };
+    format!("{}{silence}", role.name())
+}
+
 fn nodes_text(nodes: &[v1::Node]) -> String {
     let rows = nodes.iter().map(|node| {
         let addresses = node.addresses.clone().unwrap_or_default();
         vec![
             node.id.to_string(),
-            node.role().name().to_owned(),
+            role_text(node.role(), node.reachable),
             addresses.api,
             addresses.raft,
             addresses.bulk,

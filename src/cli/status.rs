@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::node::role_text;
 use super::transfer::transfers_text;
 use super::{channels, health, jobs, parse, text};
 use ratoon_api::documents::{health_summary, pins_of, status_document, transfers_of};
@@ -138,9 +139,7 @@ fn nodes_table(status: &v1::StatusResponse) -> String {
     let header = ["NODE", "ROLE", "API", "APPLIED", "LOG", "STATE", "UP", "VERSION"];
     let rows = status.nodes.iter().map(|node| {
         let address = node.addresses.clone().unwrap_or_default().api;
-        let silence = if node.reachable { "" } else { ", no answer" };
-        let mut row =
-            vec![node.id.to_string(), format!("{}{silence}", node.role().name()), address];
+        let mut row = vec![node.id.to_string(), role_text(node.role(), node.reachable), address];
         if !node.reachable {
             return row;
         }

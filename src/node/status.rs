@@ -259,10 +259,13 @@ fn unreachable_status(node: &Node, published: &Published) -> v1::NodeStatus {
     }
 }
 
-/// All enrolled nodes with their roles.
+/// All enrolled nodes with their roles. Unlike `cluster`, it calls none of them.
 pub(super) fn nodes(shared: &Shared) -> Vec<v1::Node> {
-    let raft_status = shared.published.borrow().raft_status.clone();
-    let nodes = shared.nodes.borrow();
+    let Published { raft_status, silent_members, .. } = shared.published.borrow().clone();
+    let is_reachable = |node| {
+        node == shared.id() || (shared.peers.is_connected(node) && !silent_members.contains(&node))
+    };
+    let nodes = shared.nodes.borrow().clone();
     nodes
         .iter()
         .map(|node| v1::Node {
@@ -271,6 +274,7 @@ pub(super) fn nodes(shared: &Shared) -> Vec<v1::Node> {
             role: role_to_proto(role_of(node.id, &raft_status.conf_state, raft_status.leader))
                 .into(),
             priority: node.priority,
+            reachable: is_reachable(node.id),
         })
         .collect()
 }

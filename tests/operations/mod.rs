@@ -1,3 +1,4 @@
 //! What an operator sees and installs.
 
 mod logging;
+mod outages;

@@ -59,12 +59,12 @@ pub fn read_content(cluster: &Cluster) -> Content {
         assert_eq!(exported.code, Some(0), "{exported:?}");
         records.insert(name, exported.stdout);
     }
-    Content {
-        namespaces: cluster.ok(&["namespace", "list"]),
-        records,
-        collections,
-        nodes: cluster.ok(&["node", "list"]),
+    // Whether a node is connected at this instant is no content.
+    let mut nodes = cluster.ok(&["node", "list"]);
+    for node in nodes["nodes"].as_array_mut().expect("a list of nodes") {
+        node["reachable"].take();
     }
+    Content { namespaces: cluster.ok(&["namespace", "list"]), records, collections, nodes }
 }
 
 /// Checks that all nodes run, that the content has not changed, and that writes succeed.
