@@ -16,7 +16,7 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
     ("CertificateFile", &[]),
     ("Client", &[("name", r#"rename = "client""#)]),
     ("ClientLoad", &[]),
-    ("ClusterEvent", &[]),
+    ("ClusterEvent", &[("severity", r#"serialize_with = "crate::proto::json::severity""#)]),
     (
         "Collection",
         &[("name", r#"rename = "collection""#), ("settings", "flatten"), ("inexact", "skip")],

@@ -234,6 +234,8 @@ pub const TIME_STEP_MS_MAX: u64 = CLOCK_STEP_MS_MIN / 2;
 pub const NODES_MAX: usize = 64;
 /// Nodes whose addresses a node knows. They may be newer than its list of enrolled nodes.
 pub const KNOWN_NODES_MAX: usize = 2 * NODES_MAX;
+/// Latest events of a node, of which the other nodes keep a copy.
+pub const SHARED_EVENTS_MAX: usize = 25;
 /// Length of `host:port`.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 

@@ -157,9 +157,10 @@ fn nodes_table(status: &v1::StatusResponse) -> String {
 
 fn events_table(events: &[v1::ClusterEvent]) -> String {
     let row = |event: &v1::ClusterEvent| {
-        vec![text::time(event.unix_ms), event.kind.clone(), event.message.clone()]
+        let severity = event.severity().name().to_owned();
+        vec![text::time(event.unix_ms), severity, event.kind.clone(), event.message.clone()]
     };
-    text::table(&["TIME", "EVENT", "WHAT"], &[], events.iter().map(row).collect())
+    text::table(&["TIME", "SEVERITY", "EVENT", "WHAT"], &[], events.iter().map(row).collect())
 }
 
 /// The clients that keep the nodes busy. None if there are none.

@@ -15,7 +15,7 @@ use crate::meters::trace::Stage;
 use ratoon_core::codec::peer::encode_call;
 use ratoon_core::limits;
 use ratoon_core::proto::internal::v1::{
-    CancelTransferCall, DigestCall, PeerRequest, StatusCall, peer_request, peer_response,
+    CancelTransferCall, DigestCall, EventLog, PeerRequest, StatusCall, peer_request, peer_response,
 };
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input};
@@ -71,6 +71,16 @@ pub(super) async fn status_of(
         Some(peer_response::Body::Status(status)) => Ok(status),
         _ => Err(Failure::new(Code::Internal, format!("node {peer} answered without its status"))),
     }
+}
+
+/// Gives a peer the latest events of this node.
+pub(super) async fn send_events(
+    shared: &Shared,
+    peer: NodeId,
+    events: Vec<v1::ClusterEvent>,
+) -> Result<(), Failure> {
+    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
+    ask(shared, peer, peer_request::Body::Events(EventLog { events }), limit).await.map(drop)
 }
 
 /// Fetches a peer's content digest at `index`.
@@ -148,6 +158,10 @@ pub(super) async fn answer(
         }
         Ok(Call::Status { events }) => {
             Ok(Some(peer_response::Body::Status(status::answer(shared, StatusCall { events }))))
+        }
+        Ok(Call::Events(events)) => {
+            shared.jobs.conditions.events().keep_copy(from, events);
+            Ok(None)
         }
         Ok(Call::Digest(index)) => {
             let digest = status::local_digest(shared, index).await;

@@ -14,6 +14,7 @@ mod digests;
 mod disk;
 mod dispatch;
 mod enroll;
+mod events;
 mod files;
 mod handle;
 mod host;

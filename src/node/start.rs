@@ -537,6 +537,7 @@ impl Node {
         until_stopped(Box::pin(upkeep::flush_deletions(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_seeds(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_pack_counters(shared.clone())));
+        until_stopped(Box::pin(super::events::share(shared.clone())));
         until_stopped(Box::pin(status::follow_transfers(shared.clone())));
         let host = self.handle().host();
         let jobs = host.spawn(Priority::Normal, jobs::supervise(host.clone()).map(Ok));

@@ -188,7 +188,10 @@ pub(super) async fn cluster(
         fill_awaited_packs(&others, &mut statuses);
     }
     statuses.sort_by_key(|status| status.id);
-    let events = statuses.iter_mut().flat_map(|status| std::mem::take(&mut status.events));
+    let events = statuses
+        .iter_mut()
+        .flat_map(|status| std::mem::take(&mut status.events))
+        .filter(|event| !request.local || event.node == shared.id().0);
     let status = v1::StatusResponse {
         events: ratoon_core::conditions::merge_events(events.collect()),
         cluster_id: shared.identity.cluster().to_string(),

@@ -47,7 +47,7 @@ use super::durable_file;
 use ratoon_core::codec::{
     INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local, stored,
 };
-use ratoon_core::conditions::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
+use ratoon_core::conditions::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
 use ratoon_core::fault::{self, Point};
 use ratoon_core::integrity::{Cause, Corruption};
 use ratoon_core::proto::internal::v1::EventLog;
@@ -117,7 +117,7 @@ const JOINING_BYTES_MAX: usize = 4096;
 
 const EVENTS_PLACE: &[u8] = b"events";
 const EVENTS_VERSION: u8 = 1;
-const EVENTS_BYTES_MAX: usize = EVENTS_MAX * 4 * EVENT_TEXT_BYTES_MAX;
+const EVENTS_BYTES_MAX: usize = (EVENTS_MAX + COPIED_EVENTS_MAX) * 4 * EVENT_TEXT_BYTES_MAX;
 
 const SEEDS_KEY: &[u8] = b"seeds";
 const SEEDS_VERSION: u8 = 3;

@@ -1,5 +1,7 @@
 //! What an operator sees while nodes are down.
 
+use serde_json::Value;
+
 use crate::support::Cluster;
 
 /// Three voters, of which node 1 leads.
@@ -7,6 +9,14 @@ fn led_by_first() -> Cluster {
     let mut cluster = Cluster::of_three(&[]);
     cluster.wait_for("node 1 to lead", |cluster| cluster.try_ok(&["node", "transfer-leader", "1"]));
     cluster
+}
+
+/// The event of this kind and subject, as the given node shows it.
+fn event(cluster: &Cluster, number: usize, kind: &str, subject: &str) -> Option<Value> {
+    let api = cluster.node(number).addresses.api.to_string();
+    let listed = cluster.try_ok(&["status", "--events", "--endpoint", &api])?;
+    let mut events = listed["events"].as_array()?.iter();
+    events.find(|event| event["kind"] == kind && event["subject"] == subject).cloned()
 }
 
 #[test]
@@ -28,4 +38,26 @@ fn a_dead_node_looks_dead_in_the_lists_of_the_leader_and_of_a_follower() {
         let row = printed.lines().find(|line| line.trim_start().starts_with("3 "));
         assert!(row.is_some_and(|row| row.contains("no answer")), "{list}:\n{printed}");
     }
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
+    let mut cluster = led_by_first();
+    cluster.kill(3);
+    let at_risk = cluster.wait_for("a quorum at risk", |cluster| {
+        event(cluster, 1, "condition_began", "majority_at_risk")
+    });
+    cluster.kill(2);
+    let lost = cluster.wait_for("quorum loss", |cluster| {
+        event(cluster, 1, "condition_began", "no_leader node 1")
+    });
+
+    assert_eq!([&at_risk["severity"], &lost["severity"]], ["warning", "critical"]);
+    assert_eq!(event(&cluster, 1, "condition_ended", "majority_at_risk"), None);
+    assert!(event(&cluster, 1, "started", "node 2").is_some());
+
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.wait_for("the saved copy", |cluster| event(cluster, 1, "started", "node 2"));
 }

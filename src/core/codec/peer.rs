@@ -5,7 +5,8 @@ use prost::Message;
 
 use super::DecodeError;
 use crate::limits::{
-    EMBEDDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KNOWN_NODES_MAX, MANIFEST_PARTS_MAX, MIB, NODES_MAX,
+    EMBEDDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KNOWN_NODES_MAX, MANIFEST_PARTS_MAX, MIB,
+    NODES_MAX, SHARED_EVENTS_MAX,
 };
 use crate::proto::fields::{Fields, count_nested};
 use crate::proto::internal::v1::{Envelope, PeerRequest, PeerResponse};
@@ -33,6 +34,9 @@ const PROPOSE_CALL_FIELD: u32 = 1;
 const GROUP_CALL_FIELD: u32 = 9;
 const GROUP_ANSWER_FIELD: u32 = 7;
 const GROUP_LIST_FIELD: u32 = 1;
+/// The field number of an `EventLog` in a call, and that of its list.
+const EVENTS_CALL_FIELD: u32 = 10;
+const EVENTS_LIST_FIELD: u32 = 1;
 
 pub fn encode_envelope(envelope: &Envelope) -> Bytes {
     Bytes::from(envelope.encode_to_vec())
@@ -66,6 +70,7 @@ pub fn decode_call(bytes: Bytes) -> Result<PeerRequest, DecodeError> {
     bound(WHAT, &bytes, &ADDRESSES_FIELDS[..1], NODES_FIELD, KNOWN_NODES_MAX)?;
     bound(WHAT, &bytes, &SCRUB_RANGES_PATH, 1, SCRUB_ITEMS_MAX)?;
     bound(WHAT, &bytes, &[GROUP_CALL_FIELD], GROUP_LIST_FIELD, FORWARDED_COMMANDS_MAX)?;
+    bound(WHAT, &bytes, &[EVENTS_CALL_FIELD], EVENTS_LIST_FIELD, SHARED_EVENTS_MAX)?;
     PeerRequest::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 

@@ -5,15 +5,21 @@
 //! They are not replicated, so they are also recorded without a quorum. Most events are noticed by
 //! several nodes; they have the same kind and subject there, by which [`merge_events`] deduplicates
 //! them.
+//!
+//! What a node noticed last matters most once it is dead. So every node also keeps a copy of the
+//! latest events of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::tracker::Change;
 use super::{is_current, node_name, seconds};
+use crate::limits::SHARED_EVENTS_MAX;
 use crate::proto::v1::{ClusterEvent, NodeStatus, Transfer};
-use crate::types::{ConditionCode, NodeId, ShownDuration};
+use crate::types::{ConditionCode, NodeId, Severity, ShownDuration};
 
 pub const EVENTS_MAX: usize = 100;
+/// Enough for eight other nodes. Beyond that, the copies that arrived first are dropped.
+pub const COPIED_EVENTS_MAX: usize = 8 * SHARED_EVENTS_MAX;
 /// The maximum length of an event's text. The text of a health condition may contain names and
 /// errors of any length.
 pub const EVENT_TEXT_BYTES_MAX: usize = 240;
@@ -22,11 +28,13 @@ const SAME_EVENT_MS: u64 = 15_000;
 const ELECTED: &str = "elected";
 const STOPPED: &str = "stopped";
 
-/// The events that one node has noticed.
+/// The events that one node has noticed, and its copies of those of other nodes.
 #[derive(Default)]
 pub struct Events {
     /// The recent events, oldest first.
     recent: Vec<ClusterEvent>,
+    /// The latest events of other nodes, including removed ones, in order of arrival.
+    copies: Vec<ClusterEvent>,
     /// The voters at the last observation; `None` if the node did not know the current voters.
     voters: Option<BTreeSet<u64>>,
     has_unsaved: bool,
@@ -37,17 +45,24 @@ impl Events {
     /// Restores the events that the previous process saved, and records the start of this process.
     /// Call it once for each process.
     pub fn start(&mut self, saved: Vec<ClusterEvent>, status: &NodeStatus, now_unix_ms: u64) {
-        let verb = match saved.last() {
-            None => "started",
-            Some(last) if last.kind == STOPPED => "restarted",
-            Some(_) => "restarted after a crash or kill",
+        let (own, copies): (Vec<_>, Vec<_>) =
+            saved.into_iter().partition(|event| event.node == status.id);
+        let received = std::mem::replace(&mut self.copies, copies);
+        self.add_copies(received);
+
+        let (verb, severity) = match own.last() {
+            None => ("started", Severity::Notice),
+            Some(last) if last.kind == STOPPED => ("restarted", Severity::Notice),
+            Some(_) => ("restarted after a crash or kill", Severity::Warning),
         };
         self.has_started = true;
-        let noticed = std::mem::replace(&mut self.recent, saved);
+        let noticed = std::mem::replace(&mut self.recent, own);
         let name = node_name(status.id);
         let message = format!("{name} has {verb}, with version {}", status.version);
         let unix_ms = now_unix_ms.saturating_sub(status.uptime_ms);
-        self.add(event(status, unix_ms, "started", name, message));
+        let mut started = event(status, unix_ms, "started", name, message);
+        started.set_severity(severity);
+        self.add(started);
         noticed.into_iter().for_each(|event| self.add(event));
     }
 
@@ -113,12 +128,15 @@ impl Events {
         }
         let took =
             ShownDuration(transfer.finished_unix_ms.saturating_sub(transfer.started_unix_ms));
-        let result = match transfer.failure.as_str() {
-            "" => transfer.state.to_lowercase(),
-            failure => format!("failed, {failure}"),
+        let (result, severity) = match transfer.failure.as_str() {
+            "" => (transfer.state.to_lowercase(), Severity::Notice),
+            failure => (format!("failed, {failure}"), Severity::Warning),
         };
         let message = format!("the transfer to {name} has ended after {took}: {result}");
-        self.add_once(event(status, transfer.finished_unix_ms, "transfer_ended", subject, message));
+        let mut ended =
+            event(status, transfer.finished_unix_ms, "transfer_ended", subject, message);
+        ended.set_severity(severity);
+        self.add_once(ended);
     }
 
     pub(super) fn note_change(&mut self, status: &NodeStatus, now_unix_ms: u64, change: &Change) {
@@ -129,13 +147,16 @@ impl Events {
             return;
         }
         let subject = format!("{} {}", condition.code, condition.subject).trim_end().to_owned();
-        let (kind, message) = match change {
-            Change::Began(_) => ("condition_began", condition.message.clone()),
+        self.add(match change {
+            Change::Began(_) => ClusterEvent {
+                severity: condition.severity,
+                ..event(status, now_unix_ms, "condition_began", subject, condition.message.clone())
+            },
             Change::Ended(_) => {
-                ("condition_ended", format!("ended after {}: {subject}", seconds(condition.age_ms)))
+                let message = format!("ended after {}: {subject}", seconds(condition.age_ms));
+                event(status, now_unix_ms, "condition_ended", subject, message)
             }
-        };
-        self.add(event(status, now_unix_ms, kind, subject, message));
+        });
     }
 
     /// Adds an event unless it is known already. Use it for events that every status reports again.
@@ -159,8 +180,28 @@ impl Events {
         self.has_unsaved = true;
     }
 
+    /// The events of which the other nodes keep a copy.
+    pub fn latest(&self) -> Vec<ClusterEvent> {
+        self.recent[self.recent.len().saturating_sub(SHARED_EVENTS_MAX)..].to_vec()
+    }
+
+    /// Replaces the copy of the `latest` events of another node.
+    pub fn keep_copy(&mut self, node: NodeId, latest: Vec<ClusterEvent>) {
+        self.copies.retain(|event| event.node != node.0);
+        // A node speaks only for itself.
+        let own = latest.into_iter().filter(|event| event.node == node.0);
+        self.add_copies(own.map(bounded).collect());
+    }
+
+    fn add_copies(&mut self, events: Vec<ClusterEvent>) {
+        self.copies.extend(events);
+        self.copies.drain(..self.copies.len().saturating_sub(COPIED_EVENTS_MAX));
+        self.has_unsaved = true;
+    }
+
+    /// The copies, and then the events of this node.
     pub fn list(&self) -> Vec<ClusterEvent> {
-        self.recent.clone()
+        [&self.copies[..], &self.recent].concat()
     }
 
     /// Returns all events for saving, or `None` if there is no new event since the last call.
@@ -176,20 +217,33 @@ fn event(
     subject: String,
     message: String,
 ) -> ClusterEvent {
-    let bounded = |text: String| text[..text.floor_char_boundary(EVENT_TEXT_BYTES_MAX)].to_owned();
-    ClusterEvent {
+    bounded(ClusterEvent {
         unix_ms,
         node: status.id,
         kind: kind.to_owned(),
-        subject: bounded(subject),
-        message: bounded(message),
+        subject,
+        message,
+        severity: Severity::Notice.into(),
+    })
+}
+
+fn bounded(mut event: ClusterEvent) -> ClusterEvent {
+    for text in [&mut event.kind, &mut event.subject, &mut event.message] {
+        *text = text[..text.floor_char_boundary(EVENT_TEXT_BYTES_MAX)].to_owned();
     }
+    event
 }
 
 /// Merges the events of several nodes, oldest first. An event that several nodes have noticed
 /// appears once.
 pub fn merge_events(mut events: Vec<ClusterEvent>) -> Vec<ClusterEvent> {
+    // Most events arrive from their own node, and as copies.
+    let mut seen = BTreeSet::new();
+    events.retain(|event| {
+        seen.insert((event.node, event.unix_ms, event.kind.clone(), event.subject.clone()))
+    });
     events.sort_by_key(|event| event.unix_ms);
+
     // By kind and subject: when the last such event was first noticed, and who has noticed it.
     let mut shown: BTreeMap<(String, String), (u64, BTreeSet<u64>)> = BTreeMap::new();
     events.retain(|event| {
@@ -301,5 +355,48 @@ mod tests {
         ]);
         let times: Vec<u64> = merged.iter().map(|event| event.unix_ms).collect();
         assert_eq!(times, [1_000, 2_000, 5_000, 60_000]);
+    }
+
+    #[test]
+    fn the_events_of_a_node_survive_it_and_a_restart_of_the_survivor_and_appear_once() {
+        let mut dead = Events::default();
+        dead.start(Vec::new(), &status(3, 1, &[]), 1);
+        let mut survivor = Events::default();
+        survivor.keep_copy(NodeId(3), dead.latest());
+        survivor.start(Vec::new(), &status(1, 1, &[]), 2);
+        survivor.keep_copy(NodeId(3), dead.latest());
+        let expected = ["started node 3", "started node 1"];
+        assert_eq!(subjects(&survivor.list()), expected);
+        assert_eq!(subjects(&merge_events([survivor.list(), dead.list()].concat())), expected);
+
+        let mut restarted = Events::default();
+        restarted.start(survivor.list(), &status(1, 1, &[]), 3);
+        assert_eq!(subjects(&restarted.list())[0], "started node 3");
+        assert_eq!(
+            subjects(&restarted.latest()),
+            ["started node 1"; 2],
+            "copies are not passed on"
+        );
+        assert_eq!(restarted.latest()[1].severity(), Severity::Warning, "it has crashed");
+    }
+
+    #[test]
+    fn copies_are_bounded_and_a_busy_node_does_not_evict_those_of_a_dead_one() {
+        let latest = |node| {
+            let event = event(&status(node, 1, &[]), 0, ELECTED, String::new(), String::new());
+            vec![event; SHARED_EVENTS_MAX]
+        };
+        let mut events = Events::default();
+        events.keep_copy(NodeId(2), latest(2));
+        for _ in 0..100 {
+            events.keep_copy(NodeId(3), latest(3));
+        }
+        events.keep_copy(NodeId(4), latest(2));
+        assert_eq!(events.list(), [latest(2), latest(3)].concat());
+
+        for node in 4..100 {
+            events.keep_copy(NodeId(node), latest(node));
+        }
+        assert_eq!(events.list().len(), COPIED_EVENTS_MAX);
     }
 }

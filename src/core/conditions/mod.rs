@@ -26,7 +26,7 @@ use crate::kv::View;
 use crate::proto::v1::{self, HealthCondition};
 use crate::types::{CommitTime, ConditionCode, Failure, Now, Severity, ShownDuration};
 
-pub use events::{EVENT_TEXT_BYTES_MAX, EVENTS_MAX, Events, merge_events};
+pub use events::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX, Events, merge_events};
 pub use merge::of_cluster;
 
 /// A node whose data is older than this reports that fact, and does not evaluate the cluster's

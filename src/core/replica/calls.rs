@@ -10,6 +10,7 @@ use crate::proto::internal::v1::{
     ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall, TransferLeaderCall,
     membership_call, peer_request, peer_response,
 };
+use crate::proto::v1::ClusterEvent;
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
 use crate::raft::{Answer, CheckedClient, ClientRequest, Input, RequestId};
 use crate::state::{plan_request, stores_data};
@@ -30,6 +31,8 @@ pub enum Call {
     Status {
         events: bool,
     },
+    /// The latest events of the caller.
+    Events(Vec<ClusterEvent>),
     /// The content digest at an index.
     Digest(Index),
     CancelTransfer,
@@ -116,6 +119,7 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
         }
         Body::Scrub(call) => Call::Scrub(call),
         Body::Status(call) => Call::Status { events: call.events },
+        Body::Events(log) => Call::Events(log.events),
         Body::Digest(call) => Call::Digest(call.index),
         Body::CancelTransfer(_) => Call::CancelTransfer,
         Body::Addresses(known) => Call::Addresses(decode_known(known)?),

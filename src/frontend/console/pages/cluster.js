@@ -9,7 +9,7 @@ import { clusterPicture, linksOf } from "../picture.js";
 const EVENTS_SHOWN = 30;
 // The status waits for nodes that are down, and so do the events. The picture must not wait twice.
 const EVENTS_POLL_MS = 2000;
-const EVENT_TONES = { condition_began: "warning", condition_ended: "ok", transfer_began: "notice", elected: "notice" };
+const NOTICE_TONES = { condition_began: "notice", condition_ended: "ok", transfer_began: "notice", elected: "notice" };
 
 let recent = { events: null, failure: null, askedMs: 0, isAsking: false };
 
@@ -63,6 +63,12 @@ async function pollEvents() {
     recent.isAsking = false;
 }
 
+function eventBadge({ kind, severity }) {
+    if (severity === "notice") return badge(NOTICE_TONES[kind] ?? "unknown", format.words(kind));
+    // The colour alone must not carry the severity.
+    return badge(severity, `${severity}: ${format.words(kind)}`);
+}
+
 function eventTable() {
     const { events, failure } = recent;
     if (!events) return failure ? failureNote(failure) : empty("Loading…");
@@ -70,7 +76,7 @@ function eventTable() {
         failure && note("warning", "This may be out of date", failure.message),
         table("Recent events", events.slice(-EVENTS_SHOWN).reverse(), [
             ["Time", (event) => format.time(event.unix_ms)],
-            ["Event", ({ kind }) => badge(EVENT_TONES[kind] ?? "unknown", format.words(kind))],
+            ["Event", eventBadge],
             ["What", (event) => prose(event.message), "text"],
         ]),
         events.length > EVENTS_SHOWN && detail(prose("`ratoon status --events` also shows older ones.")),
