@@ -62,6 +62,7 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
         &[
             ("kind", r#"serialize_with = "crate::proto::json::channel_kind""#),
             ("state", r#"serialize_with = "crate::proto::json::channel_state""#),
+            ("cause", "skip"),
         ],
     ),
     ("Pin", &[]),

@@ -6,7 +6,7 @@ use ratoon_api::v1::HealthCondition;
 use super::failure::CliError;
 use super::text;
 
-/// The text lists at most this many health conditions per code, because forty sites may lag at the
+/// The text lists at most this many health conditions per group, because forty sites may lag at the
 /// same time.
 const LISTED_OF_CODE_MAX: usize = 10;
 
@@ -16,10 +16,14 @@ pub fn code(name: &str) -> Result<ConditionCode, String> {
     })
 }
 
-/// The health conditions grouped by code, each group with its advice. None if there are none.
+/// The health conditions grouped by code and advice. None if there are none.
 pub fn list(conditions: &[HealthCondition]) -> Option<String> {
-    let groups: Vec<String> =
-        conditions.chunk_by(|one, next| one.code == next.code).map(group).collect();
+    let mut groups = Vec::new();
+    for of_code in conditions.chunk_by(|one, next| one.code == next.code) {
+        let mut of_code = of_code.to_vec();
+        of_code.sort_by(|one, next| one.advice.cmp(&next.advice));
+        groups.extend(of_code.chunk_by(|one, next| one.advice == next.advice).map(group));
+    }
     (!groups.is_empty()).then(|| groups.join("\n"))
 }
 
@@ -93,5 +97,13 @@ mod tests {
         let listed = list(&vec![condition(ConditionCode::FollowerBehind); 40]).unwrap();
         assert_eq!((listed.lines().count(), listed.matches("to do").count()), (13, 1));
         assert!(listed.contains("and 30 more"));
+    }
+
+    #[test]
+    fn each_cause_has_its_own_advice() {
+        let mut conditions = vec![condition(ConditionCode::NodeUnreachable); 3];
+        conditions[1].advice = "repair its DNS name".into();
+        let listed = list(&conditions).unwrap();
+        assert_eq!((listed.matches("to do").count(), listed.matches("DNS").count()), (2, 1));
     }
 }

@@ -403,7 +403,8 @@ impl Client {
             answer = &mut answer => return answer,
             () = tokio::time::sleep(SILENCE_MAX) => {}
         }
-        self.report(&format!("{} has not answered yet", choice.address));
+        // The node that was called may be healthy, and wait for others.
+        self.report(&format!("no result from the cluster yet (asked through {})", choice.address));
         answer.await
     }
 

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+use ratoon_core::proto::v1::peer_channel::Cause;
+use ratoon_core::replica::ChannelProblem;
 use ratoon_core::types::{ClusterId, Code, Failure, NodeId, Retry};
 
 /// An error of the network between nodes. The doc of each variant says who must act.
@@ -144,6 +146,21 @@ impl NetError {
 
 fn is_full(cause: &std::io::Error) -> bool {
     matches!(cause.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
+}
+
+impl From<NetError> for ChannelProblem {
+    fn from(error: NetError) -> Self {
+        let cause = match error {
+            NetError::Address { .. }
+            | NetError::WrongNode { .. }
+            | NetError::WrongCluster { .. }
+            | NetError::CertificateStrange(_) => Cause::WrongAddress,
+            NetError::CertificateUntrusted { .. } | NetError::RefusedByPeer(_) => Cause::Refused,
+            NetError::ProbesUnanswered => Cause::LargeDatagramsLost,
+            _ => Cause::Unknown,
+        };
+        ChannelProblem { text: error.to_string(), cause }
+    }
 }
 
 impl From<NetError> for Failure {

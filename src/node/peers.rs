@@ -34,7 +34,7 @@ use ratoon_core::limits::{
     CALL_FRAME_BYTES_MAX, CALLS_SERVED_BYTES_MAX, PEER_CALL_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
     PEER_QUEUE_FRAMES_MAX, RAFT_FRAME_BYTES_MAX,
 };
-use ratoon_core::replica::{ChannelSample, Dialled, Dialler};
+use ratoon_core::replica::{ChannelProblem, ChannelSample, Dialled, Dialler};
 use ratoon_core::types::NodeId;
 use ratoon_net::{Connection, Endpoint, FrameAssembler, NetError, RecvStream, SendStream};
 
@@ -158,7 +158,7 @@ enum Link {
     Connecting,
     Up(Connection),
     /// The last attempt failed, or the connection broke. The next attempt follows after a pause.
-    Down(String),
+    Down(ChannelProblem),
 }
 
 /// Frames waiting for a stream, bounded in number and bytes.
@@ -272,7 +272,7 @@ impl Peers {
         if let Some(peer) = peers.remove(&node) {
             peer.stop.cancel();
             // Wake callers that wait for the link; otherwise they would wait until they time out.
-            peer.link.send_replace(Link::Down("it was removed".to_owned()));
+            peer.link.send_replace(Link::Down(ChannelProblem::new("it was removed")));
         }
     }
 
@@ -361,7 +361,7 @@ impl Peers {
     pub fn sample(&self, node: NodeId, address: String) -> ChannelSample {
         let dialled = match self.context.peer(node).map(|peer| peer.link.borrow().clone()) {
             Some(Link::Up(_)) => Dialled::Up,
-            Some(Link::Down(reason)) => Dialled::Down(Some(reason)),
+            Some(Link::Down(problem)) => Dialled::Down(Some(problem)),
             Some(Link::Connecting) | None => Dialled::Down(None),
         };
         ChannelSample { address, dialled, connections: self.context.endpoint.sample(node) }
@@ -391,7 +391,7 @@ impl Peer {
             .map_err(|_| self.not_reached("it was removed"))?;
         match &*link_state {
             Link::Up(connection) => Ok(connection.clone()),
-            Link::Down(reason) => Err(self.not_reached(reason)),
+            Link::Down(problem) => Err(self.not_reached(&problem.text)),
             Link::Connecting => unreachable!("just waited for another state"),
         }
     }
@@ -508,16 +508,16 @@ async fn keep_link(context: Arc<Context>, peer: Arc<Peer>, mut frames: Frames) {
         let begun = Instant::now();
         let known = address.borrow_and_update().clone();
         let dialled = peer.dialler.lock().next_address(&known);
-        let reason = select! {
-            error = link_once(&context, &peer, &dialled, &mut frames, &logger) => error.to_string(),
-            _ = address.changed() => "it moved to another address".to_owned(),
+        let problem = select! {
+            error = link_once(&context, &peer, &dialled, &mut frames, &logger) => error.into(),
+            _ = address.changed() => ChannelProblem::new("it moved to another address"),
         };
-        if reason != last_reason {
+        if problem.text != last_reason {
             // Log an unreachable peer once, not every second.
-            warn!(logger, "peer unreachable"; "address" => format!("UDP {dialled}"), "reason" => &reason);
-            last_reason.clone_from(&reason);
+            warn!(logger, "peer unreachable"; "address" => format!("UDP {dialled}"), "reason" => &problem.text);
+            last_reason.clone_from(&problem.text);
         }
-        peer.link.send_replace(Link::Down(reason));
+        peer.link.send_replace(Link::Down(problem));
         frames.clear();
         context.report(peer.node);
         let lasted_ms = begun.elapsed().as_millis() as u64;

@@ -35,7 +35,7 @@ macro_rules! conditions {
                 match self { $(ConditionCode::$variant => $meaning.trim_ascii(),)* }
             }
 
-            /// What an operator should do.
+            /// What an operator should do, unless a rule knows more about the cause.
             pub fn advice(self) -> &'static str {
                 match self { $(ConditionCode::$variant => $advice,)* }
             }
@@ -49,7 +49,7 @@ conditions! {
         "start it, or repair its network; if it is lost: `ratoon node remove`, and add a new node";
     /// A node knows no leader, so it refuses writes and linearizable reads.
     NoLeader = "no_leader", Critical, after 5 s,
-        "a majority of the voters must run and reach each other; after a permanent quorum loss, use `ratoon recover`";
+        "start the other voters, or repair the network to them; only if a quorum is lost for good, not just cut off: `ratoon recover`";
     /// The loss of one more voter would cause quorum loss.
     MajorityAtRisk = "majority_at_risk", Warning, after 5 s,
         "bring back or replace the missing voters, and stop no other one until then";
@@ -88,7 +88,7 @@ conditions! {
         "let the client send less at once, or disable it: `ratoon client disable`";
     /// A node was last up to date more than 10 s ago.
     DataOld = "data_old", Warning, after 0 s,
-        "it is cut off, too slow for the load, or receives a snapshot; its stale reads are this old";
+        "it is cut off, or its network or disk is too slow for the load; its stale reads are this old";
     /// A node needs a snapshot, but is not receiving one.
     TransferStalled = "transfer_stalled", Warning, after 30 s,
         "`ratoon transfer list` shows more; the transfer continues by itself once the cause is gone";

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, Observation, node_name, seconds};
+use super::{Finding, Observation, advice, node_name, seconds};
 use crate::kv::View;
 use crate::proto::v1::{self, LinkState};
 use crate::state::{StateError, backups, files, read, replication, scrub};
@@ -73,6 +73,7 @@ fn outsiders(view: &dyn View) -> Result<Vec<Finding>, StateError> {
     let finding = |Node { id, .. }| {
         let message = format!("node {id} has enrolled, but has not reached the leader since");
         Finding::new(Code::TransferStalled, node_name(id.0), message)
+            .advising(advice::NEVER_CONNECTED)
     };
     Ok(outside.map(finding).collect())
 }
@@ -155,8 +156,10 @@ fn backup(backup: &v1::Backup) -> Option<Finding> {
     } else {
         Code::BackupLate
     };
+    let failure = backup.progress.as_ref().and_then(|progress| progress.failure.as_ref());
+    let hint = failure.map_or("", |failure| &failure.hint);
     let message = || format!("backup to {}: {}", backup.url, backup.warning);
-    (!backup.warning.is_empty()).then(|| Finding::new(code, &backup.url, message()))
+    (!backup.warning.is_empty()).then(|| Finding::new(code, &backup.url, message()).advising(hint))
 }
 
 fn lost_points(backup: &v1::Backup) -> Option<Finding> {

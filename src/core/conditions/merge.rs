@@ -3,8 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::tracker::UNDECIDED_ADVICE;
-use super::{Finding, node_name};
+use super::{advice, node, node_name};
 use crate::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX};
 use crate::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
 use crate::types::ConditionCode;
@@ -20,7 +19,16 @@ pub fn of_cluster(status: &StatusResponse) -> Vec<HealthCondition> {
     let reported =
         reported.filter(|condition| !is_about_starting_node(condition, &status.nodes)).cloned();
     let mut all: Vec<HealthCondition> = seen_by_caller(status).chain(reported).collect();
-    all.sort_by_key(|condition| (condition.advice != UNDECIDED_ADVICE, condition.age_ms));
+
+    // A node without a leader cannot know that it alone is cut off.
+    if status.nodes.iter().any(|node| node.reachable && node.leader == node.id) {
+        let code = ConditionCode::NoLeader.as_str();
+        for condition in all.iter_mut().filter(|condition| condition.code == code) {
+            advice::OTHERS_HAVE_LEADER.clone_into(&mut condition.advice);
+        }
+    }
+
+    all.sort_by_key(|condition| (condition.advice != advice::UNDECIDED, condition.age_ms));
     let position = |condition: &HealthCondition| {
         (
             Reverse(condition.severity),
@@ -39,20 +47,22 @@ pub fn of_cluster(status: &StatusResponse) -> Vec<HealthCondition> {
 /// and nodes without a leader. These need no grace period, because the client has already run into
 /// them.
 fn seen_by_caller(status: &StatusResponse) -> impl Iterator<Item = HealthCondition> {
-    let leaderless =
-        status.nodes.iter().filter(|node| status.leader == 0 && node.reachable && node.leader == 0);
-    let leaderless =
-        leaderless.map(|node| (ConditionCode::NoLeader, node.id, "knows no leader".to_owned()));
-    let silent = status.nodes.iter().filter(|node| !node.reachable).map(|node| {
-        let rest = match node.matched_index {
-            0 => "is unreachable".to_owned(),
-            index => format!("is unreachable; it has the log up to index {index}"),
-        };
-        (ConditionCode::NodeUnreachable, node.id, rest)
-    });
-    leaderless.chain(silent).map(|(code, id, rest)| {
-        Finding::new(code, node_name(id), format!("node {id} {rest}")).condition(0)
-    })
+    let (reachable, silent): (Vec<_>, Vec<_>) =
+        status.nodes.iter().partition(|node| node.reachable);
+    let leaderless = reachable.iter().filter(|node| status.leader == 0 && node.leader == 0);
+    let mut found: Vec<_> = leaderless.map(|leaderless| node::no_leader(leaderless)).collect();
+
+    // The leader knows best why a node is silent.
+    if let Some(witness) = reachable.iter().max_by_key(|node| node.id == status.leader) {
+        for silent in silent {
+            let evidence = match silent.matched_index {
+                0 => String::new(),
+                index => format!("; it has the log up to index {index}"),
+            };
+            found.push(node::unreachable(witness, silent.id, &evidence));
+        }
+    }
+    found.into_iter().map(|finding| finding.condition(0))
 }
 
 fn is_about_starting_node(condition: &HealthCondition, nodes: &[NodeStatus]) -> bool {
@@ -64,6 +74,7 @@ fn is_about_starting_node(condition: &HealthCondition, nodes: &[NodeStatus]) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::conditions::Finding;
 
     fn node(id: u64, conditions: &[(ConditionCode, &str, u64)]) -> NodeStatus {
         let condition = |(code, subject, age_ms): &(ConditionCode, &str, u64)| {
@@ -116,8 +127,15 @@ mod tests {
     #[test]
     fn what_a_node_sees_now_counts_more_than_what_another_last_knew() {
         let mut former_leader = node(2, &[(ConditionCode::MajorityAtRisk, "", 9)]);
-        former_leader.conditions[0].advice = UNDECIDED_ADVICE.to_owned();
+        former_leader.conditions[0].advice = advice::UNDECIDED.to_owned();
         let leader = node(1, &[(ConditionCode::MajorityAtRisk, "", 5)]);
         assert_eq!(merged(vec![leader, former_leader]), ["majority_at_risk  5"]);
+    }
+
+    #[test]
+    fn a_node_without_a_leader_is_not_told_to_recover_a_cluster_that_has_one() {
+        let nodes = vec![node(1, &[]), node(2, &[(ConditionCode::NoLeader, "node 2", 9)])];
+        let all = of_cluster(&StatusResponse { leader: 1, nodes, ..Default::default() });
+        assert_eq!(all[0].advice, advice::OTHERS_HAVE_LEADER);
     }
 }

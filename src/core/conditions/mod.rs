@@ -6,10 +6,12 @@
 //! |---|---|
 //! | add a kind of condition | `ConditionCode`, and a rule in `node.rs` or `cluster.rs` |
 //! | say when a rule cannot see its problem | `is_undecided` in the same file |
+//! | give advice that depends on the cause | `advice.rs` |
 //! | know when a finding becomes a condition, and when that clears | `tracker.rs` |
 //! | know what a client sees of several nodes | `merge.rs` |
 //! | know which past events are recorded | `events.rs` |
 
+mod advice;
 mod cluster;
 mod events;
 mod merge;
@@ -39,6 +41,7 @@ struct Finding {
     code: ConditionCode,
     subject: String,
     message: String,
+    advice: String,
     /// For how long the finding is already known to have been true.
     age_ms: u64,
     /// A counter of progress. While it changes, the finding is not a problem: its grace period
@@ -48,7 +51,13 @@ struct Finding {
 
 impl Finding {
     fn new(code: ConditionCode, subject: impl ToString, message: String) -> Finding {
-        Finding { code, subject: subject.to_string(), message, age_ms: 0, progress: 0 }
+        let advice = code.advice().to_owned();
+        Finding { code, subject: subject.to_string(), message, advice, age_ms: 0, progress: 0 }
+    }
+
+    /// Replaces the advice of the code, unless `advice` is empty.
+    fn advising(self, advice: &str) -> Finding {
+        if advice.is_empty() { self } else { Finding { advice: advice.to_owned(), ..self } }
     }
 
     fn aged(self, age_ms: u64) -> Finding {
@@ -65,7 +74,7 @@ impl Finding {
             severity: self.code.severity().into(),
             subject: self.subject.clone(),
             message: self.message.clone(),
-            advice: self.code.advice().to_owned(),
+            advice: self.advice.clone(),
             age_ms,
         }
     }

@@ -1,7 +1,7 @@
 //! The health rules that read the status of one node. They also work on a node without a state, or
 //! with a corrupt one.
 
-use super::{DATA_AGE_MS_MAX, Finding, Observation, is_current, node_name, seconds};
+use super::{DATA_AGE_MS_MAX, Finding, Observation, advice, is_current, node_name, seconds};
 use crate::limits::SLOW_SYNC_MS;
 use crate::proto::v1::peer_channel::{Kind, State};
 use crate::proto::v1::{self, NodeRole, NodeStatus, PeerChannel};
@@ -38,8 +38,21 @@ pub(super) fn stores(observation: &Observation<'_>) -> impl Iterator<Item = Find
     let node = node_name(observation.status.id);
     observation.failing_stores.iter().map(move |(url, failure)| {
         let message = format!("{node} cannot use an object store: {}", failure.message);
-        Finding::new(Code::StoreUnreachable, url, message)
+        Finding::new(Code::StoreUnreachable, url, message).advising(&failure.hint)
     })
+}
+
+pub(super) fn no_leader(status: &NodeStatus) -> Finding {
+    let name = node_name(status.id);
+    Finding::new(Code::NoLeader, &name, format!("{name} knows no leader"))
+        .advising(advice::no_leader(status))
+}
+
+/// The finding that the node with this status cannot reach `peer`. `evidence` ends its message.
+pub(super) fn unreachable(status: &NodeStatus, peer: u64, evidence: &str) -> Finding {
+    let name = node_name(peer);
+    Finding::new(Code::NodeUnreachable, &name, format!("{name} is unreachable{evidence}"))
+        .advising(advice::unreachable(status, peer))
 }
 
 /// Whether an earlier finding may still be true, although `findings` no longer has it.
@@ -87,7 +100,7 @@ fn is_at_risk(reachable: usize, voters: usize) -> bool {
 }
 
 /// The number of voters to which a node has a Raft connection, including itself.
-fn connected_voters(status: &NodeStatus) -> usize {
+pub(super) fn connected_voters(status: &NodeStatus) -> usize {
     let is_connected = |voter: &&u64| {
         **voter == status.id
             || raft_channel(status, **voter).is_some_and(|channel| channel.state() == State::Up)
@@ -95,7 +108,7 @@ fn connected_voters(status: &NodeStatus) -> usize {
     status.voters.iter().filter(is_connected).count()
 }
 
-fn raft_channel(status: &NodeStatus, peer: u64) -> Option<&PeerChannel> {
+pub(super) fn raft_channel(status: &NodeStatus, peer: u64) -> Option<&PeerChannel> {
     status.channels.iter().find(|channel| channel.peer == peer && channel.kind() == Kind::Raft)
 }
 
@@ -123,11 +136,14 @@ impl Node<'_> {
     fn voters(&mut self) {
         let NodeStatus { voters, silent_members, leader, .. } = self.status;
         if *leader == 0 {
-            self.add(Code::NoLeader, "knows no leader".to_owned());
+            self.found.push(no_leader(self.status));
         }
         for silent in silent_members {
-            let message = format!("node {silent} is unreachable: the leader does not hear from it");
-            self.found.push(Finding::new(Code::NodeUnreachable, node_name(*silent), message));
+            self.found.push(unreachable(
+                self.status,
+                *silent,
+                ": the leader does not hear from it",
+            ));
         }
         let all = voters.len();
         let heard = voters.iter().filter(|voter| !silent_members.contains(voter)).count();
@@ -166,14 +182,13 @@ impl Node<'_> {
                     Code::ChannelBlocked,
                     subject(),
                     format!("on {name}, {}", channel.failure_text()),
+                )
+                .advising(advice::channel(channel).unwrap_or_default()),
+                (State::Unreachable, Kind::Raft) => unreachable(
+                    self.status,
+                    peer,
+                    &format!(": on {name}, {}", channel.failure_text()),
                 ),
-                (State::Unreachable, Kind::Raft) => {
-                    let message = format!(
-                        "node {peer} is unreachable: on {name}, {}",
-                        channel.failure_text()
-                    );
-                    Finding::new(Code::NodeUnreachable, node_name(peer), message)
-                }
                 // A transfer causes packet loss on the bulk channel when it probes for more
                 // bandwidth.
                 (State::Up, Kind::Raft) if channel.loss >= LOSS_MAX => {
@@ -269,7 +284,7 @@ impl Node<'_> {
                 Code::DataOld,
                 format!("has old data: it was last up to date {} ago", seconds(age_ms)),
             );
-            self.found.push(old.aged(age_ms));
+            self.found.push(old.aged(age_ms).advising(advice::data_old(status)));
         }
         // A corrupt node gets its state from a repair.
         let is_corrupt = status.integrity.as_ref().is_some_and(|found| !found.damage.is_empty());

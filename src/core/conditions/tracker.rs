@@ -12,13 +12,11 @@
 
 use std::collections::BTreeMap;
 
-use super::Finding;
+use super::{Finding, advice};
 use crate::proto::v1::HealthCondition;
 use crate::types::ConditionCode;
 
 const LINGER_MS: u64 = 12_000;
-pub(super) const UNDECIDED_ADVICE: &str =
-    "this cannot be checked at present; resolve the other conditions first";
 
 #[derive(PartialEq, Debug)]
 pub(super) enum Change {
@@ -47,7 +45,7 @@ impl Tracked {
         let mut condition = self.finding.condition(self.age_ms(now_ms));
         if self.is_undecided {
             condition.message.insert_str(0, "last known: ");
-            UNDECIDED_ADVICE.clone_into(&mut condition.advice);
+            advice::UNDECIDED.clone_into(&mut condition.advice);
         }
         condition
     }
@@ -204,8 +202,8 @@ mod tests {
 
         let changes = tracker.update(1, vec![finding(ConditionCode::DiskFull)], |_| false);
         assert!(matches!(changes[..], [Change::Began(_)]), "{changes:?}");
-        let advice: Vec<_> = tracker.conditions(1).map(|condition| condition.advice).collect();
-        assert_eq!(advice, [ConditionCode::DiskFull.advice(), UNDECIDED_ADVICE]);
+        let advised: Vec<_> = tracker.conditions(1).map(|condition| condition.advice).collect();
+        assert_eq!(advised, [ConditionCode::DiskFull.advice(), advice::UNDECIDED]);
 
         let changes = tracker.update(2, Vec::new(), |_| false);
         assert!(matches!(changes[..], [Change::Ended(_), Change::Ended(_)]), "{changes:?}");

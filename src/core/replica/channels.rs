@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::limits::CHANNEL_DOWN_MS;
 use crate::proto::v1::PeerChannel;
-use crate::proto::v1::peer_channel::{Kind, State};
+use crate::proto::v1::peer_channel::{Cause, Kind, State};
 use crate::types::NodeId;
 
 /// Packet loss and rates are averages over this time.
@@ -26,7 +26,21 @@ pub struct ChannelSample {
 pub enum Dialled {
     Up,
     /// There is no connection. The reason is given if it is known.
-    Down(Option<String>),
+    Down(Option<ChannelProblem>),
+}
+
+/// Why a connection has broken, or an attempt to connect has failed.
+#[derive(Clone, Debug)]
+pub struct ChannelProblem {
+    pub text: String,
+    pub cause: Cause,
+}
+
+impl ChannelProblem {
+    /// A problem whose cause is unknown.
+    pub fn new(text: &str) -> Self {
+        ChannelProblem { text: text.to_owned(), cause: Cause::Unknown }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +72,7 @@ pub struct PeerChannels {
 struct Meter {
     address: String,
     /// Why the channel has no connection; `None` while it has one.
-    problem: Option<String>,
+    problem: Option<ChannelProblem>,
     /// When the channel last got or lost its connection.
     changed_ms: u64,
     round_trip_us: u64,
@@ -107,8 +121,8 @@ impl Meter {
         let was_up = self.problem.is_none();
         self.problem = match sample.dialled {
             Dialled::Up => None,
-            Dialled::Down(reason) => {
-                Some(reason.or(self.problem.take()).unwrap_or_else(|| "no answer".to_owned()))
+            Dialled::Down(problem) => {
+                problem.or(self.problem.take()).or_else(|| Some(ChannelProblem::new("no answer")))
             }
         };
         if was_up != self.problem.is_none() {
@@ -159,6 +173,7 @@ impl Meter {
         let (ended_ms, last) = self.newest();
         let recent = last.since(first);
         let per_second = |bytes: u64| (bytes * 1000).checked_div(ended_ms - began_ms).unwrap_or(0);
+        let problem = self.problem.clone().unwrap_or_else(|| ChannelProblem::new(""));
         PeerChannel {
             address: self.address.clone(),
             round_trip_us: self.round_trip_us,
@@ -166,7 +181,8 @@ impl Meter {
             loss: (recent.lost_packets as f64 / recent.sent_packets.max(1) as f64).min(1.0),
             sent_bytes_per_second: per_second(recent.sent_bytes),
             received_bytes_per_second: per_second(recent.received_bytes),
-            problem: self.problem.clone().unwrap_or_default(),
+            problem: problem.text,
+            cause: problem.cause.into(),
             ..PeerChannel::default()
         }
     }

@@ -35,7 +35,9 @@ use thiserror::Error;
 
 pub use address_book::{AddressBook, Probe, refuse_loopback};
 pub use applier::{Applier, ApplierOptions, ApplyJob, ApplyOutput};
-pub use channels::{ChannelSample, ConnectionSample, Dialled, PeerChannels, Traffic};
+pub use channels::{
+    ChannelProblem, ChannelSample, ConnectionSample, Dialled, PeerChannels, Traffic,
+};
 pub use commit_clock::CommitClock;
 pub use dialler::Dialler;
 pub use disk_use::{DiskUse, admit_pack, admit_rebuild};

@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::TransportError;
 use ratoon_core::backoff::Backoff;
 use ratoon_core::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN};
-use ratoon_core::replica::Dialled;
+use ratoon_core::replica::{ChannelProblem, Dialled};
 use ratoon_core::types::NodeId;
 use ratoon_net::{Connection, Endpoint};
 
@@ -46,7 +46,7 @@ enum Link {
     /// There is no connection. `reason` says why the last connection or attempt has failed.
     Down {
         since: Instant,
-        reason: Option<String>,
+        reason: Option<ChannelProblem>,
     },
 }
 
@@ -96,7 +96,7 @@ impl Pool {
                 Patience::Handshake => began + Duration::from_millis(HANDSHAKE_MS_MAX),
             };
             if !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
-                let reason = reason.unwrap_or_else(|| "no answer".to_owned());
+                let reason = reason.map_or_else(|| "no answer".to_owned(), |problem| problem.text);
                 return Err(TransportError::NoConnection(reason));
             }
         }
@@ -172,6 +172,6 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
             }
             Err(error) => error,
         };
-        route.link.send_replace(Link::Down { since, reason: Some(error.to_string()) });
+        route.link.send_replace(Link::Down { since, reason: Some(error.into()) });
     }
 }
