@@ -276,7 +276,7 @@ impl Verb {
             Verb::Client(verb) => !matches!(verb, client::Verb::List | client::Verb::S3Key { .. }),
             Verb::Backup(verb) => !matches!(verb, backup::Verb::List { .. }),
             Verb::Snapshot(verb) => matches!(verb, snapshot::Verb::Create(_)),
-            Verb::Transfer(verb) => !matches!(verb, transfer::Verb::List),
+            Verb::Transfer(verb) => !matches!(verb, transfer::Verb::List { .. }),
             Verb::Profile(verb) => !matches!(verb, profile::Verb::List),
         }
     }

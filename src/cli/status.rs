@@ -8,7 +8,7 @@ use serde_json::json;
 use super::context::Context;
 use super::failure::CliError;
 use super::node::role_text;
-use super::transfer::transfers_text;
+use super::transfer::progress_line;
 use super::{channels, health, jobs, parse, text};
 use ratoon_api::documents::{health_summary, pins_of, status_document, transfers_of};
 use ratoon_api::types::ConditionCode;
@@ -121,16 +121,17 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
         clients_table(status),
     ];
     lines.extend(tables.into_iter().flatten().flat_map(|table| [String::new(), table]));
-    let mut under_way = transfers_of(status);
-    under_way.retain(|transfer| transfer.finished_unix_ms == 0);
-    if !under_way.is_empty() {
+
+    let mut in_flight = transfers_of(status);
+    in_flight.retain(|transfer| transfer.finished_unix_ms == 0);
+    // A pin is news only if no transfer explains it.
+    let is_explained =
+        |pin: &v1::Pin| in_flight.iter().any(|transfer| transfer.receiver == pin.receiver);
+    let pins = pins_of(status).iter().filter(|pin| !is_explained(pin)).map(pin_text);
+    let progress: Vec<_> = in_flight.iter().copied().map(progress_line).chain(pins).collect();
+    if !progress.is_empty() {
         lines.push(String::new());
-        lines.push(transfers_text(&under_way));
-    }
-    let pins = pins_of(status);
-    if !pins.is_empty() {
-        lines.push(String::new());
-        lines.extend(pins.iter().map(pin_text));
+        lines.extend(progress);
     }
     lines.join("\n")
 }
@@ -250,21 +251,18 @@ mod tests {
     }
 
     #[test]
-    fn the_status_shows_each_transfer_with_re_sent_bytes_stall_reason_and_pin() {
+    fn the_status_has_one_line_for_a_transfer_or_else_for_its_pin() {
         let text = status_text(&status(), false);
-        assert_eq!(text.matches("transfer  node 1 -> node 4  Pulling").count(), 1, "{text}");
-        for expected in [
-            "50.00 MiB of 200.00 MiB (25.0 %), 5.00 MiB/s, ETA 30s",
-            "resumes 2 (last from 40.00 MiB), re-sent 1.00 MiB",
-            "stalled: the source is silent",
-            "pin       for node 4: keeps the log above index 12, snapshot abababababab on node 1; renewed 3s",
-        ] {
-            assert!(text.contains(expected), "{expected} is missing in\n{text}");
-        }
+        let transfer = "transfer  node 1 -> node 4  Pulling  50.00 MiB of 200.00 MiB (25.0 %), \
+                        stalled: the source is silent";
+        assert!(text.ends_with(&format!("\n\n{transfer}")), "{text}");
+
         let mut done = status();
         done.nodes[1].transfers[0].finished_unix_ms = 9;
         let text = status_text(&done, false);
-        assert!(!text.contains("transfer  node 1"), "{text}");
+        let pin = "pin       for node 4: keeps the log above index 12, snapshot abababababab on \
+                   node 1; renewed 3s ago";
+        assert!(text.ends_with(&format!("\n\n{pin}")), "{text}");
     }
 
     #[test]

@@ -12,7 +12,11 @@ use ratoon_api::v1;
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List transfers in progress and the last finished ones.
-    List,
+    List {
+        /// Also show the snapshot, why this method was chosen, resumes, and wasted bytes.
+        #[arg(long)]
+        details: bool,
+    },
     /// Cancel the transfer to a node. It starts again when the leader next offers a snapshot.
     Cancel {
         /// The receiving node.
@@ -46,12 +50,11 @@ pub struct LimitArguments {
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let output = context.output;
     match verb {
-        Verb::List => {
+        Verb::List { details } => {
             let transfers = context.default_client()?.list_transfers().await?;
-            let text = match transfers.is_empty() {
-                true => "no transfers".to_owned(),
-                false => transfers_text(&transfers.iter().collect::<Vec<_>>()),
-            };
+            let shown = if details { details_text } else { progress_line };
+            let lines: Vec<_> = transfers.iter().map(shown).collect();
+            let text = if lines.is_empty() { "no transfers".to_owned() } else { lines.join("\n") };
             output.result(json!({"transfers": transfers}), &text)
         }
         Verb::Cancel { receiver } => {
@@ -89,69 +92,93 @@ async fn limit(context: &Context, arguments: &LimitArguments) -> Result<(), CliE
     }
 }
 
-/// Transfers as text, a few lines each.
-pub fn transfers_text(transfers: &[&v1::Transfer]) -> String {
-    let blocks: Vec<String> = transfers.iter().map(|transfer| transfer_text(transfer)).collect();
-    blocks.join("\n")
-}
-
-fn transfer_text(transfer: &v1::Transfer) -> String {
-    let id: String = transfer.snapshot_id.chars().take(12).collect();
+/// A transfer in one line. Its sizes and its rate count the same bytes, so that they add up.
+pub fn progress_line(transfer: &v1::Transfer) -> String {
     let sources: Vec<_> = transfer.sources.iter().map(u64::to_string).collect();
-    let (source, snapshot) = match transfer.method.as_str() {
-        "backup" => ("backup".to_owned(), String::new()),
-        _ if sources.len() > 1 => {
-            (format!("nodes {}", sources.join(", ")), format!("snapshot {id} "))
-        }
-        _ => (format!("node {}", transfer.source), format!("snapshot {id} ")),
+    let source = match transfer.method.as_str() {
+        "backup" => "backup".to_owned(),
+        _ if sources.len() > 1 => format!("nodes {}", sources.join(", ")),
+        _ => format!("node {}", transfer.source),
     };
-    let mut moving = vec![format!(
-        "{} of {} ({})",
+
+    let outlook = if !transfer.failure.is_empty() {
+        format!("failed: {}", transfer.failure)
+    } else if transfer.finished_unix_ms != 0 {
+        let took_ms = transfer.finished_unix_ms.saturating_sub(transfer.started_unix_ms);
+        format!("took {}", text::seconds(took_ms))
+    } else if !transfer.stall_reason.is_empty() {
+        format!("stalled: {}", transfer.stall_reason)
+    } else if transfer.eta_ms == 0 {
+        text::rate(transfer.bytes_per_second)
+    } else {
+        format!("{}, ETA {}", text::rate(transfer.bytes_per_second), text::seconds(transfer.eta_ms))
+    };
+
+    format!(
+        "transfer  {source} -> node {}  {}  {} of {} ({}), {outlook}",
+        transfer.receiver,
+        transfer.state,
         text::size(transfer.done_bytes),
         text::size(transfer.total_bytes),
         text::percent(transfer.done_bytes, transfer.total_bytes)
-    )];
-    if transfer.finished_unix_ms != 0 {
-        let took = transfer.finished_unix_ms.saturating_sub(transfer.started_unix_ms);
-        moving.push(format!("took {}", text::seconds(took)));
-    } else {
-        moving.push(text::rate(transfer.bytes_per_second));
-        let eta = match transfer.eta_ms {
-            0 => "unknown".to_owned(),
-            eta_ms => text::seconds(eta_ms),
-        };
-        moving.push(format!("ETA {eta}"));
-    }
-    let waste = format!(
-        "resumes {} (last from {}), re-sent {}, discarded {}, reused {}, received {}",
-        transfer.resumes,
-        text::size(transfer.resumed_from_bytes),
-        text::size(transfer.resent_bytes),
-        text::size(transfer.discarded_bytes),
-        text::size(transfer.reused_bytes),
-        text::size(transfer.received_bytes),
-    );
-    let mut lines = vec![
-        format!(
-            "transfer  {source} -> node {}  {}  {snapshot}at index {}",
-            transfer.receiver, transfer.state, transfer.index
-        ),
-        format!("          {}", moving.join(", ")),
-        format!("          {waste}"),
-    ];
+    )
+}
+
+fn details_text(transfer: &v1::Transfer) -> String {
+    let mut lines = vec![progress_line(transfer)];
+    lines.push(match transfer.snapshot_id.get(..12) {
+        Some(id) => format!("snapshot {id} at index {}", transfer.index),
+        None => format!("at index {}", transfer.index),
+    });
     if !transfer.reason.is_empty() {
-        lines.push(format!("          as {}: {}", transfer.method, transfer.reason));
+        lines.push(format!("as {}: {}", transfer.method, transfer.reason));
     }
     if transfer.pack_bytes > 0 {
         let snapshot = text::size(transfer.total_bytes.saturating_sub(transfer.pack_bytes));
         let packs = text::size(transfer.pack_bytes);
-        lines.push(format!("          {snapshot} of the snapshot, and then {packs} of files"));
+        lines.push(format!("{snapshot} of the snapshot, and then {packs} of files"));
     }
-    if !transfer.stall_reason.is_empty() {
-        lines.push(format!("          stalled: {}", transfer.stall_reason));
+    lines.push(format!(
+        "resumes {} (last from {}), reused {}",
+        transfer.resumes,
+        text::size(transfer.resumed_from_bytes),
+        text::size(transfer.reused_bytes),
+    ));
+    lines.push(format!(
+        "over the network: received {}, re-sent {}, discarded {}",
+        text::size(transfer.received_bytes),
+        text::size(transfer.resent_bytes),
+        text::size(transfer.discarded_bytes),
+    ));
+    lines.join("\n          ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_is_one_line_unless_details_are_requested() {
+        let transfer = v1::Transfer {
+            receiver: 4,
+            sources: vec![1, 2],
+            state: "Pulling".into(),
+            total_bytes: 200 << 20,
+            done_bytes: 50 << 20,
+            bytes_per_second: 5 << 20,
+            eta_ms: 30_000,
+            resumes: 2,
+            resumed_from_bytes: 40 << 20,
+            resent_bytes: 1 << 20,
+            ..Default::default()
+        };
+        let line = "transfer  nodes 1, 2 -> node 4  Pulling  50.00 MiB of 200.00 MiB (25.0 %), \
+                    5.00 MiB/s, ETA 30s";
+        assert_eq!(progress_line(&transfer), line);
+
+        let details = details_text(&transfer);
+        for expected in [line, "resumes 2 (last from 40.00 MiB)", "re-sent 1.00 MiB"] {
+            assert!(details.contains(expected), "{expected} is missing in\n{details}");
+        }
     }
-    if !transfer.failure.is_empty() {
-        lines.push(format!("          failed: {}", transfer.failure));
-    }
-    lines.join("\n")
 }

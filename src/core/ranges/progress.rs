@@ -183,15 +183,25 @@ impl Progress {
         transfer.reused_bytes = transfer.done_bytes.saturating_sub(self.fetched_bytes);
     }
 
+    /// The rate in the unit of the progress, which is bytes of rows without compression.
+    ///
+    /// On a slow link, seconds pass between two completed ranges. So the bytes that arrive count,
+    /// too, by the compression ratio so far.
+    fn row_bytes_per_second(&self, now_ms: u64) -> u64 {
+        let ratio = (self.fetched_bytes as f64 / self.used_bytes.max(1) as f64).max(1.0);
+        let arriving = self.arrivals.bytes_per_second(now_ms) as f64 * ratio;
+        self.completions.bytes_per_second(now_ms).max(arriving as u64)
+    }
+
     pub fn follow(&mut self, plan: &Plan, now_ms: u64) {
+        let pace = self.row_bytes_per_second(now_ms);
         let transfer = &mut self.transfer;
         transfer.total_bytes = match plan.unoutlined {
             Some(_) => transfer.total_bytes.max(plan.outlined_bytes + plan.rest_bytes),
             None => plan.outlined_bytes,
         };
         transfer.done_bytes = transfer.done_bytes.min(transfer.total_bytes);
-        transfer.bytes_per_second = self.arrivals.bytes_per_second(now_ms);
-        let pace = transfer.bytes_per_second.max(self.completions.bytes_per_second(now_ms));
+        transfer.bytes_per_second = pace;
         let left = transfer.total_bytes - transfer.done_bytes;
         transfer.eta_ms = left.saturating_mul(1_000).checked_div(pace).unwrap_or(0);
         if self.is_stalled(now_ms) {
@@ -219,5 +229,22 @@ impl Progress {
             warn!(host.logger(), "the progress of a pull was not saved"; "error" => %error);
         }
         self.saved = Some(record);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_and_the_time_left_count_rows_without_compression_like_the_sizes() {
+        let mut progress = Progress::default();
+        progress.note_arrival(0, 1_000);
+        progress.note_answer(1_000);
+        progress.note_fetched(NodeId(1), 4_000);
+        let mut plan = Plan::new();
+        plan.rest_bytes = 40_000;
+        progress.follow(&plan, 1_000);
+        assert_eq!((progress.transfer.bytes_per_second, progress.transfer.eta_ms), (4_000, 10_000));
     }
 }

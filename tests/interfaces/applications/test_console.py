@@ -132,14 +132,16 @@ def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
         transfer = page.get_by_role("article").filter(has_text="node 1 → node 2")
         # At these rates, the transfer would take half a minute and more, so even a slow browser sees it.
         with process([*start, "--bulk-rate=512KiB"]):
-            expect(transfer.locator(".cells .series-1").nth(1)).to_be_visible()
-            expect(transfer.locator(".cells .missing").last).to_be_visible()
+            expect(transfer).to_contain_text(re.compile(r"· [2-9](\.\d+)?\sMiB of"))
+            expect(fact(transfer, "Resumes")).to_be_hidden()
+            transfer.get_by_text("Details").click()
+            expect(fact(transfer, "Resumes")).to_be_visible()
             expect(fact(transfer, "Resumes")).to_have_text("0")
         expect(transfer).to_contain_text("does not answer")
 
         with process([*start, "--bulk-rate=128KiB"]):
             expect(fact(transfer, "Resumes")).to_have_text(re.compile("^[1-9]"))
-            expect(transfer.locator(".cells .kept").first).to_be_visible()
+            expect(fact(transfer, "Kept at the last resume")).to_contain_text("MiB")
             expect(transfer.locator("canvas")).to_be_visible()
             command(cluster, "transfer", "limit", "none")
             expect(rows(page, "Finished transfers")).to_contain_text([re.compile("node 1 → node 2.*installed")])

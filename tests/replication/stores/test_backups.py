@@ -102,7 +102,7 @@ def test_an_outage_delays_backups_but_not_writes_or_joins(lab, server, outage):
         node = join_from_backup(cluster, bucket)
         if outage == "hung":
             download = f"as backup: the node was started with --from {bucket.url}/backups"
-            wait_for("the download in the status", lambda: download in cluster.ok("transfer list"))
+            wait_for("the download in the status", lambda: download in cluster.ok("transfer list --details"))
         assert_fails(cluster, restore, bucket.url)
         node.wait_until_voter()
         assert "instead of the backup" in node.log.read_text()

@@ -1,12 +1,10 @@
 // Snapshot transfers to new or lagging nodes.
 
 import { chart } from "../chart.js";
-import { badge, detail, empty, facts, h, heading, note, prose, section, swatch, table } from "../dom.js";
+import { badge, detail, empty, facts, h, heading, note, prose, section, table } from "../dom.js";
 import * as format from "../format.js";
 
 const SAMPLES_MAX = 600;
-const CELLS_MAX = 256;
-const CELL_BYTES_MIN = 1 << 20;
 const END_TONES = { Installed: "ok", Failed: "critical" };
 
 /**
@@ -53,8 +51,9 @@ function isSilent({ nodes }, id) {
     return nodes.some((node) => node.id === id && !node.reachable);
 }
 
-function route({ source, receiver }) {
-    return `node ${source} → node ${receiver}`;
+function route({ method, source, sources, receiver }) {
+    if (method === "backup") return `backup → node ${receiver}`;
+    return `${sources.length > 1 ? `nodes ${sources.join(", ")}` : `node ${source}`} → node ${receiver}`;
 }
 
 function runningTransfer({ transfer, isReported, rates }) {
@@ -72,40 +71,23 @@ function runningTransfer({ transfer, isReported, rates }) {
         facts([
             ["Rate", format.rate(isReported ? transfer.bytes_per_second : null)],
             ["Time left", format.duration(stall ? null : transfer.eta_ms)],
-            ["Resumes", format.number(transfer.resumes)],
-            ["Received twice", format.size(transfer.resent_bytes)],
-            ["Discarded", format.size(transfer.discarded_bytes)],
-            ["Reused locally", format.size(transfer.reused_bytes)],
-            ["Started", format.clock(transfer.started_unix_ms)],
         ]),
-        h("div.columns", { "data-key": "pictures" },
-            cells(transfer),
-            chart({
-                title: "Rate, since this tab has seen the transfer",
-                lines: [{ label: "received", points: rates }],
-                unit: format.rate,
-                isBytes: true,
-            })));
-}
-
-/** The status has amounts, but no list of chunks, and chunks arrive in parallel. The caption must say so. */
-function cells({ total_bytes, done_bytes, resumed_from_bytes }) {
-    let cellBytes = CELL_BYTES_MIN;
-    while (total_bytes / cellBytes > CELLS_MAX) cellBytes *= 2;
-    const kindOf = (index) => {
-        const end = Math.min((index + 1) * cellBytes, total_bytes);
-        if (end > done_bytes) return "missing";
-        return end <= resumed_from_bytes ? "kept" : "series-1";
-    };
-    const all = Array.from({ length: Math.ceil(total_bytes / cellBytes) }, (_, index) => kindOf(index));
-    return h("figure",
-        h("figcaption", `Data in cells of ${format.size(cellBytes)}`),
-        h("div.cells", { "aria-hidden": "true" }, all.map((kind) => h("span", { class: `swatch ${kind}` }))),
-        h("p",
-            resumed_from_bytes > 0 && swatch("kept", `kept at the last resume: ${format.size(resumed_from_bytes)}`),
-            swatch("series-1", "arrived"),
-            swatch("missing", "missing")),
-        detail("The cells show how much has arrived, not which chunks."));
+        h("details",
+            h("summary", "Details"),
+            facts([
+                ["Resumes", format.number(transfer.resumes)],
+                ["Kept at the last resume", format.size(transfer.resumed_from_bytes)],
+                ["Received twice", format.size(transfer.resent_bytes)],
+                ["Discarded", format.size(transfer.discarded_bytes)],
+                ["Reused locally", format.size(transfer.reused_bytes)],
+                ["Started", format.clock(transfer.started_unix_ms)],
+            ])),
+        chart({
+            title: "Rate, since this tab has seen the transfer",
+            lines: [{ label: "progress", points: rates }],
+            unit: format.rate,
+            isBytes: true,
+        }));
 }
 
 function finishedTable(transfers) {
