@@ -19,6 +19,7 @@ use super::calls;
 use super::peers::Class;
 use super::pending::{Origin, Outcome};
 use super::shared::{Published, Shared};
+use super::status::role_to_proto;
 use crate::meters::Milestone;
 
 /// The number of outcomes from which one task delivers them all. The task runs on the runtime of
@@ -174,11 +175,16 @@ impl Runtime for ServerRuntime {
     }
 
     fn status_changed(&mut self, raft_status: RaftStatus) -> Result<(), Infallible> {
-        slog::info!(self.shared.logger, "raft state changed"; "role" => ?raft_status.role,
-            "term" => raft_status.term, "leader" => raft_status.leader.map(|node| node.0),
-            "voters" => ?raft_status.conf_state.voters,
-            "learners" => ?raft_status.conf_state.learners);
+        let RaftStatus { role, term, leader, conf_state, .. } = raft_status;
+        slog::info!(self.shared.logger, "raft state changed"; "role" => role_to_proto(role).name(),
+            "term" => term, "leader" => leader.map(|node| node.0),
+            "voters" => listed(&conf_state.voters), "learners" => listed(&conf_state.learners));
         self.is_changed = true;
         Ok(())
     }
+}
+
+/// The ids of nodes as a value in the log.
+fn listed(nodes: &[u64]) -> String {
+    nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }

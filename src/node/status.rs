@@ -325,7 +325,7 @@ fn role_of(node: NodeId, conf_state: &ConfState, leader: Option<NodeId>) -> Role
     }
 }
 
-fn role_to_proto(role: Role) -> v1::NodeRole {
+pub(super) fn role_to_proto(role: Role) -> v1::NodeRole {
     match role {
         Role::Enrolled => v1::NodeRole::Enrolled,
         Role::Learner => v1::NodeRole::Learner,

@@ -1,4 +1,4 @@
-//! A node whose server log cannot be written.
+//! What the server log says, and a node whose log cannot be written.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -35,4 +35,21 @@ fn a_node_whose_log_disk_is_full_runs_on_and_counts_the_lost_lines() {
     cluster.wait_for("a mark in the log", |cluster| {
         cluster.node(1).log_since_start().contains("lines of the log were lost").then_some(())
     });
+}
+
+#[test]
+fn the_log_of_a_join_and_an_outage_has_no_empty_fields_and_no_debug_structures() {
+    let mut cluster = Cluster::of_three(&[]);
+    let leader = cluster.leader();
+    cluster.kill(leader);
+    cluster.leader();
+
+    for node in &cluster.nodes {
+        for line in node.log_since_start().lines() {
+            let has_empty_field = line.contains(": ,") || line.trim_end().ends_with(':');
+            let has_debug_text =
+                ["{ ", ": [", "Some(", ": None"].iter().any(|sign| line.contains(sign));
+            assert!(!has_empty_field && !has_debug_text, "{line}");
+        }
+    }
 }

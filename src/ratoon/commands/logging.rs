@@ -4,12 +4,16 @@
 //! the write to stderr fails.
 
 use std::cell::Cell;
+use std::fmt;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use slog::{Drain, Logger, Never, OwnedKVList, Record, b, o, record};
+use slog::{
+    BorrowedKV, Drain, KV, Key, Logger, Never, OwnedKVList, Record, RecordStatic, Serializer, b, o,
+    record,
+};
 use slog_async::{AsyncCore, AsyncGuard};
 use slog_term::{Decorator, FullFormat, RecordDecorator};
 
@@ -46,8 +50,8 @@ pub fn logger(log: &Log) -> (Logger, FlushGuard) {
     }
 }
 
-fn text<D: Decorator>(decorator: D) -> FullFormat<Guarded<D>> {
-    FullFormat::new(Guarded(decorator)).use_utc_timestamp().use_original_order().build()
+fn text<D: Decorator>(decorator: D) -> Terse<FullFormat<Guarded<D>>> {
+    Terse(FullFormat::new(Guarded(decorator)).use_utc_timestamp().use_original_order().build())
 }
 
 fn asynchronous(output: impl Drain + Send + 'static, level: LogLevel) -> (Logger, FlushGuard) {
@@ -63,8 +67,19 @@ fn asynchronous(output: impl Drain + Send + 'static, level: LogLevel) -> (Logger
         LogLevel::Debug => slog::Level::Debug,
         LogLevel::Trace => slog::Level::Trace,
     };
-    let drain = Counting { drain: queue, lost: &LOST_LOG_LINES }.filter_level(level).ignore_res();
+    let drain = Counting { drain: queue, lost: &LOST_LOG_LINES }
+        .filter(move |record| level_of(record).is_at_least(level))
+        .ignore_res();
     (Logger::root(drain, o!()), FlushGuard(Some(guard)))
+}
+
+/// raft-rs reports each step of an election with its internal structures. That is for debugging:
+/// the node logs the outcome itself.
+fn level_of(record: &Record) -> slog::Level {
+    match record.level() {
+        slog::Level::Info if record.module().starts_with("raft::") => slog::Level::Debug,
+        level => level,
+    }
 }
 
 /// Counts the lines that a drain fails to write.
@@ -115,6 +130,41 @@ impl<D: Drain> Drain for Reporting<D> {
             }
         }
         self.output.log(line, values)
+    }
+}
+
+/// Leaves out the fields that have no value. JSON keeps them, for programs that expect them.
+struct Terse<D>(D);
+
+/// The fields of a line, and then those of its logger.
+struct FilledFields<'a>(BorrowedKV<'a>, &'a OwnedKVList);
+
+struct SkipEmpty<'a>(&'a mut dyn Serializer);
+
+impl<D: Drain> Drain for Terse<D> {
+    type Ok = D::Ok;
+    type Err = D::Err;
+
+    fn log(&self, line: &Record, values: &OwnedKVList) -> Result<D::Ok, D::Err> {
+        let head = RecordStatic { location: line.location(), tag: line.tag(), level: line.level() };
+        let fields = FilledFields(line.kv(), values);
+        self.0.log(&Record::new(&head, line.msg(), BorrowedKV(&fields)), &o!().into())
+    }
+}
+
+impl KV for FilledFields<'_> {
+    fn serialize(&self, line: &Record, serializer: &mut dyn Serializer) -> slog::Result {
+        let mut serializer = SkipEmpty(serializer);
+        self.0.serialize(line, &mut serializer)?;
+        self.1.serialize(line, &mut serializer)
+    }
+}
+
+impl Serializer for SkipEmpty<'_> {
+    /// Values of all types arrive here, and `None` as empty text.
+    fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments) -> slog::Result {
+        let text = value.to_string();
+        if text.is_empty() { Ok(()) } else { self.0.emit_str(key, &text) }
     }
 }
 
