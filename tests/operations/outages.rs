@@ -61,3 +61,23 @@ fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
     cluster.start(1);
     cluster.wait_for("the saved copy", |cluster| event(cluster, 1, "started", "node 2"));
 }
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn an_address_that_leads_to_another_cluster_is_no_reason_to_remove_a_node() {
+    let mut cluster = led_by_first();
+    cluster.kill(3);
+    let mut other = Cluster::empty(&[]);
+    let stranger = other.add();
+    let addresses = &mut other.node_mut(stranger).addresses;
+    addresses.raft = cluster.node(3).addresses.raft;
+    addresses.raft_advertised = addresses.raft;
+    other.init(stranger);
+
+    cluster.wait_for("advice about the address", |cluster| {
+        let status = cluster.status()?;
+        let mut conditions = status["conditions"].as_array()?.iter();
+        let unreachable = conditions.find(|condition| condition["code"] == "node_unreachable")?;
+        unreachable["advice"].as_str()?.starts_with("the address is wrong").then_some(())
+    });
+}

@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// Creates the cluster with this node as its first member, and starts the node.
-    fn init(&mut self, number: usize) {
+    pub fn init(&mut self, number: usize) {
         self.launcher.init(&mut self.nodes[number - 1]).expect("the cluster is created");
         self.start(number);
     }

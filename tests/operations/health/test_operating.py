@@ -7,7 +7,7 @@ import re
 import time
 
 from nodes import COLLECTION, DEADLINE_SECONDS, Cluster, wait_for
-from places import begins, console_data, ends
+from places import begins, console_data, is_open_in_log
 
 MEASURED_SECONDS = 4
 LONGEST_GRACE_SECONDS = 30
@@ -53,9 +53,18 @@ def test_an_entry_that_waits_long_for_its_commit_is_no_wrong_clock(lab):
     # The entry becomes older than the tolerated clock skew, and stays the last one.
     time.sleep(3)
     follower.faults.set(sync_ms=0)
-    ends(cluster, "commits_stalled")
+    cluster.ok(f"get {COLLECTION} key --timeout {DEADLINE_SECONDS}s")
     time.sleep(15)
     assert not any("clock_wrong" in node.log.read_text() for node in cluster.nodes)
+
+
+def test_a_new_node_that_is_cut_off_is_not_told_to_recover_or_to_remove_a_node(lab):
+    new = lab.cluster(relayed=True).new_node()
+    new.enrol()
+    new.raft_link.is_cut = new.bulk_link.is_cut = True
+    new.launch()
+    wait_for("its conditions", lambda: all(is_open_in_log(new, code) for code in ("no_leader", "node_unreachable")))
+    assert not re.search("ratoon (recover|node remove)", new.log.read_text())
 
 
 def test_a_node_ends_although_nobody_reads_its_log(lab):
