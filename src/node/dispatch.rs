@@ -157,7 +157,7 @@ impl Runtime for ServerRuntime {
     }
 
     fn pulled(&mut self, input: receiver::Input) -> Result<(), Infallible> {
-        self.shared.snapshots.pulled(input);
+        self.shared.snapshots.tell_receiver(input);
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! The database in which a pull of key ranges (a catch-up that fetches only the ranges that
 //! differ), or a repair, builds the next state.
 
+use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -9,20 +10,25 @@ use ratoon_core::kv::{Batch, KvError, StoreFault, View};
 use ratoon_core::proto::internal::v1::RangePullRecord;
 use ratoon_core::storage::{RangeStaging, StagedState, StateStorage, StorageError};
 use ratoon_snapshot::store::{Staging, StoreError};
-use ratoon_storage::{DataDir, StateDb};
+use ratoon_storage::StateDb;
 
 use super::Handle;
 
 struct Staged {
     db: StateDb,
     staging: Staging,
-    data: Arc<DataDir>,
+}
+
+/// The database of a state that `Handle::stage` has wrapped.
+pub(super) fn database_of(staged: &dyn StagedState) -> &StateDb {
+    let staged: &Staged = (staged as &dyn Any).downcast_ref().expect("a node stages nothing else");
+    &staged.db
 }
 
 impl Handle {
     pub(super) fn stage(&self, db: StateDb) -> Arc<dyn StagedState> {
-        let staging = self.shared.snapshots.staging.clone();
-        Arc::new(Staged { db, staging, data: self.shared.storage.data.clone() })
+        let staging = self.shared.snapshots.store.staging().clone();
+        Arc::new(Staged { db, staging })
     }
 
     /// Returns the parent directory of the staged state. A checkpoint leaves temporary files there.
@@ -96,10 +102,6 @@ impl StagedState for Staged {
 
     fn flush(&self) -> Result<(), KvError> {
         self.db.flush()
-    }
-
-    fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError> {
-        self.db.checkpoint(&self.data.generation(generation))
     }
 }
 

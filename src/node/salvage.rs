@@ -83,7 +83,7 @@ impl Disk for Handle {
     }
 
     fn snapshots(&self) -> &dyn SnapshotStore {
-        self.shared.snapshots.store()
+        &*self.shared.snapshots.store
     }
 
     fn range_staging(&self) -> &dyn RangeStaging {

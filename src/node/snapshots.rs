@@ -2,19 +2,28 @@
 //!
 //! Decisions are made in the Raft core and in the transfer state machines. This module executes
 //! them on the blocking pool and reports the results to the core.
+//!
+//! Whatever was pulled is installed from the store:
+//!
+//! ```text
+//!   chunks of files ──► incoming/<id>/parts ────┐
+//!                                               ├──► snapshots/<id> ──► state/<generation>
+//!   key ranges ───────► incoming/ranges/state ──┘
+//! ```
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use slog::Logger;
 use tokio::sync::mpsc;
 
 use super::NodeError;
 use super::inbox::unix_ms;
 use super::peers::Class;
+use super::range_staging::database_of;
 use super::runner::Runner;
 use super::shared::Shared;
 use super::storage::NodeStorage;
@@ -31,15 +40,15 @@ use ratoon_core::raft::{self, Input, Offer};
 use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
 use ratoon_core::replica::{self, Live, PrepareError};
 use ratoon_core::state::{State, StateError};
-use ratoon_core::storage::{StateStorage, StorageError};
+use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{Code, Failure, NodeId, SnapshotId};
 use ratoon_net::Identity;
-use ratoon_snapshot::manifest::{Manifest, Part};
+use ratoon_snapshot::manifest::Part;
 use ratoon_snapshot::proto::receiver::{self, Event, ReceiverOptions};
 use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts, SenderHandle};
 use ratoon_snapshot::store::{
-    BuildOptions, DiskOptions, DiskSnapshotStore, PinPolicy, SnapshotMeta, SnapshotStore, Staging,
-    StagingOptions, link_parts,
+    BuildOptions, DigestCache, DiskSnapshotStore, PinPolicy, Snapshot, SnapshotMeta, SnapshotStore,
+    Staging, StagingOptions, StoreError, link_parts,
 };
 use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
 use ratoon_storage::JoinRecords;
@@ -70,23 +79,14 @@ pub(super) struct Snapshots {
     logger: Logger,
     pub replica: Arc<replica::Snapshots<NodeStorage, DiskSnapshotStore>>,
     live: Arc<Live<StateDb>>,
-    store: Arc<DiskSnapshotStore>,
-    pub staging: Staging,
+    pub store: Arc<DiskSnapshotStore>,
     pub records: JoinRecords,
     transport: Arc<Transport>,
     receiver: ReceiverHandle,
     pub sender: SenderHandle,
     /// Taken by `run`, once.
     events: Mutex<Option<mpsc::Receiver<Event>>>,
-    memory: Mutex<Memory>,
     verifications: Runner<SnapshotId, Result<v1::VerifySnapshotResponse, String>>,
-}
-
-/// State that is not persisted.
-#[derive(Default)]
-struct Memory {
-    /// Durable snapshots: their manifests and the locations of their parts.
-    durable: BTreeMap<SnapshotId, (Arc<Manifest>, PathBuf)>,
 }
 
 impl Snapshots {
@@ -106,16 +106,16 @@ impl Snapshots {
             pin_idle_ms_max: chosen.pin_age_ms_max,
             ..PinPolicy::default()
         };
-        let reserve_bytes = chosen.disk_reserve_bytes;
-        let free_bytes = Arc::new(free_bytes);
-        let disk_options = DiskOptions { policy, reserve_bytes, free_bytes: free_bytes.clone() };
-        let staging_options =
-            StagingOptions { reserve_bytes, free_bytes, ..StagingOptions::default() };
-        let store =
-            DiskSnapshotStore::open(&storage.data.snapshots(), disk_options, logger.clone())?;
-        let store = Arc::new(store);
+        let staging_options = StagingOptions {
+            reserve_bytes: chosen.disk_reserve_bytes,
+            free_bytes: Arc::new(free_bytes),
+            ..StagingOptions::default()
+        };
         let staging = Staging::open(&storage.data.incoming(), staging_options, logger.clone())?;
-        if !staging.ids().is_empty() {
+        let store =
+            DiskSnapshotStore::open(&storage.data.snapshots(), staging, policy, logger.clone())?;
+        let store = Arc::new(store);
+        if !store.staging().ids().is_empty() {
             live.transfer.note_staged_files();
         }
         let receiver_options = ReceiverOptions {
@@ -133,7 +133,7 @@ impl Snapshots {
         let parts = ReceiverParts {
             connector: transport.clone(),
             limiter: transport.receiving.clone(),
-            staging: staging.clone(),
+            staging: store.staging().clone(),
             store: store.clone(),
             local_files,
             logger: logger.clone(),
@@ -156,19 +156,13 @@ impl Snapshots {
             replica,
             live: live.clone(),
             store,
-            staging,
             records: JoinRecords::new(&storage.data.incoming()),
             transport: transport.clone(),
             receiver,
             sender,
             events: Mutex::new(Some(events)),
-            memory: Mutex::default(),
         };
         Ok((snapshots, offer))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock()
     }
 
     /// Sends a frame that offers a snapshot, with the snapshot embedded if it is small.
@@ -210,16 +204,8 @@ impl Snapshots {
         }
     }
 
-    /// Reports a durable snapshot to the core, which decides whether to install it.
-    fn durable(&self, shared: &Shared, id: SnapshotId, manifest: Arc<Manifest>) {
-        let parts = self.staging.durable_parts(id);
-        self.lock().durable.insert(id, (Arc::clone(&manifest), parts));
-        shared.inbox.report(Event::Durable { id, manifest }.into());
-    }
-
-    /// Hard-links a durable snapshot into the next generation, opens and verifies it. Local
-    /// failures are retried until they are resolved: the downloaded data is good, and expensive to
-    /// fetch again.
+    /// Stores a durable pull, and makes it the next generation. Local failures are retried until
+    /// they are resolved: the downloaded data is good, and expensive to fetch again.
     pub fn prepare(&self, shared: &Arc<Shared>, id: SnapshotId) {
         let shared = shared.clone();
         shared.runtime.clone().spawn(async move {
@@ -251,14 +237,6 @@ impl Snapshots {
         });
     }
 
-    /// Reports to the receiver what happened to a snapshot that it pulled.
-    pub fn pulled(&self, input: receiver::Input) {
-        if let receiver::Input::Installed(id) | receiver::Input::Superseded(id) = &input {
-            self.lock().durable.remove(id);
-        }
-        self.tell_receiver(input);
-    }
-
     pub fn tell_receiver(&self, input: receiver::Input) {
         if !self.receiver.send(input) {
             slog::warn!(self.logger, "dropped a message: the receiver's queue is full");
@@ -280,10 +258,6 @@ impl Snapshots {
     /// All stored snapshots, newest first.
     pub fn list(&self) -> Vec<v1::Snapshot> {
         self.store.list().iter().map(snapshot_to_proto).collect()
-    }
-
-    pub fn store(&self) -> &dyn SnapshotStore {
-        &*self.store
     }
 
     /// Reads and verifies every byte of a stored snapshot.
@@ -363,17 +337,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         };
         let Some(event) = event else { return };
         shared.live.transfer.note_files(&event);
-        match event {
-            Event::Durable { id, manifest } => snapshots.durable(&shared, id, manifest),
-            event => {
-                if let Event::Failed { id, .. } = &event {
-                    // The receiver has deleted the parts. Without this entry, `prepare` stops
-                    // retrying.
-                    snapshots.lock().durable.remove(id);
-                }
-                shared.inbox.report(event.into());
-            }
-        }
+        shared.inbox.report(event.into());
     }
 }
 
@@ -413,16 +377,7 @@ fn build_in(
         }
         loaded.map_err(|e| text(&e))?
     };
-    let options = BuildOptions {
-        cluster: manifest::cluster_id(facts.cluster()),
-        index: facts.applied(),
-        term: facts.applied_term(),
-        metadata: manifest::metadata(facts.conf_state()),
-        is_immutable,
-        chunk_bytes: snapshots.options.chunk_bytes,
-        generation,
-        created_unix_ms: unix_ms(),
-    };
+    let options = build_options(shared, &facts, generation);
     let manifest =
         build_manifest(directory, options, snapshots.store.digests()).map_err(|e| text(&e))?;
     fault::point(Point::SnapshotDescribed);
@@ -436,41 +391,112 @@ fn build_in(
     offer.ok_or_else(|| "the new snapshot is missing".to_owned())
 }
 
-/// Hard-links a durable snapshot into the next generation, opens and verifies it. Blocks.
+fn build_options(shared: &Shared, state: &State, generation: u64) -> BuildOptions {
+    BuildOptions {
+        cluster: manifest::cluster_id(state.cluster()),
+        index: state.applied(),
+        term: state.applied_term(),
+        metadata: manifest::metadata(state.conf_state()),
+        is_immutable,
+        chunk_bytes: shared.snapshots.options.chunk_bytes,
+        generation,
+        created_unix_ms: unix_ms(),
+    }
+}
+
+/// Adds a durable pull to the store, hard-links it into the next generation, opens and verifies it.
+/// A repair takes the same way. Blocks.
 fn prepare(shared: &Shared, id: SnapshotId) -> Result<u64, PrepareError> {
     let snapshots = &shared.snapshots;
-    let local = |error: &dyn std::fmt::Display| PrepareError::Local(error.to_string());
-    if let Some((meta, staged)) = shared.live.transfer.durable(id) {
-        return snapshots.replica.prepare(&meta, |generation| {
-            staged.copy_to_generation(generation).map_err(prepare_error)?;
-            open_generation(shared, generation)
-        });
+    // The new snapshot may displace the one that the core offers. The core builds another one if it
+    // ever needs to.
+    for stored in snapshots.store.list() {
+        shared.inbox.report(Input::SnapshotLost { id: stored.id });
     }
-    let known = snapshots.lock().durable.get(&id).cloned();
-    let (manifest, parts) =
-        known.ok_or_else(|| PrepareError::Unusable("its parts are not known".to_owned()))?;
-    snapshots.replica.prepare(&raft::SnapshotMeta::of(id, &manifest), |generation| {
-        let directory = shared.storage.data.generation(generation);
-        fault::fail(Point::PrepareBegun)
-            .and_then(|()| std::fs::create_dir(&directory))
-            .map_err(|e| PrepareError::Local(format!("{}: {e}", directory.display())))?;
-        fault::point(Point::PrepareDirectoryMade);
-        link_parts(&parts, &manifest, &directory, is_immutable).map_err(|e| local(&e))?;
-        open_generation(shared, generation)
+    let snapshot = match shared.live.transfer.durable(id) {
+        Some((_, staged)) => adopt_state(shared, database_of(&*staged))?,
+        None => adopt_files(&snapshots.store, id).map_err(of_store)?,
+    };
+
+    // The core knows a staged state by the id of its pull, not by the digest of its manifest.
+    let meta = raft::SnapshotMeta::of(id, snapshot.manifest());
+    let open = |generation| open_generation(shared, &snapshot, generation);
+    let prepared = snapshots.replica.prepare(&meta, open);
+
+    // A snapshot that this node cannot open must not be offered to others.
+    if prepared.is_err()
+        && let Err(error) = remove_if_stored(&snapshots.store, snapshot.id())
+    {
+        slog::warn!(shared.logger, "a pulled snapshot stays in the store"; "error" => %error);
+    }
+    prepared
+}
+
+fn adopt_files(store: &DiskSnapshotStore, id: SnapshotId) -> Result<Snapshot, StoreError> {
+    // A process that crashed before the install may have stored it. Only the staged files were
+    // verified since.
+    remove_if_stored(store, id)?;
+    store.adopt(id)
+}
+
+fn adopt_state(shared: &Shared, db: &StateDb) -> Result<Snapshot, PrepareError> {
+    let state =
+        State::load(&*db.view()).map_err(|error| PrepareError::Unusable(error.to_string()))?;
+    let adopted = shared.snapshots.store.adopt_assembled(|directory| {
+        db.checkpoint(directory).map_err(|error| {
+            let what = "the staged state".to_owned();
+            if error.is_corruption() {
+                StoreError::Corrupt { what, problem: error.to_string() }
+            } else {
+                StoreError::io(format!("linking {what}"), io::Error::other(error))
+            }
+        })?;
+        // The digests of the store belong to a generation, and this state is none yet.
+        build_manifest(directory, build_options(shared, &state, 0), &DigestCache::default())
+    });
+    adopted.map_err(of_store)
+}
+
+fn remove_if_stored(store: &DiskSnapshotStore, id: SnapshotId) -> Result<(), StoreError> {
+    match store.remove(id) {
+        Err(StoreError::Unknown(_)) => Ok(()),
+        removed => removed,
+    }
+}
+
+fn open_generation(
+    shared: &Shared,
+    snapshot: &Snapshot,
+    generation: u64,
+) -> Result<StateDb, PrepareError> {
+    let directory = shared.storage.data.generation(generation);
+    fault::fail(Point::PrepareBegun)
+        .and_then(|()| std::fs::create_dir(&directory))
+        .map_err(|error| PrepareError::Local(format!("{}: {error}", directory.display())))?;
+    fault::point(Point::PrepareDirectoryMade);
+    link_parts(snapshot.directory(), snapshot.manifest(), &directory, is_immutable)
+        .map_err(|error| PrepareError::Local(error.to_string()))?;
+
+    let opened = StateDb::open(&directory, &shared.databases, &shared.options.storage);
+    fault::point(Point::PrepareOpened);
+    opened.map_err(|error| {
+        if error.is_corruption() {
+            PrepareError::Unusable(error.to_string())
+        } else {
+            PrepareError::Local(error.to_string())
+        }
     })
 }
 
-fn open_generation(shared: &Shared, generation: u64) -> Result<StateDb, PrepareError> {
-    let directory = shared.storage.data.generation(generation);
-    let opened = StateDb::open(&directory, &shared.databases, &shared.options.storage);
-    fault::point(Point::PrepareOpened);
-    opened.map_err(prepare_error)
-}
-
-fn prepare_error(error: StorageError) -> PrepareError {
-    match error.is_corruption() {
-        true => PrepareError::Unusable(error.to_string()),
-        false => PrepareError::Local(error.to_string()),
+fn of_store(error: StoreError) -> PrepareError {
+    let reason = error.to_string();
+    match error {
+        // The pull has ended, and its files are gone.
+        StoreError::Io { cause, .. } if cause.kind() == io::ErrorKind::NotFound => {
+            PrepareError::Unusable(reason)
+        }
+        StoreError::Io { .. } | StoreError::DiskFull { .. } => PrepareError::Local(reason),
+        _ => PrepareError::Unusable(reason),
     }
 }
 

@@ -31,6 +31,26 @@ fn a_returning_node_gets_only_the_rows_that_it_lacks() {
 }
 
 #[test]
+fn both_kinds_of_pull_end_in_the_snapshot_store() {
+    for method in ["files", "ranges"] {
+        let mut cluster = Cluster::of_one(&[]);
+        let second = cluster.join(&[&format!("snapshot.method={method}")]);
+        let pull = cluster.wait_until_installed(second);
+        assert_eq!(pull.text("method"), method);
+
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
+        runtime.block_on(async {
+            let client = cluster.client(second);
+            let stored = client.list_snapshots().await.unwrap();
+            let indexes: Vec<u64> = stored.iter().map(|snapshot| snapshot.index).collect();
+            assert_eq!(indexes, [pull.number("index")], "{method}");
+            let verdict = client.verify_snapshot(stored[0].id.parse().unwrap()).await.unwrap();
+            assert!(verdict.ok, "{verdict:?}");
+        });
+    }
+}
+
+#[test]
 #[ignore = "slow: make test-all"]
 fn the_leader_alone_serves_ranges_to_the_node_that_its_majority_needs() {
     let mut cluster = with_absent_node();

@@ -119,8 +119,8 @@ impl Cluster {
         let prepared = machine.alive().snapshots.prepare(&meta, |generation| {
             match &corrected {
                 Some(right) => directory.insert(generation, &MemoryState::from_checkpoint(right)),
-                None => staged
-                    .copy_to_generation(generation)
+                None => directory
+                    .insert_staged(generation, &*staged)
                     .map_err(|it| PrepareError::Local(it.to_string()))?,
             }
             let db = directory.state(generation);

@@ -97,7 +97,7 @@ pub enum Input {
     SnapshotFailed {
         reason: String,
     },
-    /// A stored snapshot of this node is corrupt or missing, and must no longer be offered.
+    /// A stored snapshot of this node is corrupt or may be removed, and must no longer be offered.
     SnapshotLost {
         id: SnapshotId,
     },

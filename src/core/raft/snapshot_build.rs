@@ -111,12 +111,11 @@ impl SnapshotBuild {
         }
     }
 
-    /// Stops offering a stored snapshot that is corrupt or missing.
+    /// Stops offering a stored snapshot that is corrupt, or about to be removed.
     pub fn note_lost(&mut self, cx: &mut Context, id: SnapshotId) {
         let lost = cx.raw.mut_store().offering.offer.take_if(|offer| offer.meta.id == id);
         if lost.is_some() {
-            slog::warn!(cx.logger, "a corrupt or missing snapshot is no longer offered";
-                "snapshot" => %id);
+            slog::info!(cx.logger, "a snapshot is no longer offered"; "snapshot" => %id);
         }
     }
 }

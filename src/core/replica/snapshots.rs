@@ -124,11 +124,18 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         if self.live.transfer.repaired().is_none_or(|(repaired, _)| repaired.id != meta.id) {
             return self.prepare_generation(meta, open);
         }
-        // The snapshots of a corrupt state must not outlast it: a restarted node would offer them.
-        let removed = self.store.list().iter().try_for_each(|stored| self.store.remove(stored.id));
-        removed.map_err(|error| PrepareError::Unusable(error.to_string()))?;
+        let open_and_clear_store = |generation| {
+            let db = open(generation)?;
+            // The snapshots of a corrupt state must not outlast it: a restarted node would offer
+            // them. They go only now, because `open` takes its files from the store.
+            for stored in self.store.list() {
+                let removed = self.store.remove(stored.id);
+                removed.map_err(|error| PrepareError::Unusable(error.to_string()))?;
+            }
+            Ok(db)
+        };
         // A repair makes its own next attempt, which also checks the staged files again.
-        self.prepare_generation(meta, open).map_err(|error| match error {
+        self.prepare_generation(meta, open_and_clear_store).map_err(|error| match error {
             PrepareError::Local(reason) => PrepareError::Unusable(reason),
             other => other,
         })

@@ -1,5 +1,6 @@
 //! Where a pull of key ranges, or a repair, builds the next state.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use super::StorageError;
@@ -18,15 +19,13 @@ pub trait RangeStaging: Send + Sync {
 }
 
 /// A state that is being staged. It is a mixture of old and new ranges, until a pull or a repair
-/// has replaced all of them.
-pub trait StagedState: Send + Sync {
+/// has replaced all of them. The complete state goes back to the runtime that has opened it, which
+/// knows its type, and installs a copy: a crash before the install must lose nothing.
+pub trait StagedState: Any + Send + Sync {
     fn view(&self) -> Arc<dyn View>;
     /// Fails with `StoreFault::DiskFull` if this many more bytes would use the disk reserve.
     fn check_space(&self, bytes: u64) -> Result<(), KvError>;
     fn write(&self, batch: &Batch) -> Result<(), KvError>;
     /// Makes all earlier writes durable.
     fn flush(&self) -> Result<(), KvError>;
-    /// Creates a generation with this content. The content stays staged, too, so that a crash
-    /// before the install loses nothing.
-    fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError>;
 }

@@ -22,7 +22,7 @@ use ratoon_core::types::{Addresses, Digest, Failure, NodeId};
 use ratoon_net::testing::{endpoint, identity, logger};
 use ratoon_net::{Channel, Identity};
 use ratoon_snapshot::runtime::SenderHandle;
-use ratoon_snapshot::store::{DiskOptions, DiskSnapshotStore};
+use ratoon_snapshot::store::{DiskSnapshotStore, PinPolicy, Staging, StagingOptions};
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -40,8 +40,10 @@ pub struct MemoryPacks(Mutex<BTreeMap<PackId, Bytes>>);
 impl TestNode {
     /// Starts a node. `snapshots` is the directory of its snapshot store.
     pub fn start(founder: &Identity, node: u64, snapshots: &Path) -> TestNode {
-        let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
-        let store = Arc::new(DiskSnapshotStore::open(snapshots, options, logger()).unwrap());
+        let options = StagingOptions { reserve_bytes: 0, ..StagingOptions::default() };
+        let staging = Staging::open(&snapshots.join("incoming"), options, logger()).unwrap();
+        let store = DiskSnapshotStore::open(snapshots, staging, PinPolicy::default(), logger());
+        let store = Arc::new(store.unwrap());
         let endpoint = endpoint(Channel::Bulk, &identity(founder, node));
         let addresses = AddressBook::new(NodeId(node), Addresses::default(), &[]);
         let transport = Transport::new(NodeId(node), endpoint, addresses.into(), 0);

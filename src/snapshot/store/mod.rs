@@ -25,8 +25,8 @@ use crate::{
 
 pub use digest_cache::{DigestCache, FileIdentity};
 pub use disk::{
-    BuildOptions, DiskOptions, DiskSnapshotStore, FreeBytes, Snapshot, StagedPull, Staging,
-    StagingOptions, build_manifest, link_parts, list_files,
+    BuildOptions, DiskSnapshotStore, FreeBytes, Snapshot, StagedPull, Staging, StagingOptions,
+    build_manifest, link_parts, list_files,
 };
 #[cfg(feature = "tokio")]
 pub(crate) use disk::{copy, link_or_copy};

@@ -21,7 +21,7 @@ use crate::manifest::Part;
 use crate::proto::receiver::ReceiverOptions;
 use crate::proto::{PullRequest, wire};
 use crate::runtime::{Clock, LocalFiles, ReceiverHandle, ReceiverParts, SenderHandle, Session};
-use crate::store::{DiskOptions, PartSource, Staging, StagingOptions};
+use crate::store::{PartSource, Staging, StagingOptions};
 use crate::transport::framing::read_frame_up_to;
 use crate::transport::{Connection, Connector, SendStream, Stream};
 use crate::{
@@ -73,12 +73,9 @@ impl Transfers {
         let options = StagingOptions { reserve_bytes, ..StagingOptions::default() };
         let staging =
             Staging::open(&directory.join("incoming"), options, logger.clone())?.lock()?;
-        let options = DiskOptions {
-            policy: config.retention.clone(),
-            reserve_bytes,
-            ..DiskOptions::default()
-        };
-        let store = DiskSnapshotStore::open(&directory.join("stored"), options, logger.clone())?;
+        let policy = config.retention.clone();
+        let store =
+            DiskSnapshotStore::open(&directory.join("stored"), staging, policy, logger.clone())?;
         let mut manifests = store.list().into_iter().flat_map(|meta| store.manifest(meta.id));
         if manifests.any(|stored| stored.manifest.cluster != config.cluster) {
             let problem = format!("{} has snapshots of another cluster", directory.display());
@@ -96,7 +93,7 @@ impl Transfers {
         let parts = ReceiverParts {
             connector: Arc::new(connector),
             limiter: config.receiving.clone(),
-            staging: staging.clone(),
+            staging: store.staging().clone(),
             store: store.clone(),
             local_files: local_files(&config),
             logger: logger.clone(),
@@ -108,7 +105,6 @@ impl Transfers {
         let outcomes = broadcast::Sender::new(pull::OUTCOMES_MAX);
         let finisher = pull::Finisher {
             clock,
-            staging,
             store: store.clone(),
             receiver: receiver.clone(),
             outcomes: outcomes.clone(),

@@ -16,7 +16,6 @@ use super::Transfers;
 use crate::limits::DISK_RETRY_MS;
 use crate::proto::receiver::{Event, Input, check_offer};
 use crate::runtime::{Clock, ReceiverHandle};
-use crate::store::Staging;
 use crate::{
     DiskSnapshotStore, FailureKind, Index, Snapshot, SnapshotId, SnapshotOffer, SnapshotStore,
     TransferStatus,
@@ -146,7 +145,6 @@ impl Transfers {
 
 pub(super) struct Finisher {
     pub clock: Clock,
-    pub staging: Staging,
     pub store: Arc<DiskSnapshotStore>,
     pub receiver: ReceiverHandle,
     pub outcomes: broadcast::Sender<Outcome>,
@@ -195,8 +193,7 @@ impl Finisher {
                 break Ok(snapshot);
             }
             let store = self.store.clone();
-            let staging = self.staging.clone();
-            match spawn_blocking(move || store.adopt(&staging, id)).await {
+            match spawn_blocking(move || store.adopt(id)).await {
                 Ok(Err(error)) if error.is_disk_full() => {
                     sleep(Duration::from_millis(DISK_RETRY_MS)).await;
                 }

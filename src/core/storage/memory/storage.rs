@@ -1,5 +1,6 @@
 //! An in-memory fake of a node's disk, with its Raft log and states.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -109,9 +110,19 @@ impl MemoryDirectory {
         self.lock().is_full = is_full;
     }
 
-    /// Lets a state become a generation of this directory.
     pub fn stage(&self, state: MemoryState) -> Arc<dyn StagedState> {
         Arc::new(Staged { state, directory: self.clone() })
+    }
+
+    /// Creates a generation as a copy of a state from `stage`.
+    pub fn insert_staged(
+        &self,
+        generation: u64,
+        staged: &dyn StagedState,
+    ) -> Result<(), StorageError> {
+        let staged: &Staged = (staged as &dyn Any).downcast_ref().expect("`stage` has made it");
+        self.insert(generation, &staged.state.copy()?);
+        Ok(())
     }
 
     pub fn state(&self, generation: u64) -> Option<MemoryState> {
@@ -265,11 +276,6 @@ impl StagedState for Staged {
 
     fn flush(&self) -> Result<(), KvError> {
         self.state.flush()
-    }
-
-    fn copy_to_generation(&self, generation: u64) -> Result<(), StorageError> {
-        self.directory.insert(generation, &self.state.copy()?);
-        Ok(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Snapshots on disk: the store of finished snapshots, and the staging area for those being pulled.
+//! Snapshots on disk. A pull begins in the store's staging area, and ends as a stored snapshot.
 //!
 //! The store has one directory per snapshot, with `<id>/manifest` and `<id>/parts/`. It is renamed
 //! to its id as the last step, so a directory with its final name is complete. At start, the store
@@ -20,12 +20,11 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use parking_lot::{Mutex, MutexGuard};
 use slog::{Logger, info, warn};
 
-use self::files::free_bytes;
 use self::files::{
     identify, move_aside, open_part_file, read_bounded, remove_directory, sum_file,
     sync_directories, sync_directory, sync_files, write_atomically,
@@ -36,7 +35,7 @@ use super::{
     StoreError, StoredManifest, VerifyReport, compare, describe, is_exhaustion, newest_first,
 };
 use crate::failpoints::{self, at};
-use crate::limits::{DISK_RESERVE_BYTES_DEFAULT, MANIFEST_BYTES_MAX, PULL_RECORD_BYTES_MAX};
+use crate::limits::{MANIFEST_BYTES_MAX, PULL_RECORD_BYTES_MAX};
 use crate::manifest::{Manifest, decode_manifest, encode_manifest};
 use crate::{Digest, Index, NodeId, SnapshotId};
 
@@ -56,41 +55,12 @@ const BUILDING: &str = "building-";
 /// Name prefix of a snapshot that is being removed.
 const REMOVING: &str = "removing-";
 
-/// The settings of a [`DiskSnapshotStore`].
-#[derive(Clone)]
-pub struct DiskOptions {
-    /// Which snapshots are kept.
-    pub policy: PinPolicy,
-    /// Disk space to leave free. With less free space, no snapshot is built.
-    pub reserve_bytes: u64,
-    /// Returns the free bytes of the disk.
-    pub free_bytes: FreeBytes,
-}
-
-impl Default for DiskOptions {
-    fn default() -> Self {
-        DiskOptions {
-            policy: PinPolicy::default(),
-            reserve_bytes: DISK_RESERVE_BYTES_DEFAULT,
-            free_bytes: Arc::new(free_bytes),
-        }
-    }
-}
-
-impl fmt::Debug for DiskOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DiskOptions")
-            .field("policy", &self.policy)
-            .field("reserve_bytes", &self.reserve_bytes)
-            .finish_non_exhaustive()
-    }
-}
-
 /// Keeps snapshots in a directory. It survives a crash at any point.
 #[derive(Debug)]
 pub struct DiskSnapshotStore {
     root: PathBuf,
-    options: DiskOptions,
+    staging: Staging,
+    policy: PinPolicy,
     digests: DigestCache,
     logger: Logger,
     inner: Mutex<Inner>,
@@ -111,13 +81,20 @@ struct Inner {
 }
 
 impl DiskSnapshotStore {
-    /// Opens the store; creates its directory if it does not exist.
-    pub fn open(root: &Path, options: DiskOptions, logger: Logger) -> Result<Self, StoreError> {
+    /// Opens the store; creates its directory if it does not exist. `staging` should be on the same
+    /// file system, and its disk reserve applies to builds, too.
+    pub fn open(
+        root: &Path,
+        staging: Staging,
+        policy: PinPolicy,
+        logger: Logger,
+    ) -> Result<Self, StoreError> {
         let failed = |cause| StoreError::io(format!("opening {}", root.display()), cause);
         fs::create_dir_all(root).map_err(failed)?;
         let store = DiskSnapshotStore {
             root: root.to_owned(),
-            options,
+            staging,
+            policy,
             digests: load_digests(&root.join(DIGESTS_FILE)),
             logger,
             inner: Mutex::new(Inner::default()),
@@ -130,6 +107,11 @@ impl DiskSnapshotStore {
         Ok(store)
     }
 
+    /// The area for the snapshots that are being pulled.
+    pub fn staging(&self) -> &Staging {
+        &self.staging
+    }
+
     /// Returns a path for a new checkpoint, which `save` will take over. Fails if free disk space
     /// is below the reserve.
     pub fn building_directory(&self) -> Result<PathBuf, StoreError> {
@@ -138,10 +120,11 @@ impl DiskSnapshotStore {
     }
 
     pub(crate) fn check_reserve(&self) -> Result<(), StoreError> {
-        let free = (self.options.free_bytes)(&self.root)
+        let StagingOptions { reserve_bytes, free_bytes, .. } = self.staging.options();
+        let free = free_bytes(&self.root)
             .map_err(|cause| StoreError::io("measuring free space", cause))?;
-        if free < self.options.reserve_bytes {
-            return Err(StoreError::DiskFull { needed: self.options.reserve_bytes, free });
+        if free < *reserve_bytes {
+            return Err(StoreError::DiskFull { needed: *reserve_bytes, free });
         }
         Ok(())
     }
@@ -194,12 +177,34 @@ impl DiskSnapshotStore {
 
     /// Adds a snapshot that a pull has made durable. The files are hard-linked, not moved:
     /// otherwise a crash in between would lose them.
-    pub fn adopt(&self, staging: &Staging, id: SnapshotId) -> Result<Snapshot, StoreError> {
-        let stored = staging.durable_manifest(id)?;
+    pub fn adopt(&self, id: SnapshotId) -> Result<Snapshot, StoreError> {
+        let stored = self.staging.durable_manifest(id)?;
+        self.adopt_with(|directory| {
+            link_parts(&self.staging.durable_parts(id), &stored.manifest, directory, |_| true)?;
+            Ok(stored)
+        })
+    }
+
+    /// Like `adopt`, for a pull that has assembled files of its own, for example from rows. `link`
+    /// creates the given directory, hard-links the files into it, and describes them. Unlike a
+    /// build, this ignores the disk reserve, because the files take their space already.
+    pub fn adopt_assembled(
+        &self,
+        link: impl FnOnce(&Path) -> Result<Manifest, StoreError>,
+    ) -> Result<Snapshot, StoreError> {
+        self.adopt_with(|directory| {
+            let manifest = link(directory)?;
+            let (_, encoded) = encode_manifest(&manifest)?;
+            Ok(StoredManifest { manifest: Arc::new(manifest), encoded })
+        })
+    }
+
+    fn adopt_with(
+        &self,
+        link: impl FnOnce(&Path) -> Result<StoredManifest, StoreError>,
+    ) -> Result<Snapshot, StoreError> {
         let directory = self.unused_path()?;
-        let adopted =
-            link_parts(&staging.durable_parts(id), &stored.manifest, &directory, |_| true)
-                .and_then(|()| self.add(&directory, stored));
+        let adopted = link(&directory).and_then(|stored| self.add(&directory, stored));
         if adopted.is_err() {
             self.remove_building(&directory);
         }
@@ -396,7 +401,7 @@ impl SnapshotStore for DiskSnapshotStore {
     }
 
     fn retain(&self, now_ms: u64) -> Retained {
-        let retained = self.lock().retain(&self.options.policy, now_ms);
+        let retained = self.lock().retain(&self.policy, now_ms);
         for (receiver, snapshot) in &retained.broken {
             warn!(self.logger, "a pin exceeds its budget and is released";
                 "receiver" => receiver, "snapshot" => %snapshot);

@@ -132,6 +132,10 @@ impl Staging {
         Ok(self)
     }
 
+    pub(super) fn options(&self) -> &StagingOptions {
+        &self.options
+    }
+
     /// Staged snapshots that a pull may resume, the best one first.
     pub fn found(&self) -> Vec<StagedSnapshot> {
         let mut found: Vec<StagedSnapshot> =

@@ -30,8 +30,8 @@ fn logger() -> Logger {
 }
 
 fn open_store(root: &Path) -> DiskSnapshotStore {
-    let options = DiskOptions { reserve_bytes: 0, ..DiskOptions::default() };
-    DiskSnapshotStore::open(root, options, logger()).unwrap()
+    let staging = open_staging(&root.join("incoming"));
+    DiskSnapshotStore::open(root, staging, PinPolicy::default(), logger()).unwrap()
 }
 
 fn open_staging(root: &Path) -> Staging {
@@ -123,7 +123,7 @@ fn a_saved_snapshot_survives_a_restart() {
     );
     store.remove(meta.id).unwrap();
     assert!(matches!(store.manifest(meta.id), Err(StoreError::Unknown(_))));
-    assert_eq!(names(root.path()), ["digests"]);
+    assert_eq!(names(root.path()), ["digests", "incoming"]);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn saving_the_same_state_twice_stores_one_snapshot() {
     let store = open_store(root.path());
     let first = save(&store, 40, &checkpoint(1));
     assert_eq!(save(&store, 40, &checkpoint(1)), first);
-    assert_eq!(names(root.path()).len(), 2, "one snapshot and the digest cache");
+    assert_eq!(names(root.path()).len(), 3, "one snapshot, the digest cache, the staging area");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn repeated_snapshots_do_not_fill_the_disk() {
     let left: Vec<(u64, Vec<NodeId>)> =
         store.list().into_iter().map(|meta| (meta.index, meta.pinned_for)).collect();
     assert_eq!(left, [(59, vec![]), (58, vec![]), (1, vec![7])]);
-    assert_eq!(names(root.path()).len(), 4);
+    assert_eq!(names(root.path()).len(), 5);
     store.unpin(7);
     assert_eq!(store.retain(1).removed, [pinned]);
     // Pinning a removed snapshot fails, so that nobody relies on the pin.
@@ -210,8 +210,8 @@ fn a_slow_receiver_cannot_pin_snapshots_without_limit() {
     // cockroach #76295: a slow receiver with an unlimited pin fills the leader's disk.
     let root = TempDir::new().unwrap();
     let policy = PinPolicy { keep: 1, pinned_bytes_max: 1, pin_idle_ms_max: 1_000 };
-    let options = DiskOptions { policy, reserve_bytes: 0, ..DiskOptions::default() };
-    let store = DiskSnapshotStore::open(root.path(), options, logger()).unwrap();
+    let staging = open_staging(&root.path().join("incoming"));
+    let store = DiskSnapshotStore::open(root.path(), staging, policy, logger()).unwrap();
     let pinned = save(&store, 1, &checkpoint(1)).id;
     store.pin(pinned, 7, 0).unwrap();
     save(&store, 2, &checkpoint(2));
@@ -300,15 +300,25 @@ fn a_checkpoint_with_unexpected_files_is_refused() {
 }
 
 #[test]
-fn no_snapshot_is_built_below_the_reserve() {
+fn below_the_reserve_no_snapshot_is_built_but_a_pulled_one_is_stored() {
     let root = TempDir::new().unwrap();
-    let options = DiskOptions {
+    let options = StagingOptions {
         reserve_bytes: 1_000,
         free_bytes: Arc::new(|_| Ok(999)),
-        ..DiskOptions::default()
+        ..StagingOptions::default()
     };
-    let store = DiskSnapshotStore::open(root.path(), options, logger()).unwrap();
+    let staging = Staging::open(&root.path().join("incoming"), options, logger()).unwrap();
+    let store =
+        DiskSnapshotStore::open(root.path(), staging, PinPolicy::default(), logger()).unwrap();
     assert!(store.building_directory().unwrap_err().is_disk_full());
+
+    let pulled = store.adopt_assembled(|directory| {
+        fs::create_dir(directory).unwrap();
+        fs::write(directory.join("000012.sst"), content(1, 900)).unwrap();
+        build_manifest(directory, build_options(7, 1), &DigestCache::default())
+    });
+    let id = pulled.unwrap().id();
+    assert_eq!(open_store(root.path()).metadata(id).unwrap().index, 7);
 }
 
 #[test]
