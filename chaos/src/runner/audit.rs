@@ -10,7 +10,7 @@ use ratoon_core::types::{Failure, Name};
 use ratoon_history::Outcome;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::checks::{self, Check, Minimum, Observations, check_all};
+use super::checks::{self, Finding, Minimum, Observations, check_all};
 use super::clones::CloneClient;
 use super::cluster::{ChaosCluster, RECOVERY_TIMEOUT};
 use super::course::{Course, latencies_over_time};
@@ -50,7 +50,7 @@ pub struct Scope {
     pub has_user: bool,
     /// The user has changed settings of Raft, so an election may take any time.
     pub has_own_timing: bool,
-    pub checks: Vec<Check>,
+    pub findings: Vec<Finding>,
     pub unchecked: Vec<Unchecked>,
     /// Write the history of the clients even if the run passes.
     pub keeps_history: bool,
@@ -125,24 +125,24 @@ impl Audit {
                 format!("the test clients stopped after {:.0} s", seconds(stopped_us - began_us));
             scope.unchecked.push(Unchecked::new("reads and writes during later faults", why));
         }
-        scope.unchecked.extend(inapplicable(cluster, &observations, scope.has_user));
+        scope.unchecked.extend(inapplicable(cluster, scope.has_user));
         if scope.has_own_timing {
             scope
                 .unchecked
                 .push(Unchecked::new(checks::PROGRESS, "you have changed settings of Raft"));
         }
-        let mut checks = check_all(&observations);
-        checks
-            .retain(|check| !scope.unchecked.iter().any(|unchecked| unchecked.what == check.name));
-        let has_progress = checks.iter().any(|check| check.name == checks::PROGRESS);
-        if scope.has_user && !scope.has_own_timing && !has_progress {
-            let why = "no fault has lasted 8 s and surely left a quorum";
-            scope.unchecked.push(Unchecked::new(checks::PROGRESS, why));
+        let mut checks = Vec::new();
+        for finding in check_all(&observations).into_iter().chain(scope.findings) {
+            let is_exempt = |name: &str| scope.unchecked.iter().any(|entry| entry.what == name);
+            match finding {
+                Finding::Checked(check) if !is_exempt(&check.name) => checks.push(check),
+                Finding::Unchecked(entry) if !is_exempt(&entry.what) => scope.unchecked.push(entry),
+                _ => {}
+            }
         }
         if observations.dataset.written == 0 {
             checks.retain(|check| check.name != checks::DATASET);
         }
-        checks.extend(scope.checks);
         let verdict = Report::verdict_of(&checks, observations.unsupported.is_empty());
         let history = &observations.load.history;
         if (scope.keeps_history || checks.iter().any(|check| !check.ok))
@@ -188,18 +188,24 @@ impl Audit {
         let timeout = Duration::from_secs(if is_healthy { 300 } else { 3 });
         let load = self.load.finish(&cluster.admin.with_timeout(timeout)).await;
         let dataset = dataset::read(cluster, timeout).await;
-        let mut pins = Vec::new();
+        let mut pins = None;
         if is_healthy {
             let compared = cluster.compare_digests().await;
             cluster.note_error("compare digests", compared);
-            pins.extend(wait_for_pins(cluster).await.err().map(|error| format!("{error:#}")));
+            let left = wait_for_pins(cluster).await.err();
+            pins = Some(left.iter().map(|error| format!("{error:#}")).collect());
         }
         if is_healthy && scope.has_user {
-            scope.checks.push(user_data::check_copies(cluster).await);
+            scope.findings.push(user_data::check_copies(cluster).await);
         }
         cluster.monitor.poll(&cluster.timeline).await;
         let checked = cluster.check_processes();
         cluster.note_error("at the end", checked);
+
+        // Nodes still report the transfers with which they joined before the clients started.
+        let mut transfers = cluster.monitor.transfers();
+        transfers.retain(|transfer| !transfer.has_ended_before(seconds(self.began_us)));
+        let (log_lines_read, log_lines) = new_defects_in(&mut cluster.logs);
         // The state, stored and staged snapshots of it, and the log including its pinned part.
         let disk = 4 * cluster.dataset.bytes + DISK_BYTES_FIXED;
         Observations {
@@ -207,10 +213,11 @@ impl Audit {
             clones,
             acknowledged,
             digests: std::mem::take(&mut cluster.digests),
-            transfers: cluster.monitor.transfers(),
+            transfers,
             faults: cluster.timeline.faults(),
             problems: std::mem::take(&mut cluster.problems),
-            log_lines: new_defects_in(&mut cluster.logs),
+            log_lines,
+            log_lines_read,
             pins,
             peaks: cluster.monitor.peaks(),
             bounds: Peak { memory: MEMORY_BYTES_MAX, disk },
@@ -225,15 +232,8 @@ fn namespace() -> Name {
     Name::parse("namespace", NAMESPACE).expect("the name is a valid constant")
 }
 
-fn inapplicable(
-    cluster: &ChaosCluster,
-    observations: &Observations,
-    has_user: bool,
-) -> Vec<Unchecked> {
+fn inapplicable(cluster: &ChaosCluster, has_user: bool) -> Vec<Unchecked> {
     let mut unchecked = Vec::new();
-    if observations.faults.is_empty() {
-        unchecked.push(Unchecked::new("behaviour under faults", "there was none"));
-    }
     if cluster.nodes.len() == 1 {
         unchecked.push(Unchecked::new(checks::DIGESTS, "there is only one node"));
     }
@@ -253,7 +253,7 @@ async fn wait_for_transfers(cluster: &mut ChaosCluster) -> Result<()> {
         .await
 }
 
-async fn wait_for_pins(cluster: &mut ChaosCluster) -> Result<()> {
+pub(super) async fn wait_for_pins(cluster: &mut ChaosCluster) -> Result<()> {
     cluster
         .wait_for("the release of all pins", PINS_TIMEOUT, async |cluster| {
             let Ok(status) = cluster.admin.status(false).await else { return Ok(None) };
@@ -262,19 +262,21 @@ async fn wait_for_pins(cluster: &mut ChaosCluster) -> Result<()> {
         .await
 }
 
-/// Log lines that show a bug in the product.
-fn new_defects_in(logs: &mut BTreeMap<PathBuf, usize>) -> Vec<String> {
+/// Returns the number of new log lines, and those of them that show a bug in the product.
+fn new_defects_in(logs: &mut BTreeMap<PathBuf, usize>) -> (usize, Vec<String>) {
+    let mut read = 0;
     let mut found = Vec::new();
     for (log, checked_bytes) in logs {
         let text = std::fs::read(log).unwrap_or_default();
         let unchecked = text.get(std::mem::replace(checked_bytes, text.len())..).unwrap_or(&text);
         for line in String::from_utf8_lossy(unchecked).lines() {
+            read += 1;
             if DEFECTS.iter().any(|defect| line.contains(defect)) {
                 found.push(format!("{}: {line}", log.display()));
             }
         }
     }
-    found
+    (read, found)
 }
 
 async fn totals(cluster: &mut ChaosCluster, observations: &Observations) -> Totals {
@@ -286,6 +288,7 @@ async fn totals(cluster: &mut ChaosCluster, observations: &Observations) -> Tota
     let status = cluster.admin.status(false).await.unwrap_or_default();
     Totals {
         operations: operations.len(),
+        unanswered: checks::unanswered(&observations.load.history),
         acknowledged: observations.acknowledged,
         unknown: outcomes
             .filter(|outcome| matches!(outcome, None | Some(Outcome::Unknown)))
@@ -308,8 +311,9 @@ mod tests {
         std::fs::write(&log, "data: test_assertions\nthread 'raft' panicked at src/x.rs\n")
             .unwrap();
         let mut logs = BTreeMap::from([(log, 0), (directory.path().join("none"), 0)]);
-        let found = new_defects_in(&mut logs);
+        let (read, found) = new_defects_in(&mut logs);
+        assert_eq!(read, 2);
         assert!(found.len() == 1 && found[0].contains("src/x.rs"), "{found:?}");
-        assert!(new_defects_in(&mut logs).is_empty());
+        assert_eq!(new_defects_in(&mut logs), (0, Vec::new()));
     }
 }

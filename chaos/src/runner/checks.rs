@@ -1,5 +1,7 @@
 //! The checks of every run: pure functions of what was observed. `checks_tests` has a failing
 //! example for each.
+//!
+//! Every check says how much it has observed. Without an observation it cannot pass: see [`check`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +18,7 @@ use super::kind::{self, Kind, Majority, MustHit};
 use super::load::{FinalValues, LoadResult};
 use super::monitor::{Peak, Transfer};
 use super::net::NodeNumber;
+use super::report::Unchecked;
 use super::timeline::{Fault, seconds};
 use ratoon_history::linearizable;
 use ratoon_history::{Effect, History, Outcome};
@@ -90,8 +93,10 @@ pub struct Observations {
     pub problems: Vec<String>,
     /// Log lines that show a bug.
     pub log_lines: Vec<String>,
-    /// Pins that were not released.
-    pub pins: Vec<String>,
+    /// The number of log lines that were read.
+    pub log_lines_read: usize,
+    /// Pins that were not released; `None` if the cluster was too unhealthy to ask.
+    pub pins: Option<Vec<String>>,
     /// The highest resource use of each node.
     pub peaks: BTreeMap<NodeNumber, Peak>,
     /// The limits for `peaks`.
@@ -111,67 +116,108 @@ pub struct Check {
     pub detail: String,
 }
 
-pub fn check_all(observations: &Observations) -> Vec<Check> {
-    let mut checks = vec![
-        expect_empty("the scenario completed", &observations.problems),
-        expect_empty("all responses are valid", &observations.load.unexpected),
-        expect_empty("every key is readable at the end", &observations.load.unread),
-        check_lost(&observations.load),
-        check_dataset(&observations.dataset),
-        check_clones(&observations.clones),
-        check_linearizable(&observations.load.history),
-        check_order(&observations.load.history),
-        check_digests(&observations.digests),
-        check_ended(&observations.transfers),
-        check_resent(&observations.transfers),
-        check_discarded(&observations.transfers),
-        expect_empty("all pins are released", &observations.pins),
-        expect_empty("the logs report no defect", &observations.log_lines),
-        check_most(MEMORY, observations, |peak| peak.memory),
-        check_most(DISK, observations, |peak| peak.disk),
-        check_faults_hit(&observations.faults),
-    ];
-    // A check that had nothing to judge is left out, and does not count as passed.
-    checks.extend(check_progress(&observations.load.history, &observations.faults));
-    checks.extend(check_unknown_outcomes(&observations.load.history, &observations.faults));
-    checks.extend(check_upgrade_pauses(&observations.load.history, &observations.faults));
-    checks.extend(check_minimum(observations));
-    if !observations.unsupported.is_empty() {
-        checks.push(expect_empty("this machine can run every part", &observations.unsupported));
-    }
-    checks
+/// What a run has shown about one rule.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Finding {
+    Checked(Check),
+    Unchecked(Unchecked),
 }
 
-pub fn check(name: &str, ok: bool, detail: String) -> Check {
-    Check { name: name.to_owned(), ok, detail }
+/// The number of things that a check has examined, and the name of one of them.
+#[derive(Clone, Copy)]
+pub struct Observed(pub usize, pub &'static str);
+
+/// Makes a finding. A rule that holds only because there was nothing to examine has not passed.
+pub fn check(name: &str, Observed(count, what): Observed, ok: bool, detail: String) -> Finding {
+    if ok && count == 0 {
+        return Finding::Unchecked(Unchecked::new(name, format!("there was no {what}")));
+    }
+    Finding::Checked(Check { name: name.to_owned(), ok, detail })
+}
+
+pub fn check_all(observations: &Observations) -> Vec<Finding> {
+    let Observations { load, transfers, faults, .. } = observations;
+    let history = &load.history;
+    let run = Observed(1, "run");
+    let responses = Observed(history.operations.len() - unanswered(history), "response");
+    let keys = Observed(load.final_values.len(), "key");
+    let log_lines = Observed(observations.log_lines_read, "log line");
+    let mut findings = vec![
+        expect_empty("the scenario completed", run, &observations.problems),
+        expect_empty("all responses are valid", responses, &load.unexpected),
+        expect_empty("every key is readable at the end", keys, &load.unread),
+        check_lost(load),
+        check_dataset(&observations.dataset),
+        check_clones(&observations.clones),
+        check_linearizable(history, responses),
+        check_order(history),
+        check_digests(&observations.digests),
+        check_ended(transfers),
+        check_resent(transfers),
+        check_discarded(transfers),
+        check_pins(observations),
+        expect_empty("the logs report no defect", log_lines, &observations.log_lines),
+        check_most(MEMORY, observations, |peak| peak.memory),
+        check_most(DISK, observations, |peak| peak.disk),
+        check_faults_hit(faults),
+        check_progress(history, faults),
+    ];
+
+    // These are requirements of particular scenarios, so other runs do not mention them.
+    findings.extend(check_unknown_outcomes(history, faults));
+    findings.extend(check_upgrade_pauses(history, faults));
+    findings.extend(check_minimum(observations));
+    if !observations.unsupported.is_empty() {
+        let name = "this machine can run every part";
+        findings.push(expect_empty(name, run, &observations.unsupported));
+    }
+    findings
 }
 
 /// Passes if nothing is wrong.
-fn expect_empty(name: &str, wrong: &[String]) -> Check {
-    check(name, wrong.is_empty(), wrong.join("\n"))
+fn expect_empty(name: &str, observed: Observed, wrong: &[String]) -> Finding {
+    check(name, observed, wrong.is_empty(), wrong.join("\n"))
 }
 
 /// Like `expect_empty`, but reports a summary and only the first problems.
-fn expect_empty_with(name: &str, summary: String, wrong: &[String]) -> Check {
+fn expect_empty_with(name: &str, observed: Observed, summary: String, wrong: &[String]) -> Finding {
     let first: String = wrong.iter().take(5).map(|line| format!("\n{line}")).collect();
-    check(name, wrong.is_empty(), summary + &first)
+    check(name, observed, wrong.is_empty(), summary + &first)
+}
+
+/// The number of operations that were not executed, or whose outcome is unknown.
+pub fn unanswered(history: &History) -> usize {
+    let is_unanswered = |operation: &&ratoon_history::Operation| {
+        matches!(operation.ended, None | Some((_, Outcome::NotDone | Outcome::Unknown)))
+    };
+    history.operations.iter().filter(is_unanswered).count()
 }
 
 /// Checks the results of the clone client. At least one clone must have been compared.
-fn check_clones(CloneRounds { rounds, failures }: &CloneRounds) -> Check {
+fn check_clones(CloneRounds { rounds, failures }: &CloneRounds) -> Finding {
+    let name = "clones have the expected records";
+    let observed = Observed(*rounds as usize, "clone");
     match rounds {
-        0 => check("clones have the expected records", false, failures.join("\n")),
-        _ => expect_empty_with(
-            "clones have the expected records",
-            format!("{rounds} rounds"),
-            failures,
-        ),
+        0 => check(name, observed, false, failures.join("\n")),
+        _ => expect_empty_with(name, observed, format!("{rounds} rounds"), failures),
     }
+}
+
+fn check_pins(observations: &Observations) -> Finding {
+    let name = "all pins are released";
+    match &observations.pins {
+        Some(pins) => expect_empty(name, each_transfer(&observations.transfers), pins),
+        None => expect_empty(name, Observed(0, "healthy cluster to ask"), &[]),
+    }
+}
+
+fn each_transfer(transfers: &[Transfer]) -> Observed {
+    Observed(transfers.len(), "transfer")
 }
 
 /// Checks that the last acknowledged write of a key is readable at the end, unless a write of
 /// unknown outcome replaced it.
-fn check_lost(load: &LoadResult) -> Check {
+fn check_lost(load: &LoadResult) -> Finding {
     let mut newest: BTreeMap<&[u8], (Index, Option<&Bytes>)> = BTreeMap::new();
     let mut unknown: BTreeSet<(&[u8], Option<&Bytes>)> = BTreeSet::new();
     for operation in &load.history.operations {
@@ -197,12 +243,13 @@ fn check_lost(load: &LoadResult) -> Check {
     }
     // A key that could not be read is not counted as lost.
     let read = newest.iter().filter(|(key, _)| load.final_values.contains_key(**key));
+    let observed = Observed(read.clone().count(), "acknowledged write that could be read");
     let lost = read.filter_map(|(key, (version, value))| {
         describe_loss(key, *version, *value, &load.final_values, &unknown)
     });
     let lost: Vec<String> = lost.collect();
     let summary = format!("{} keys, {} lost", newest.len(), lost.len());
-    expect_empty_with("no acknowledged write is lost", summary, &lost)
+    expect_empty_with("no acknowledged write is lost", observed, summary, &lost)
 }
 
 /// Returns a message if the last acknowledged write of a key is lost.
@@ -226,7 +273,7 @@ fn describe_loss(
     (!is_kept).then(|| format!("{name}: acknowledged at {version}, found {at:?}"))
 }
 
-fn check_linearizable(history: &History) -> Check {
+fn check_linearizable(history: &History, responses: Observed) -> Finding {
     let name = "operations are linearizable";
     let operations = history.operations.len();
     let keys: BTreeSet<&[u8]> = history.operations.iter().flat_map(keys_of).collect();
@@ -234,9 +281,12 @@ fn check_linearizable(history: &History) -> Check {
         Ok(undecided) => {
             let ok = 100 * undecided <= UNDECIDED_PERCENT_MAX * keys.len() as u64;
             let keys = keys.len();
-            check(name, ok, format!("{operations} operations, {keys} keys, {undecided} undecided"))
+            let detail = format!("{operations} operations, {keys} keys, {undecided} undecided");
+            check(name, responses, ok, detail)
         }
-        Err(error) => check(name, false, format!("{error:#}").chars().take(4_000).collect()),
+        Err(error) => {
+            check(name, responses, false, format!("{error:#}").chars().take(4_000).collect())
+        }
     }
 }
 
@@ -249,7 +299,7 @@ fn keys_of(operation: &ratoon_history::Operation) -> Vec<&[u8]> {
 
 /// Checks that a write that began after another was acknowledged has a higher log index, whatever
 /// the keys.
-fn check_order(history: &History) -> Check {
+fn check_order(history: &History) -> Finding {
     let mut ends: Vec<(u64, Index)> = Vec::new();
     for operation in &history.operations {
         if let Some((at, Outcome::Applied(index, _))) = &operation.ended {
@@ -273,10 +323,11 @@ fn check_order(history: &History) -> Check {
     }
     let entries: BTreeSet<Index> = ends.iter().map(|(_, index)| *index).collect();
     let summary = format!("{} acknowledged writes in {} entries", ends.len(), entries.len());
-    expect_empty_with("log order matches real-time order", summary, &wrong)
+    let observed = Observed(ends.len(), "acknowledged write");
+    expect_empty_with("log order matches real-time order", observed, summary, &wrong)
 }
 
-fn check_digests(rounds: &[Vec<NodeDigest>]) -> Check {
+fn check_digests(rounds: &[Vec<NodeDigest>]) -> Finding {
     let is_equal = |round: &&Vec<NodeDigest>| {
         round.iter().all(|node| !node.digest.is_empty() && node.digest == round[0].digest)
     };
@@ -284,24 +335,26 @@ fn check_digests(rounds: &[Vec<NodeDigest>]) -> Check {
         rounds.iter().filter(|round| !is_equal(round)).map(|round| format!("{round:?}")).collect();
     let most = rounds.iter().map(Vec::len).max().unwrap_or(0);
     let summary = format!("compared {} times, up to {most} nodes", rounds.len());
+    let observed = Observed(rounds.len(), "comparison");
     match most {
-        0 | 1 => check(DIGESTS, false, summary),
-        _ => expect_empty_with(DIGESTS, summary, &unequal),
+        0 | 1 => check(DIGESTS, observed, false, summary),
+        _ => expect_empty_with(DIGESTS, observed, summary, &unequal),
     }
 }
 
-fn check_dataset(dataset: &DatasetCheck) -> Check {
+fn check_dataset(dataset: &DatasetCheck) -> Finding {
     let summary = format!("{} records, {} wrong", dataset.written, dataset.wrong.len());
+    let observed = Observed(dataset.written as usize, "record");
     match dataset.written {
-        0 => check(DATASET, false, summary),
-        _ => expect_empty_with(DATASET, summary, &dataset.wrong),
+        0 => check(DATASET, observed, false, summary),
+        _ => expect_empty_with(DATASET, observed, summary, &dataset.wrong),
     }
 }
 
 /// Checks that every transfer has finished, unless the scenario abandoned it or the receiver no
 /// longer needs it. After a failed transfer, the receiver must have a later transfer that was
 /// installed, abandoned or no longer needed.
-fn check_ended(transfers: &[Transfer]) -> Check {
+fn check_ended(transfers: &[Transfer]) -> Finding {
     let mut wrong = Vec::new();
     for transfer in transfers {
         let is_followed = transfers.iter().any(|other| {
@@ -328,7 +381,7 @@ fn check_ended(transfers: &[Transfer]) -> Check {
         count(|it| !it.is_final() && it.is_abandoned && !it.is_forgotten),
         count(Transfer::is_live),
     );
-    expect_empty_with("every transfer ended", summary, &wrong)
+    expect_empty_with("every transfer ended", each_transfer(transfers), summary, &wrong)
 }
 
 fn has_failed(transfer: &Transfer) -> bool {
@@ -354,7 +407,7 @@ fn chains(transfers: &[Transfer]) -> Vec<Vec<&Transfer>> {
 /// Checks the bytes that were sent again. After a fault, a source may send one chunk per stream
 /// again, and after a power loss also the bytes that were not synced. This is checked twice: with
 /// the payload that passed the proxies, and with the receiver's counters.
-fn check_resent(transfers: &[Transfer]) -> Check {
+fn check_resent(transfers: &[Transfer]) -> Finding {
     let mut wrong = Vec::new();
     let mut passed = 0;
     let mut wanted = 0;
@@ -400,21 +453,26 @@ fn check_resent(transfers: &[Transfer]) -> Check {
             wrong.push(format!("{}, but the receiver counted {received}", figures()));
         }
     }
-    let summary = format!(
-        "{} passed the proxies for snapshots of {}, in {exact} pulls over links without random \
-         loss; the receivers counted {} resent, {} resumes",
-        shown(passed),
-        shown(wanted),
+    let mut summary = format!(
+        "the receivers counted {} resent in {} resumes",
         shown(transfers.iter().map(|it| it.resent_bytes).sum()),
         transfers.iter().map(|it| it.resumes).sum::<u64>(),
     );
-    expect_empty_with("resent bytes are bounded", summary, &wrong)
+    if exact > 0 {
+        summary += &format!(
+            "; {} passed the proxies for snapshots of {}, in {exact} pulls over links without \
+             random loss",
+            shown(passed),
+            shown(wanted),
+        );
+    }
+    expect_empty_with("resent bytes are bounded", each_transfer(transfers), summary, &wrong)
 }
 
 /// Checks that a receiver has discarded only what it pulled of snapshots that were not installed.
-fn check_discarded(transfers: &[Transfer]) -> Check {
+fn check_discarded(transfers: &[Transfer]) -> Finding {
     let mut wrong = Vec::new();
-    let mut ends = BTreeMap::<&str, u64>::new();
+    let mut total = 0;
     for chain in chains(transfers) {
         let mut others = 0;
         let mut known = 0;
@@ -427,21 +485,22 @@ fn check_discarded(transfers: &[Transfer]) -> Check {
                     "more than {pulled} bytes of uninstalled snapshots: {transfer:?}"
                 ));
             }
-            *ends.entry(&transfer.state).or_default() += discarded.saturating_sub(known);
             others += own;
             known = discarded.max(known);
         }
+        total += known;
     }
-    ends.retain(|_, bytes| *bytes > 0);
-    let summary = format!("discarded bytes by the state of the pull that reports them: {ends:?}");
-    expect_empty_with("discarded bytes are accounted for", summary, &wrong)
+    let summary = format!("{} discarded in {} transfers", shown(total), transfers.len());
+    let name = "discarded bytes are accounted for";
+    expect_empty_with(name, each_transfer(transfers), summary, &wrong)
 }
 
-fn check_most(name: &str, observations: &Observations, of: fn(&Peak) -> u64) -> Check {
+fn check_most(name: &str, observations: &Observations, of: fn(&Peak) -> u64) -> Finding {
     let most = observations.peaks.values().map(of).max().unwrap_or(0);
     let bound = of(&observations.bounds);
     let ok = most > 0 && most <= bound;
-    check(name, ok, format!("at most {} on one node, allowed {}", shown(most), shown(bound)))
+    let detail = format!("at most {} on one node, allowed {}", shown(most), shown(bound));
+    check(name, Observed(observations.peaks.len(), "node"), ok, detail)
 }
 
 /// The times at which writes were acknowledged, sorted.
@@ -456,7 +515,7 @@ pub fn acknowledgements(history: &History) -> Vec<u64> {
 }
 
 /// Checks that writes are acknowledged during every long fault that leaves a quorum.
-fn check_progress(history: &History, faults: &[Fault]) -> Option<Check> {
+fn check_progress(history: &History, faults: &[Fault]) -> Finding {
     let acknowledged = acknowledgements(history);
     let mut checked = 0;
     let mut wrong = Vec::new();
@@ -475,12 +534,13 @@ fn check_progress(history: &History, faults: &[Fault]) -> Option<Check> {
     }
     let summary =
         format!("{checked} long faults that left a quorum, {} without any write", wrong.len());
-    (checked > 0).then(|| expect_empty_with(PROGRESS, summary, &wrong))
+    let observed = Observed(checked, "fault that lasted 8 s and surely left a quorum");
+    expect_empty_with(PROGRESS, observed, summary, &wrong)
 }
 
 /// Checks that no step of an upgrade stops the writes for longer than the loss of the leader does.
 /// Returns `None` if the run has no upgrade.
-pub fn check_upgrade_pauses(history: &History, faults: &[Fault]) -> Option<Check> {
+pub fn check_upgrade_pauses(history: &History, faults: &[Fault]) -> Option<Finding> {
     let acknowledged = acknowledgements(history);
     let longest_pause_us = |kinds: &[Kind]| {
         let chosen = faults.iter().filter(|fault| kinds.iter().any(|kind| kind.name == fault.kind));
@@ -497,12 +557,18 @@ pub fn check_upgrade_pauses(history: &History, faults: &[Fault]) -> Option<Check
     let detail = format!(
         "at most {upgrade:.2} s without a write; {election:.2} s after a kill of the leader"
     );
-    Some(check("an upgrade pauses less than an election", upgrade_us <= election_us, detail))
+    let observed = Observed(acknowledged.len(), "acknowledged write");
+    Some(check(
+        "an upgrade pauses less than an election",
+        observed,
+        upgrade_us <= election_us,
+        detail,
+    ))
 }
 
 /// Checks that every fault hit what its kind must hit. Otherwise the run proves less than it
 /// reports.
-fn check_faults_hit(faults: &[Fault]) -> Check {
+fn check_faults_hit(faults: &[Fault]) -> Finding {
     let has_missed = |fault: &&Fault| match fault.must_hit {
         MustHit::Datagrams => fault.dropped_datagrams == 0,
         MustHit::Processes => fault.stopped == 0,
@@ -517,12 +583,17 @@ fn check_faults_hit(faults: &[Fault]) -> Check {
         sum(|it| it.stopped),
         faults.len()
     );
-    expect_empty_with("every fault had an effect", summary, &missed)
+    expect_empty_with(
+        "every fault had an effect",
+        Observed(faults.len(), "fault"),
+        summary,
+        &missed,
+    )
 }
 
 /// Checks that some writes have an unknown outcome if there was no quorum for long. Otherwise the
 /// run would not test writes that the cluster applies after their client has given up.
-fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Option<Check> {
+fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Option<Finding> {
     let lost: Vec<(u64, u64)> = faults
         .iter()
         .filter(|fault| fault.majority == Majority::Lost)
@@ -535,16 +606,19 @@ fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Option<Check> 
     };
     let unknown = history.operations.iter().filter(is_unknown).count();
     let summary = format!("{unknown} writes of unknown outcome, {} long quorum losses", lost.len());
-    (!lost.is_empty()).then(|| check("quorum loss causes unknown outcomes", unknown > 0, summary))
+    let observed = Observed(lost.len(), "long quorum loss");
+    (!lost.is_empty())
+        .then(|| check("quorum loss causes unknown outcomes", observed, unknown > 0, summary))
 }
 
-fn check_minimum(observations: &Observations) -> Vec<Check> {
+fn check_minimum(observations: &Observations) -> Vec<Finding> {
     let Minimum { writes, faults, installed, resumes_of_one } = observations.minimum;
     let ended = observations.transfers.iter().filter(|transfer| transfer.is_installed()).count();
     let resumes = observations.transfers.iter().map(|transfer| transfer.resumes).max().unwrap_or(0);
     let at_least = |name: &str, found: u64, required: u64| {
-        (required > 0)
-            .then(|| check(name, found >= required, format!("{found}, required {required}")))
+        let detail = format!("{found}, required {required}");
+        let observed = Observed(found as usize, "such event");
+        (required > 0).then(|| check(name, observed, found >= required, detail))
     };
     let checks = [
         at_least("enough writes", observations.acknowledged, writes),

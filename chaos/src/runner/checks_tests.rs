@@ -85,7 +85,8 @@ fn observations() -> Observations {
         faults: Vec::new(),
         problems: Vec::new(),
         log_lines: Vec::new(),
-        pins: Vec::new(),
+        log_lines_read: 1,
+        pins: Some(Vec::new()),
         peaks: [(1, Peak { memory: 10, disk: 10 })].into(),
         bounds: Peak { memory: 20, disk: 20 },
         dataset: DatasetCheck { written: 3, wrong: Vec::new() },
@@ -94,22 +95,66 @@ fn observations() -> Observations {
     }
 }
 
-/// The names of the failed checks.
-fn failed_checks(observations: &Observations) -> Vec<String> {
-    let checks = check_all(observations);
-    checks.into_iter().filter(|check| !check.ok).map(|check| check.name).collect()
+/// The names of the checks that have this result.
+fn checks_with(observations: &Observations, ok: bool) -> Vec<String> {
+    let name = |finding| match finding {
+        Finding::Checked(check) if check.ok == ok => Some(check.name),
+        _ => None,
+    };
+    check_all(observations).into_iter().filter_map(name).collect()
 }
 
 /// Asserts that the observations fail exactly these checks after `change`.
 fn breaks(change: impl FnOnce(&mut Observations), rules: &[&str]) {
     let mut observations = observations();
     change(&mut observations);
-    assert_eq!(failed_checks(&observations), rules);
+    assert_eq!(checks_with(&observations, false), rules);
 }
 
 #[test]
 fn a_run_without_problems_passes() {
     breaks(|_| {}, &[]);
+}
+
+#[test]
+fn no_rule_passes_without_an_observation() {
+    let nothing = Observations {
+        load: LoadResult {
+            history: History::default(),
+            final_values: Default::default(),
+            ..load_result()
+        },
+        clones: CloneRounds { rounds: 0, failures: Vec::new() },
+        acknowledged: 0,
+        digests: Vec::new(),
+        transfers: Vec::new(),
+        log_lines_read: 0,
+        peaks: Default::default(),
+        dataset: DatasetCheck::default(),
+        ..observations()
+    };
+    assert_eq!(checks_with(&nothing, true), ["the scenario completed"]);
+}
+
+#[test]
+fn a_check_shows_only_the_figures_that_it_has_measured() {
+    let mut observations = observations();
+    observations.transfers[0].has_other_payload = true;
+    for finding in check_all(&observations) {
+        let Finding::Checked(Check { detail, .. }) = finding else { continue };
+        assert!(!detail.contains('{') && !detail.contains("proxies"), "{detail}");
+    }
+}
+
+#[test]
+fn operations_without_a_definite_result_are_unanswered() {
+    let mut history = load_result().history;
+    for outcome in [Outcome::NotDone, Outcome::Unknown, Outcome::ConditionFailed] {
+        let id = history.begin(20, put("c"));
+        history.end(id, 21, outcome);
+    }
+    history.begin(22, put("d"));
+    assert_eq!(unanswered(&history), 3);
 }
 
 #[test]
@@ -356,7 +401,7 @@ fn unexpected_exits_log_lines_pins_memory_and_disk_are_found() {
     breaks(|observations| observations.problems = line(), &["the scenario completed"]);
     breaks(|observations| observations.load.unexpected = line(), &["all responses are valid"]);
     breaks(|observations| observations.log_lines = line(), &["the logs report no defect"]);
-    breaks(|observations| observations.pins = line(), &["all pins are released"]);
+    breaks(|observations| observations.pins = Some(line()), &["all pins are released"]);
     breaks(|observations| observations.unsupported = line(), &["this machine can run every part"]);
     breaks(|observations| observations.bounds.memory = 9, &["memory is bounded"]);
     breaks(|observations| observations.bounds.disk = 9, &["disk is bounded"]);
@@ -383,7 +428,8 @@ fn a_step_of_an_upgrade_may_not_pause_longer_than_an_election() {
     };
     let is_ok = |restart| {
         let faults = [at(kind::KILL_LEADER, 0), at(kind::NEW_RELEASE, restart)];
-        check_upgrade_pauses(&history, &faults).unwrap().ok
+        let finding = check_upgrade_pauses(&history, &faults).unwrap();
+        matches!(finding, Finding::Checked(check) if check.ok)
     };
     assert_eq!([is_ok(10), is_ok(20)], [true, false]);
     assert_eq!(check_upgrade_pauses(&history, &[at(kind::KILL_LEADER, 0)]), None);

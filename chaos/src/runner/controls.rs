@@ -71,6 +71,13 @@ pub struct Done {
     pub node: Option<u64>,
 }
 
+/// What an added node is once it has caught up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Voter,
+    Learner,
+}
+
 pub struct Controls<'a>(Mutex<State<'a>>);
 
 struct State<'a> {
@@ -124,13 +131,22 @@ impl<'a> Controls<'a> {
 
     /// Runs the steps of a file, each with its line. Then it heals everything, and waits for the transfers.
     pub(super) async fn run_all(&self, steps: &[(usize, Step)]) -> Result<()> {
-        let running = async {
+        self.supervised(async {
             for (line, step) in steps {
                 match self.run(step).await {
                     Ok(_) | Err(StepError::Missed(_)) => {}
                     Err(error) => return Err(error).context(format!("line {line}, `{step}`")),
                 }
             }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs `steps` beside `supervise`. Then it heals everything, and waits for the transfers.
+    pub(super) async fn supervised(&self, steps: impl Future<Output = Result<()>>) -> Result<()> {
+        let running = async {
+            steps.await?;
             self.settle().await
         };
         tokio::select! {
@@ -139,7 +155,7 @@ impl<'a> Controls<'a> {
         }
     }
 
-    async fn run(&self, step: &Step) -> Result<Done, StepError> {
+    pub(super) async fn run(&self, step: &Step) -> Result<Done, StepError> {
         let due = self.wait_until_due(step).await?;
         self.execute(step, due).await
     }
@@ -283,7 +299,7 @@ impl<'a> Controls<'a> {
     /// Executes a step. If this is cancelled, a fault with `--for` stays active.
     pub async fn execute(&self, step: &Step, due: Due) -> Result<Done, StepError> {
         match step {
-            Step::Add { link } => self.add(*link).await,
+            Step::Add { link } => self.add(*link, Role::Voter).await,
             Step::Kill(fault) => self.inject(step, fault.aim, &due, Effect::Killed).await,
             Step::Pause(fault) => self.inject(step, fault.aim, &due, Effect::Paused).await,
             Step::Cut { fault, from } => {
@@ -319,8 +335,8 @@ impl<'a> Controls<'a> {
         }
     }
 
-    async fn add(&self, link: LinkFlags) -> Result<Done, StepError> {
-        let token = self.admin().await.create_token(0, false, "").await;
+    pub(super) async fn add(&self, link: LinkFlags, role: Role) -> Result<Done, StepError> {
+        let token = self.admin().await.create_token(0, role == Role::Learner, "").await;
         let token = token
             .map_err(|failure| StepError::Refused(format!("no node can join now: {failure}")))?;
         let number = self.0.lock().await.add(token.token, link).await?;
@@ -346,7 +362,7 @@ impl<'a> Controls<'a> {
     ) -> Result<Done, StepError> {
         let mut ids = Vec::new();
         let mut done = self.0.lock().await.for_each(aim, due, |state, node| {
-            let (id, done) = state.begin(node, due, effect)?;
+            let (id, done) = state.begin(node, aim.node, due, effect)?;
             ids.push(id);
             Ok(done)
         })?;
@@ -509,11 +525,13 @@ impl State<'_> {
     fn begin(
         &mut self,
         node: NodeNumber,
+        target: Target,
         due: &Due,
         effect: Effect,
     ) -> Result<(FaultId, Done), StepError> {
         let name = self.name(node);
         let (kind, state) = match effect {
+            Effect::Killed if target == Target::Source => (kind::KILL_SOURCE, "killed".to_owned()),
             Effect::Killed => (kind::KILL_ONE, "killed".to_owned()),
             Effect::Paused => (kind::PAUSE_ONE, "paused".to_owned()),
             Effect::Slowed => unreachable!("`set_link` begins it"),

@@ -22,6 +22,12 @@ pub struct Course {
 pub struct Progress {
     pub seconds: f64,
     pub receiver: u64,
+    /// The log index of the snapshot, which tells the pulls of one receiver apart.
+    #[serde(default)]
+    pub index: u64,
+    #[serde(default)]
+    pub is_by_ranges: bool,
+    /// Without what the receiver had already.
     pub done_bytes: u64,
 }
 

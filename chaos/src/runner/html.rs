@@ -33,11 +33,13 @@ impl Report {
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
              <title>{name}: {tone}</title><style>{STYLE}</style>\n\
              <h1>Chaos test: {name}</h1>\
-             <p>Seed {}, {:.0} s. The test clients sent {} operations. {} writes were acknowledged, and {} had an \
-             unknown outcome.</p><p class=\"verdict {tone}\">{}</p>\n{}",
+             <p>Seed {}. In {:.0} s, the test clients sent {} operations, of which {} got no answer. \
+             {} writes were acknowledged, and {} had an unknown outcome. Times count from the start of the \
+             cluster.</p><p class=\"verdict {tone}\">{}</p>\n{}",
             self.seed,
             self.seconds,
             totals.operations,
+            totals.unanswered,
             totals.acknowledged,
             totals.unknown,
             escaped(&self.verdict_text()),
@@ -73,14 +75,20 @@ impl Report {
         table(page, "Faults", ["at", "fault", "target", "lasted", "effect"], faults);
         let transfers = self.transfers.iter().map(|transfer| {
             [
+                format!("{:.1} s", transfer.began_seconds),
                 format!("node {}", transfer.receiver),
+                if transfer.is_by_ranges { "key ranges" } else { "chunks" }.to_owned(),
+                shown(transfer.message_bytes),
                 shown(transfer.total_bytes),
+                shown(transfer.received_bytes),
                 transfer.resumes.to_string(),
                 shown(transfer.resent_bytes + transfer.discarded_bytes),
                 transfer.state.to_lowercase(),
             ]
         });
-        table(page, "Transfers", ["to", "size", "resumes", "wasted", "result"], transfers);
+        let header =
+            ["at", "to", "by", "MsgSnapshot", "size", "received", "resumes", "wasted", "result"];
+        table(page, "Transfers", header, transfers);
         let figures = |of: &Quantiles| match of.count {
             0 => "none".to_owned(),
             _ => format!("{:.0} / {:.0} / {:.0}", of.p50_ms, of.p99_ms, of.max_ms),
@@ -89,7 +97,12 @@ impl Report {
             [of.during.clone(), figures(&of.puts), figures(&of.gets), of.unanswered.to_string()]
         });
         let header = ["during", "writes", "reads", "unanswered"];
-        table(page, "Latency in ms: median / p99 / maximum", header, latencies);
+        table(
+            page,
+            "Latency of answered requests in ms: median / p99 / maximum",
+            header,
+            latencies,
+        );
         let events = self
             .events
             .iter()
@@ -126,13 +139,13 @@ pub(super) fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::checks::check;
+    use super::super::checks::Check;
     use super::*;
 
     #[test]
     fn the_output_of_a_workload_cannot_become_markup() {
         let hostile = || "<script>alert(1)</script>".to_owned();
-        let checks = vec![check(&hostile(), false, hostile())];
+        let checks = vec![Check { name: hostile(), ok: false, detail: hostile() }];
         let page =
             Report { scenario: hostile(), about: hostile(), checks, ..Report::default() }.html();
         assert!(!page.contains("<script") && page.contains("Failed checks"), "{page}");

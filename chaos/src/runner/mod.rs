@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! Plan ──► rounds of random faults (scenario/) ──┐
-//!      └─► steps of a file ──┐                   ├──► ChaosCluster ──► Audit ──► Report
+//!      └─► steps or demo.rs ─┐                   ├──► ChaosCluster ──► Audit ──► Report
 //! `ratoon dev` ──────────────┴──► Controls ──────┘    processes        clients
 //!                                                     and proxies      and checks
 //! ```
@@ -52,7 +52,7 @@ use crate::power::PowerFs;
 
 pub use audit::{Audit, Scope};
 pub use campaign::{all_plans, campaign, summary};
-pub use checks::Check;
+pub use checks::{Check, Finding};
 pub use cluster::{ChaosCluster, ClusterOptions, NodeSetup};
 pub use controls::{Controls, Done, NodeState, StepError};
 pub use plan::{FileError, Plan, UserData};
@@ -137,6 +137,7 @@ async fn run_in(
             (scenario.run)(&mut cluster).await
         }
         Faults::Steps(steps) => Controls::new(&mut cluster).run_all(steps).await,
+        Faults::Demo => demo::run(&mut cluster).await,
     };
     cluster.note_error("the scenario failed", result);
     let repaired = cluster.repair();
@@ -147,7 +148,7 @@ async fn run_in(
         is_complete = workload.finish(&mut cluster, &mut scope).await;
     }
     if let Some(data) = &plan.data {
-        scope.checks.push(user_data::check_import(&cluster, data).await);
+        scope.findings.push(user_data::check_import(&cluster, data).await);
     }
     let mut report = audit.finish(&mut cluster, scope).await;
     if report.verdict == Verdict::Passed && !is_complete {

@@ -34,6 +34,12 @@ pub struct Transfer {
     #[serde(default)]
     pub index: u64,
     pub source: u64,
+    /// Whether the receiver pulls key ranges, rather than the chunks of the source's files.
+    #[serde(default)]
+    pub is_by_ranges: bool,
+    /// The encoded size of the `MsgSnapshot` that offered it, as the receiver has measured it.
+    #[serde(default)]
+    pub message_bytes: u64,
     /// The name of a `TransferState`.
     pub state: String,
     /// Why the transfer failed; empty if it did not.
@@ -91,8 +97,19 @@ impl Transfer {
         !(self.is_final() || self.is_abandoned || self.is_forgotten)
     }
 
+    pub fn has_ended_before(&self, seconds: f64) -> bool {
+        (self.is_final() || self.is_forgotten) && self.ended_seconds < seconds
+    }
+
     pub fn is_installed(&self) -> bool {
         self.state == TransferState::Installed.name()
+    }
+
+    fn is_opening_view_for(&self, report: &v1::Transfer) -> bool {
+        let are_ranges = self.is_by_ranges && report.method == Method::Ranges.name();
+        are_ranges
+            && self.receiver == report.receiver
+            && self.state == TransferState::Offered.name()
     }
 }
 
@@ -308,20 +325,27 @@ impl Monitor {
         let passed = self.net.bulk_payload_to(number);
         let overflowed = self.newly_overflowed(id);
         for report in reported.iter().filter(|transfer| transfer.receiver == id) {
+            // A pull of key ranges has the id of the offer only until it has opened a view.
+            let opening = all.extract_if(.., |_, known| known.is_opening_view_for(report)).next();
+            let new =
+                Transfer { node: number, receiver: id, began_seconds: now, ..Transfer::default() };
             let known = all.entry((id, report.snapshot_id.clone())).or_insert_with(|| Transfer {
-                node: number,
-                receiver: id,
                 snapshot: report.snapshot_id.clone(),
                 index: report.index,
-                began_seconds: now,
-                ..Transfer::default()
+                ..opening.map_or(new, |(_, opening)| opening)
             });
             lines.extend(changes(known, report));
             let was_final = known.is_final();
             apply_report(known, report);
             if !was_final {
-                let sample = Progress { seconds: now, receiver: id, done_bytes: report.done_bytes };
-                lock(&self.progress).push(sample);
+                lock(&self.progress).push(Progress {
+                    seconds: now,
+                    receiver: id,
+                    index: known.index,
+                    is_by_ranges: known.is_by_ranges,
+                    // A restarted receiver reports less until it has verified its staged chunks.
+                    done_bytes: known.done_bytes.saturating_sub(report.reused_bytes),
+                });
                 known.has_other_payload |= has_other_payload;
                 known.overflowed_datagrams += overflowed;
                 // Later payload belongs to the next transfer.
@@ -356,15 +380,18 @@ fn changes(known: &Transfer, reported: &v1::Transfer) -> Vec<String> {
     let percent = 100.0 * reported.done_bytes as f64 / reported.total_bytes.max(1) as f64;
     let mut after = known.clone();
     apply_report(&mut after, reported);
-    let is_by_ranges = reported.method == Method::Ranges.name();
     if known.state.is_empty() {
         let total = shown(reported.total_bytes);
-        let source = reported.source;
-        lines.push(match is_by_ranges {
-            true => format!("node {node} pulls {total} by key ranges, from all members"),
-            false => format!("node {node} pulls a snapshot of {total} from id {source}"),
-        });
-    } else if known.source != reported.source && !is_by_ranges {
+        let message = shown(reported.message_bytes);
+        let method = if after.is_by_ranges {
+            "the key ranges that it lacks, from all members".to_owned()
+        } else {
+            format!("its chunks from id {}", reported.source)
+        };
+        lines.push(format!(
+            "a MsgSnapshot of {message} offers a snapshot of {total}; node {node} pulls {method}"
+        ));
+    } else if known.source != reported.source && !after.is_by_ranges {
         lines.push(format!("node {node} continues its pull from id {}", reported.source));
     }
     if reported.resumes > known.resumes {
@@ -391,6 +418,8 @@ fn changes(known: &Transfer, reported: &v1::Transfer) -> Vec<String> {
 
 fn apply_report(known: &mut Transfer, reported: &v1::Transfer) {
     known.source = reported.source;
+    known.is_by_ranges = reported.method == Method::Ranges.name();
+    known.message_bytes = reported.message_bytes;
     known.state.clone_from(&reported.state);
     known.failure.clone_from(&reported.failure);
     known.total_bytes = reported.total_bytes;
@@ -436,6 +465,19 @@ mod tests {
         assert!(seen[0].is_installed() && seen[0].ended_seconds > 0.0);
         assert_eq!((seen[0].faults, seen[0].power_losses, seen[0].resumes), (1, 0, 1));
         assert_eq!(timeline.events().len(), 3);
+    }
+
+    #[test]
+    fn a_pull_of_key_ranges_stays_one_transfer_when_it_opens_its_view() {
+        let monitor = Monitor::default();
+        let timeline = Timeline::new(Box::new(|_| {}));
+        for (id, state) in [("offer", TransferState::Offered), ("view", TransferState::Pulling)] {
+            let method = Method::Ranges.name().to_owned();
+            let report = v1::Transfer { snapshot_id: id.to_owned(), method, ..reported(state, 0) };
+            monitor.update(9, 4, &[report], 0, &timeline);
+        }
+        let seen = monitor.transfers();
+        assert_eq!((seen.len(), seen[0].snapshot.as_str()), (1, "view"));
     }
 
     #[test]

@@ -22,6 +22,7 @@ const STYLE: &str = "text { font: 12px sans-serif; fill: #333 } .title { font-si
     .grid { stroke: #ddd } .fault { fill: #d1495b; opacity: .15 } .fault-name { fill: #b02e42 } \
     polyline { fill: none; stroke-width: 2; stroke-linejoin: round }";
 const GREEN: &str = "#2a7f4f";
+const PURPLE: &str = "#7b4fb5";
 const BLUE: &str = "#1f6fb2";
 const ORANGE: &str = "#d98200";
 
@@ -37,13 +38,17 @@ impl Axis {
         self.pixels.start + share.clamp(0.0, 1.0) * (self.pixels.end - self.pixels.start)
     }
 
-    /// Up to eight round distances from the start of the axis.
+    /// Up to eight round values on the axis.
     fn ticks(&self) -> impl Iterator<Item = f64> + use<> {
-        let length = self.values.end - self.values.start;
+        let Range { start, end } = self.values;
+        let length = end - start;
         let power = 10f64.powf((length / 8.0).log10().floor());
         let steps = [1.0, 2.0, 5.0].map(|factor| factor * power);
         let step = steps.into_iter().find(|step| length / step < 8.0).unwrap_or(10.0 * power);
-        (0..).map(move |number| f64::from(number) * step).take_while(move |tick| *tick <= length)
+        // Labels are whole numbers.
+        let step = step.max(1.0);
+        let first = (start / step).ceil() as u32;
+        (first..).map(move |number| f64::from(number) * step).take_while(move |tick| *tick <= end)
     }
 }
 
@@ -76,7 +81,7 @@ impl Picture {
         self.bytes(course)?;
         self.latencies(&course.latencies)?;
         for tick in self.time.ticks() {
-            let at = (self.time.pixel(self.time.values.start + tick), LATENCY_Y.start + 20.0);
+            let at = (self.time.pixel(tick), LATENCY_Y.start + 20.0);
             self.text(at, r#"text-anchor="middle""#, &format!("{tick} s"))?;
         }
         writeln!(self.svg, "</svg>")
@@ -102,13 +107,18 @@ impl Picture {
         for tick in axis.ticks() {
             self.grid_line(axis.pixel(tick), &format!("{tick:.0} MiB"))?;
         }
-        let mut lines: BTreeMap<u64, Vec<(f64, f64)>> = BTreeMap::new();
+
+        let mut pulls: BTreeMap<_, Vec<(f64, f64)>> = BTreeMap::new();
         for sample in &course.progress {
+            let colour = if sample.is_by_ranges { PURPLE } else { GREEN };
             let y = axis.pixel(sample.done_bytes as f64 / MIB);
-            lines.entry(sample.receiver).or_default().push((sample.seconds, y));
+            let pull = (colour, sample.receiver, sample.index);
+            pulls.entry(pull).or_default().push((sample.seconds, y));
         }
-        lines.into_values().try_for_each(|points| self.line(GREEN, points))?;
-        self.legend((PLOT_X.start, 46.0), GREEN, "data that the new node has received")
+        pulls.into_iter().try_for_each(|((colour, ..), points)| self.line(colour, points))?;
+
+        self.legend((PLOT_X.start, 46.0), GREEN, "pulled as the chunks of a snapshot")?;
+        self.legend((PLOT_X.start + 270.0, 46.0), PURPLE, "pulled as key ranges")
     }
 
     fn latencies(&mut self, latencies: &[Latency]) -> fmt::Result {
@@ -166,14 +176,20 @@ mod tests {
         let ticks = |length: f64| {
             Axis { values: 3.0..3.0 + length, pixels: PLOT_X }.ticks().collect::<Vec<_>>()
         };
-        assert_eq!(ticks(128.4), [0.0, 20.0, 40.0, 60.0, 80.0, 100.0, 120.0]);
-        assert_eq!(ticks(45.0), [0.0, 10.0, 20.0, 30.0, 40.0]);
+        assert_eq!(ticks(128.4), [20.0, 40.0, 60.0, 80.0, 100.0, 120.0]);
+        assert_eq!(ticks(45.0), [10.0, 20.0, 30.0, 40.0]);
     }
 
     #[test]
     fn a_transfer_spans_its_plot_from_corner_to_corner() {
         let latency = |seconds| Latency { seconds, median_ms: 1.0, max_ms: 2.0 };
-        let progress = |seconds, done_bytes| Progress { seconds, receiver: 4, done_bytes };
+        let progress = |seconds, done_bytes| Progress {
+            seconds,
+            receiver: 4,
+            index: 1,
+            is_by_ranges: false,
+            done_bytes,
+        };
         let course = Course {
             progress: vec![progress(5.0, 0), progress(25.0, 64 << 20)],
             latencies: vec![latency(5.0), latency(25.0)],
@@ -181,6 +197,8 @@ mod tests {
         let svg = draw("a < b", &course, &[]);
         assert!(svg.contains(r#"points="70.0,270.0 860.0,76.0 ""#), "{svg}");
         assert!(svg.contains("a &lt; b"));
+        // The axis has the times of the timeline, although the clients started later.
+        assert!(svg.contains(r#"<text x="70.0" y="450.0" text-anchor="middle">5 s<"#), "{svg}");
     }
 
     #[test]

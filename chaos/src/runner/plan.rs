@@ -13,9 +13,9 @@ use toml::Spanned;
 
 use super::checks::Minimum;
 use super::cluster::{INITIAL_NODES, NODES_MAX};
+use super::demo;
 use super::scenario::{SCENARIOS, Scenario};
 
-const DEMO: &str = include_str!("../../scenarios/demo.toml");
 const GENERATED_BYTES_DEFAULT: u64 = 32 * MIB as u64;
 /// Minimum size of the generated records, alongside a user's data.
 const GENERATED_BYTES_MIN: u64 = MIB as u64;
@@ -48,6 +48,7 @@ pub(super) enum Faults {
     Rounds(&'static Scenario, Duration),
     /// The steps of a file, each with its line number.
     Steps(Vec<(usize, Step)>),
+    Demo,
 }
 
 /// The input of `ratoon import`.
@@ -101,9 +102,7 @@ pub type CheckSetting = fn(&str, &str) -> Result<(), String>;
 impl Plan {
     /// All scenarios that need only the binary `ratoon`.
     pub fn built_in() -> Vec<Plan> {
-        let demo = Plan::parse(DEMO, Path::new(super::demo::NAME), |_, _| Ok(()));
-        let rounds = SCENARIOS.iter().map(Plan::of_rounds);
-        std::iter::once(demo.expect("a test parses it")).chain(rounds).collect()
+        std::iter::once(demo::plan()).chain(SCENARIOS.iter().map(Plan::of_rounds)).collect()
     }
 
     pub(super) fn of_rounds(scenario: &'static Scenario) -> Plan {
@@ -192,7 +191,7 @@ impl Plan {
                 return Err("a run lasts at most a week".to_owned());
             }
             Faults::Rounds(_, until) => *until = duration,
-            Faults::Steps(_) => {
+            Faults::Steps(_) | Faults::Demo => {
                 return Err(format!("{} has fixed steps, and so no duration", self.name));
             }
         }
@@ -203,15 +202,17 @@ impl Plan {
     pub fn duration(&self) -> Option<Duration> {
         match self.faults {
             Faults::Rounds(_, duration) => Some(duration),
-            Faults::Steps(_) => None,
+            Faults::Steps(_) | Faults::Demo => None,
         }
     }
 
     /// Sets the user's data, which takes the place of the data of a scenario file. Rounds of faults
-    /// are timed for their own records.
+    /// and the demo are timed for their own records.
     pub fn set_data(&mut self, data: UserData) {
         if let Faults::Steps(_) = self.faults {
             self.dataset_bytes = GENERATED_BYTES_MIN;
+        }
+        if self.duration().is_none() {
             // How often a transfer resumes depends on the data.
             self.minimum.resumes_of_one = 0;
         }
@@ -234,6 +235,7 @@ impl Plan {
                 let round = at_rate(rate) + FAULT * scenario.minimum.faults as u32;
                 round.max(duration.saturating_add(round / 2))
             }
+            Faults::Demo => at_rate(Some(demo::BITS_PER_SECOND / 8)) + demo::FAULTS_TIME,
             Faults::Steps(steps) => {
                 let time_of = |(_, step): &(usize, Step)| match step {
                     // About two members send concurrently.

@@ -115,6 +115,9 @@ pub struct Recovery {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Totals {
     pub operations: usize,
+    /// Operations that were not executed, or whose outcome is unknown.
+    #[serde(default)]
+    pub unanswered: usize,
     pub acknowledged: u64,
     /// Writes of unknown outcome.
     pub unknown: usize,
@@ -235,10 +238,11 @@ impl Report {
     /// Returns a summary for users: what has happened in one line, the failed checks, what was not
     /// checked, and the verdict.
     pub fn summary(&self) -> String {
-        let Totals { operations, acknowledged, .. } = self.totals;
+        let Totals { operations, unanswered, acknowledged, .. } = self.totals;
         let passed = self.checks.iter().filter(|check| check.ok).count();
         format!(
-            "faults: {}; operations of the test clients: {operations}, with {acknowledged} acknowledged writes\n\
+            "faults: {}; operations of the test clients: {operations}, with {acknowledged} acknowledged writes \
+             and {unanswered} unanswered\n\
              {passed} of {} checks passed{}\n{}",
             self.faults.len(),
             self.checks.len(),
@@ -287,9 +291,10 @@ impl Report {
         let totals = &self.totals;
         writeln!(
             text,
-            "\n{} operations, {} writes acknowledged, {} of unknown outcome; proxies: {} forwarded, \
-             {} datagrams dropped; {} elections\n",
+            "\n{} operations, {} unanswered; {} writes acknowledged, {} of unknown outcome; proxies: \
+             {} forwarded, {} datagrams dropped; {} elections\n",
             totals.operations,
+            totals.unanswered,
             totals.acknowledged,
             totals.unknown,
             shown(totals.proxied_bytes),

@@ -8,7 +8,7 @@ use ratoon_core::types::{CloneCollection, Revision, SettingsChange};
 use ratoon_harness::measure::shown;
 use serde_json::Value;
 
-use super::checks::{Check, check};
+use super::checks::{Finding, Observed, check};
 use super::cluster::{ChaosCluster, RECOVERY_TIMEOUT};
 use super::plan::UserData;
 
@@ -31,7 +31,7 @@ pub async fn import(cluster: &ChaosCluster, data: &UserData) -> Result<()> {
 }
 
 /// Compares the imported records with the input, as it is on the disk now.
-pub async fn check_import(cluster: &ChaosCluster, data: &UserData) -> Check {
+pub async fn check_import(cluster: &ChaosCluster, data: &UserData) -> Finding {
     let compared = async {
         let counts = run_import(cluster, data, &[ORIGINAL, "--replace", "--dry-run"]).await?;
         let count =
@@ -48,28 +48,30 @@ pub async fn check_import(cluster: &ChaosCluster, data: &UserData) -> Check {
             "{summary}; has {} changed during the run?",
             data.path.display()
         );
-        Ok(summary)
+        Ok((equal, summary))
     };
     outcome("your data equals its source", compared.await)
 }
 
 /// Has every node read all its rows and files. Digests cover only the rows.
-pub async fn check_copies(cluster: &mut ChaosCluster) -> Check {
+pub async fn check_copies(cluster: &mut ChaosCluster) -> Finding {
     let scrubbed = async {
         wait_for_packs(cluster).await?;
         let scrub = &run(cluster, &["scrub", "--now"].map(OsStr::new)).await?["scrub"];
         let is_intact =
             scrub["damaged_packs"] == 0 && scrub["damaged_nodes"] == Value::Array(Vec::new());
         ensure!(is_intact, "a scrub has found and repaired corruption: {scrub}");
-        Ok(format!("each node has read {}", shown(scrub["bytes"].as_u64().unwrap_or(0))))
+        let bytes = scrub["bytes"].as_u64().unwrap_or(0);
+        Ok((bytes, format!("each node has read {}", shown(bytes))))
     };
     outcome("every node has all records and files intact", scrubbed.await)
 }
 
-fn outcome(name: &str, result: Result<String>) -> Check {
+/// `result` has the amount of data that was compared, and a summary.
+fn outcome(name: &str, result: Result<(u64, String)>) -> Finding {
     match result {
-        Ok(summary) => check(name, true, summary),
-        Err(error) => check(name, false, format!("{error:#}")),
+        Ok((amount, summary)) => check(name, Observed(amount as usize, "data"), true, summary),
+        Err(error) => check(name, Observed(0, "data"), false, format!("{error:#}")),
     }
 }
 

@@ -14,7 +14,7 @@ use ratoon_harness::group_watchdog;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::audit::Scope;
-use super::checks::check;
+use super::checks::{Observed, check};
 use super::cluster::ChaosCluster;
 use super::report::Unchecked;
 use super::timeline::seconds;
@@ -100,14 +100,11 @@ impl Workload {
             Ok(Err(error)) => (Some(error.to_string()), u64::MAX),
             Err(_) => (Some("it has not ended; see RATOON_CHAOS_DONE".to_owned()), u64::MAX),
         };
-        scope.checks.push(match failure {
-            Some(failure) => check(
-                CHECK,
-                false,
-                format!("{failure}; its output ends with:\n{}", tail(&self.output)),
-            ),
-            None => check(CHECK, true, format!("it ended at {:.1} s", seconds(ended_us))),
-        });
+        let detail = match &failure {
+            Some(failure) => format!("{failure}; its output ends with:\n{}", tail(&self.output)),
+            None => format!("it ended at {:.1} s", seconds(ended_us)),
+        };
+        scope.findings.push(check(CHECK, Observed(1, "exit"), failure.is_none(), detail));
         let why = "only its exit code is known";
         scope.unchecked.push(Unchecked::new("the reads and writes of your workload", why));
         if std::env::var_os("AWS_ENDPOINT_URL").is_some() {

@@ -22,6 +22,7 @@ use super::cluster::ChaosCluster;
 use transfer::FaultPlan;
 
 pub use failpoints::PROGRAM as FAULTY;
+pub use membership::AWAY_FIRST;
 pub use upgrade::PROGRAM as PREVIOUS;
 
 /// Runs rounds of a scenario until its time is over; the last round is completed.
@@ -195,7 +196,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "members",
         about: "nodes are added and removed, the leadership moves, and nodes are killed meanwhile",
-        minimum: at_least(1, 2, 0),
+        minimum: at_least(1, 1, 0),
         run: |cluster| Box::pin(membership::members(cluster)),
         ..CLUSTER
     },

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use ratoon_chaos::runner::{
-    Audit, ChaosCluster, Check, Controls, NodeState, Report, Scope, StepError, Unchecked,
+    Audit, ChaosCluster, Check, Controls, Finding, NodeState, Report, Scope, StepError, Unchecked,
 };
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::steps::Step;
@@ -194,7 +194,7 @@ impl<'a> Session<'a> {
         let scope = Scope {
             has_user: true,
             has_own_timing: self.settings.iter().any(|(key, _)| key.starts_with("raft.")),
-            checks: self.unheard.take(),
+            findings: self.unheard.take().into_iter().map(Finding::Checked).collect(),
             unchecked,
             ..Scope::default()
         };
