@@ -220,6 +220,10 @@ figures! {
     Rare changes_denied "changes by dropped clients",
     /// Attempts to connect to a node at an address that it has left.
     Rare redials "dialled an old address",
+    /// Liveness phases in which a quorum has finished all its work.
+    Usual live_quorums "live quorums",
+    /// Retries of the large writes of those phases.
+    Rare large_retries "retries of large writes",
     /// Calls in which a node has forwarded several commands.
     Rare forwarded_groups "forwarded groups",
     /// Writes to a multiplexed stream with the requests of several clients.

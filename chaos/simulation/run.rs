@@ -1,5 +1,6 @@
-//! One run: a fault phase in which no invariant may be violated, then a calm phase in which the
-//! cluster must recover by itself.
+//! One run: a fault phase in which no invariant may be violated; a liveness phase in which a quorum
+//! must make progress while the other faults stay; and a calm phase in which the whole cluster must
+//! recover by itself.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -106,9 +107,31 @@ fn play(world: &mut World, features: Features, steps: u64) -> Result<()> {
     while world.steps() < steps {
         workloads.step(world)?;
     }
+    check_liveness(world, &mut workloads, steps)?;
     world.end_faults();
     workloads.finish(world)?;
     (0..world.clusters.len()).try_for_each(|site| recover(world, &mut workloads, site))
+}
+
+/// Runs the liveness phase. In most runs, it begins during a transfer, if there is one within another
+/// half of the fault phase.
+fn check_liveness(world: &mut World, workloads: &mut Workloads, steps: u64) -> Result<()> {
+    if world.random.chance(600) {
+        while world.steps() < steps + steps / 2 && !world.clusters[0].is_transferring() {
+            workloads.step(world)?;
+        }
+        for _ in 0..world.random.magnitude(1, 300) {
+            workloads.step(world)?;
+        }
+    }
+
+    world.begin_liveness()?;
+    for site in 0..world.clusters.len() {
+        while world.clusters[site].check_liveness()? {
+            while !workloads.step_and_check(world)? {}
+        }
+    }
+    Ok(())
 }
 
 /// Waits until a cluster has recovered by itself, and judges its whole run.

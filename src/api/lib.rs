@@ -12,6 +12,7 @@ pub mod objects;
 pub mod panics;
 pub mod parse;
 pub mod proto;
+pub mod retry;
 pub mod types;
 
 /// Messages of the public API, generated from `proto/ratoon/v1`.

@@ -32,4 +32,4 @@ pub mod state;
 pub mod storage;
 pub mod types;
 
-pub use ratoon_api::{backoff, fault, objects};
+pub use ratoon_api::{backoff, fault, objects, retry};

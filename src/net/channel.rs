@@ -38,7 +38,7 @@ impl Channel {
     /// ALPN protocol; an endpoint of the other channel rejects it.
     pub(super) fn alpn(self) -> &'static [u8] {
         match self {
-            Channel::Raft => b"ratoon-raft/2",
+            Channel::Raft => b"ratoon-raft/3",
             Channel::Bulk => b"ratoon-bulk/3",
         }
     }

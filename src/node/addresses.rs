@@ -17,10 +17,9 @@ use tokio::sync::watch;
 use super::calls::{self, Response};
 use super::shared::Shared;
 use super::{Handle, Options};
-use ratoon_core::codec::peer::encode_call;
-use ratoon_core::proto::internal::v1::{KnownAddresses, PeerRequest, peer_request, peer_response};
+use ratoon_core::proto::internal::v1::{KnownAddresses, peer_request, peer_response};
 use ratoon_core::raft::Input;
-use ratoon_core::replica::calls::{Known, decode_known, encode_known};
+use ratoon_core::replica::calls::{Known, decode_known, encode_body, encode_known};
 use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
 use ratoon_core::replica::{AddressBook, Probe};
 use ratoon_core::types::{Addresses, Code, Failure, Index, Node, NodeId, Term};
@@ -101,7 +100,7 @@ pub(super) async fn exchange(shared: &Shared, to: NodeId) -> Result<(), Failure>
 
 fn request(shared: &Shared) -> Bytes {
     let known = encode_known(known(shared, shared.addresses.all_with_candidate()));
-    encode_call(&PeerRequest { body: Some(peer_request::Body::Addresses(known)) })
+    encode_body(peer_request::Body::Addresses(known))
 }
 
 fn known(shared: &Shared, addresses: Vec<(NodeId, Addresses)>) -> Known {

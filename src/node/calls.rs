@@ -11,14 +11,13 @@ use super::peers::CallError;
 use super::pending::{Origin, Outcome};
 use super::shared::Shared;
 use super::{Handle, addresses, status};
-use crate::meters::trace::Stage;
-use ratoon_core::codec::peer::encode_call;
+use crate::meters::trace::{self, Stage};
 use ratoon_core::limits;
 use ratoon_core::proto::internal::v1::{
-    CancelTransferCall, DigestCall, EventLog, PeerRequest, StatusCall, peer_request, peer_response,
+    CancelTransferCall, DigestCall, EventLog, StatusCall, peer_request, peer_response,
 };
 use ratoon_core::proto::v1;
-use ratoon_core::raft::{Answer, ClientRequest, Input};
+use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
 use ratoon_core::replica::calls::{self, Call, Forwarding};
 use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
 
@@ -26,6 +25,9 @@ use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Timeout for a peer's content digest; the same as a client's.
 const DIGEST_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
+/// Only a backstop: the leader answers when its log makes no progress, and a dead leader's
+/// connection breaks.
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
 
 pub(super) type Response = Result<Option<peer_response::Body>, Failure>;
 
@@ -34,19 +36,20 @@ pub(super) async fn call(shared: &Shared, to: NodeId, request: Bytes, limit: Dur
 }
 
 pub(super) fn decode_answer(to: NodeId, answer: Result<Bytes, CallError>) -> Response {
-    let answer = answer.map_err(|error| {
-        let code = match error {
-            CallError::NeverSent { .. } => Code::Unavailable,
-            CallError::Overloaded { .. } => Code::Overloaded,
-            CallError::OutcomeUnknown { .. } => Code::OutcomeUnknown,
-        };
-        Failure::new(code, error.to_string())
-    })?;
-    calls::decode_response(to, answer)
+    calls::decode_response(to, answer.map_err(failure_of)?)
+}
+
+fn failure_of(error: CallError) -> Failure {
+    let code = match error {
+        CallError::NeverSent { .. } => Code::Unavailable,
+        CallError::Overloaded { .. } => Code::Overloaded,
+        CallError::OutcomeUnknown { .. } => Code::OutcomeUnknown,
+    };
+    Failure::new(code, error.to_string())
 }
 
 async fn ask(shared: &Shared, to: NodeId, body: peer_request::Body, limit: Duration) -> Response {
-    call(shared, to, encode_call(&PeerRequest { body: Some(body) }), limit).await
+    call(shared, to, calls::encode_body(body), limit).await
 }
 
 /// Sends a request to the core of a peer, which need not be the leader.
@@ -57,9 +60,10 @@ pub(super) async fn send(shared: &Shared, to: NodeId, request: &ClientRequest) -
 
 /// Forwards requests of clients to the leader, and reports their results to the core.
 pub(super) async fn forward(shared: Arc<Shared>, forwarding: Forwarding) {
-    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
-    let response = call(&shared, forwarding.leader, forwarding.encode(), limit).await;
-    forwarding.finish(response).into_iter().for_each(|input| shared.inbox.report(input));
+    let response = shared.peers.call(forwarding.leader, forwarding.encode(), FORWARD_TIMEOUT).await;
+    for input in forwarding.finish(response.map_err(failure_of)) {
+        shared.inbox.report(input);
+    }
 }
 
 pub(super) async fn status_of(
@@ -106,15 +110,13 @@ pub(super) async fn cancel_transfer_of(shared: &Shared, peer: NodeId) -> Result<
 pub(super) async fn ask_core(
     shared: &Shared,
     request: ClientRequest,
-    forwarded: bool,
+    route: Route,
 ) -> Result<Answer, Failure> {
     let began = Instant::now();
     let is_write = matches!(request, ClientRequest::Propose(_) | ClientRequest::ProposeData(_));
-    let origin = if forwarded { Origin::Node } else { Origin::Client };
-    match shared
-        .submit(origin, |request_id| Input::Client { request_id, request, forwarded })
-        .await?
-    {
+    let origin = if route == Route::AnyLeader { Origin::Client } else { Origin::Node };
+    let _committing = trace::note_committing();
+    match shared.submit(origin, |request_id| Input::Client { request_id, request, route }).await? {
         Outcome::Answer(result) => {
             if is_write {
                 measure_write(shared, &result, began);
@@ -145,15 +147,16 @@ pub(super) async fn answer(
     caller: IpAddr,
     request: Bytes,
 ) -> Bytes {
-    let call = shared.refuse_removed(from).and_then(|()| calls::decode(request));
+    let call = shared.refuse_removed(from).and_then(|()| calls::decode(from, request));
     let body = match call {
-        Ok(Call::Client { request, forwarded }) => {
-            return calls::encode_result(ask_core(shared, request, forwarded).await);
+        Ok(Call::Client(request, route)) => {
+            return calls::encode_result(ask_core(shared, request, route).await);
         }
         Ok(Call::Commands(commands)) => {
-            let results = commands
-                .into_iter()
-                .map(|command| async { ask_core(shared, command?, true).await });
+            let results = commands.into_iter().map(|command| async {
+                let (request, route) = command?;
+                ask_core(shared, request, route).await
+            });
             return calls::encode_results(join_all(results).await);
         }
         Ok(Call::Status { events }) => {

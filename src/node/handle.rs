@@ -17,7 +17,7 @@ use ratoon_core::host::{Host, Priority};
 use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::kv::View;
 use ratoon_core::proto::v1;
-use ratoon_core::raft::{Answer, ClientRequest, Input};
+use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
 use ratoon_core::state::{backups, files, read, replication, scrub};
@@ -256,7 +256,7 @@ impl Handle {
         if self.shared.live.current().is_none() {
             return Err(not_ready());
         }
-        match ask_core(&self.shared, ClientRequest::BuildSnapshot, false).await? {
+        match ask_core(&self.shared, ClientRequest::BuildSnapshot, Route::AnyLeader).await? {
             Answer::Snapshot(index) => self
                 .shared
                 .snapshots
@@ -275,7 +275,7 @@ impl Handle {
 
     /// Compacts this node's Raft log as far as safety and pins allow.
     pub async fn compact_log(&self) -> Result<v1::CompactLogResponse, Failure> {
-        match ask_core(&self.shared, ClientRequest::CompactLog, false).await? {
+        match ask_core(&self.shared, ClientRequest::CompactLog, Route::AnyLeader).await? {
             Answer::Compacted(start) => Ok(v1::CompactLogResponse {
                 first_index: start + 1,
                 log_bytes: self.shared.storage.log.bytes(),
@@ -310,8 +310,26 @@ impl Handle {
         Ok(bytes_per_second)
     }
 
-    /// Health for `/healthz` and `/readyz`.
+    /// Like `health`, for a request to `/readyz`, which may come from a load balancer.
+    pub fn answer_probe(&self) -> Health {
+        let health = self.health();
+        if health.not_ready.is_none() {
+            let mut probes = self.shared.probes.lock();
+            probes.note_ready(self.shared.clock.now());
+        }
+        health
+    }
+
+    /// Whether the node has announced a planned stop.
+    pub fn is_stopping(&self) -> bool {
+        self.shared.is_stopping.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Whether the node is ready for requests.
     pub fn health(&self) -> Health {
+        if self.is_stopping() {
+            return Health { not_ready: Some("shutting down".to_owned()) };
+        }
         Health { not_ready: self.readiness().problem(self.shared.clock.now()) }
     }
 

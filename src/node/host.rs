@@ -128,7 +128,7 @@ impl Host for Handle {
     }
 
     async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
-        calls::ask_core(&self.shared, request, route == Route::OnlyThisNode).await
+        calls::ask_core(&self.shared, request, route).await
     }
 
     async fn catch_up(&self) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! State shared by all parts of a running node.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use slog::Logger;
 use tokio::sync::{mpsc, watch};
@@ -18,7 +19,9 @@ use crate::meters::{Requests, Timeline};
 use ratoon_core::admin::CertificateCache;
 use ratoon_core::host::JobState;
 use ratoon_core::raft::{Core, Input, RaftStatus, RequestId};
-use ratoon_core::replica::{AddressBook, CommitClock, Live, SeenTransfers, Task, shutting_down};
+use ratoon_core::replica::{
+    AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
+};
 use ratoon_core::types::{Failure, Index, Keyring, Node, NodeId, Term};
 use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
 use ratoon_storage::StateDb;
@@ -48,6 +51,9 @@ pub(super) struct Shared {
     pub channels: Channels,
     pub snapshots: Snapshots,
     pub seen_transfers: parking_lot::Mutex<SeenTransfers>,
+    pub probes: parking_lot::Mutex<Probes>,
+    /// Whether the node has announced a planned stop.
+    pub is_stopping: AtomicBool,
     pub published: watch::Sender<Published>,
     pub nodes: watch::Sender<Vec<Node>>,
     pub addresses: Arc<AddressBook>,

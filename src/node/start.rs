@@ -44,7 +44,7 @@ use ratoon_core::integrity::{OpenedState, open_state};
 use ratoon_core::jobs;
 use ratoon_core::kv::{KvError, StoreFault};
 use ratoon_core::limits::APPEND_WINDOW_BYTES;
-use ratoon_core::raft::{self, Core, Halt, HardState, Input, LogStart, LogStore};
+use ratoon_core::raft::{self, Core, Halt, HardState, Input, LogStart, LogStore, Route};
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
@@ -353,6 +353,8 @@ impl Node {
             channels: Default::default(),
             snapshots,
             seen_transfers: Default::default(),
+            probes: Default::default(),
+            is_stopping: Default::default(),
             failures,
             runtime: tokio::runtime::Handle::current(),
         });
@@ -384,6 +386,20 @@ impl Node {
         let shared = self.handle.shared.clone();
         let saved = tokio::task::spawn_blocking(move || own_files::save_all(&shared)).await;
         Ok(saved.map_err(|error| NodeError::Thread("stop", error.to_string()))??)
+    }
+
+    /// Begins a planned stop, while the node still serves: it fails its probes, hands the leadership
+    /// over, and gives load balancers the time to send their requests elsewhere.
+    pub async fn announce_stop(&self) {
+        let shared = &self.handle.shared;
+        shared.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
+
+        let period = shared.probes.lock().notice_period(shared.clock.now());
+        if !period.is_zero() {
+            slog::info!(shared.logger, "serving until load balancers have noticed the stop";
+                "seconds" => period.as_secs());
+        }
+        tokio::join!(hand_over_leadership(&self.handle), tokio::time::sleep(period));
     }
 
     /// Shuts the node down gracefully: transfers leadership, drains the queues, flushes the state.
@@ -696,7 +712,7 @@ fn start_core(
         cluster: identity.cluster(),
         bulk_address: addresses.detected().bulk,
         seed: rand::random(),
-        boot: now.unix_ms,
+        boot: rand::random(),
         tick_ms: raft.tick_ms,
         election_ticks: raft.election_ticks,
         heartbeat_ticks: raft.heartbeat_ticks,
@@ -732,7 +748,7 @@ async fn watch_membership(shared: Arc<Shared>) {
                 Some(calls::send(&shared, node, &request).await.map(|_| ()))
             }
             Some(Question::Request(None, request)) => {
-                Some(calls::ask_core(&shared, request, false).await.map(|_| ()))
+                Some(calls::ask_core(&shared, request, Route::AnyLeader).await.map(|_| ()))
             }
         };
         if let Some(Err(failure)) = &answer {

@@ -164,8 +164,16 @@ class Cluster:
     this size. `program` runs the commands, and is the first binary of each new node."""
 
     def __init__(
-        self, lab: Lab, name: str, settings: dict | None = None, relayed: bool = False, disk_bytes: int = 0, program: str = PROGRAM
+        self,
+        lab: Lab,
+        name: str,
+        settings: dict | None = None,
+        relayed: bool = False,
+        disk_bytes: int = 0,
+        program: str = PROGRAM,
+        has_s3: bool = False,
     ):
+        self.has_s3 = has_s3
         self.lab, self.name, self.relayed, self.disk_bytes = lab, name, relayed, disk_bytes
         self.settings = SETTINGS | (settings or {})
         self.directory = lab.directory / name
@@ -287,6 +295,8 @@ class Node:
         self.faults = Faults(self.data.with_suffix(".faults"), cluster.lab.library)
         self.faults.set(clock_seconds=cluster.clock_seconds)
         self.program, self.settings = cluster.program, dict(cluster.settings)
+        if cluster.has_s3:
+            self.settings["s3.listen"] = f"{self.host}:{S3_PORT}"
         self.start_flags: list[str] = []
         self.process: subprocess.Popen | None = None
         self.raft_link = cluster.links["raft"][self.host] = Link()

@@ -114,6 +114,7 @@ impl Cluster {
             delayed_requests: 0,
             delayed_until_us: 0,
             slow_until_us: 0,
+            slow_append_us: 0,
             skew_ms: 0,
             tick_us: self.settings.tick_ms * drift,
             is_retired: false,
@@ -137,9 +138,10 @@ impl Cluster {
     }
 
     pub(super) fn boot(&mut self, node: NodeId) -> Result<()> {
+        let stays_down = self.stays_down(node);
         let machine = self.machine_mut(node);
         machine.boots_at_us = None;
-        if machine.is_retired || machine.is_replaced {
+        if machine.is_retired || machine.is_replaced || stays_down {
             return Ok(());
         }
         ensure!(machine.process.is_none(), "it is already running");
@@ -331,11 +333,9 @@ impl Cluster {
                         self.respond(caller, attempt, Response::Lost);
                     }
                 }
-                Origin::Peer { .. }
-                | Origin::Group(..)
-                | Origin::Membership
-                | Origin::Operator
-                | Origin::Job(_) => {}
+                Origin::Peer { from, call } => self.break_call(from, call),
+                Origin::Group(group, _) => self.break_call(group.from, group.call),
+                Origin::Membership | Origin::Operator | Origin::Job(_) => {}
             }
         }
         Ok(())

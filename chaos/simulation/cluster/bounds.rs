@@ -108,6 +108,7 @@ impl Cluster {
         settings.log_bytes_hard.max(settings.pin_bytes_max).max(self.snapshot_bytes_max)
             + 2 * settings.flush_bytes
             + LOG_SLACK_BYTES
+            + 2 * self.written_in_bulk
     }
 }
 

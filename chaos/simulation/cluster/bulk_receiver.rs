@@ -210,7 +210,7 @@ impl Cluster {
     }
 
     /// Receiver and source of every pull in progress.
-    pub(super) fn running_pulls(&mut self) -> Vec<(NodeId, NodeId)> {
+    pub(super) fn running_pulls(&self) -> Vec<(NodeId, NodeId)> {
         let now_us = self.now_us;
         let mut running = Vec::new();
         for (node, machine) in &self.machines {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ratoon_core::codec::peer::{decode_envelope, encode_call};
-use ratoon_core::proto::internal::v1::{PeerRequest, peer_request, peer_response};
-use ratoon_core::raft::{Answer, ClientRequest, Input};
+use ratoon_core::codec::peer::decode_envelope;
+use ratoon_core::limits::RAFT_IDLE_TIMEOUT_MS;
+use ratoon_core::proto::internal::v1::{peer_request, peer_response};
+use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
 use ratoon_core::replica::calls::{self, Call, Known};
 use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
 use ratoon_core::replica::{Question, frames};
@@ -40,8 +41,8 @@ pub enum Origin {
 /// A peer's call with several commands.
 #[derive(Debug)]
 pub struct Group {
-    from: NodeId,
-    call: u64,
+    pub from: NodeId,
+    pub call: u64,
     /// The result of each command; `None` while it has no result yet.
     results: Mutex<Vec<Option<Result<Answer, Failure>>>>,
 }
@@ -51,17 +52,17 @@ impl Cluster {
         &mut self,
         node: NodeId,
         (from, call): (NodeId, u64),
-        commands: Vec<Result<ClientRequest, Failure>>,
+        commands: Vec<Result<(ClientRequest, Route), Failure>>,
     ) {
         self.figures.forwarded_groups += 1;
         let group = Arc::new(Group { from, call, results: Mutex::new(vec![None; commands.len()]) });
         for (position, command) in commands.into_iter().enumerate() {
             match command {
-                Ok(request) => {
+                Ok((request, route)) => {
                     let origin = Origin::Group(group.clone(), position);
                     let process = self.machine_mut(node).alive();
                     let request_id = process.add_request(origin, Ask::Request(request.clone()));
-                    self.report(node, Input::Client { request_id, request, forwarded: true });
+                    self.report(node, Input::Client { request_id, request, route });
                 }
                 Err(failure) => self.answer_in_group(node, &group, position, Err(failure)),
             }
@@ -108,7 +109,7 @@ impl Cluster {
             Ask::Operation(operation) => return self.start_operation(node, attempt, operation),
             Ask::Request(request) => {
                 let request_id = process.add_request(origin, ask);
-                Input::Client { request_id, request, forwarded: false }
+                Input::Client { request_id, request, route: Route::AnyLeader }
             }
             Ask::Get(_) => Input::Read { request_id: process.add_request(origin, ask) },
         };
@@ -116,12 +117,13 @@ impl Cluster {
         Ok(())
     }
 
+    /// Calls a peer. A call without a time limit ends with its response or its connection.
     pub(super) fn call(
         &mut self,
         node: NodeId,
         to: NodeId,
         request: Bytes,
-        limit_ms: u64,
+        limit_ms: Option<u64>,
         on_behalf: CallFor,
     ) {
         let call = self.name();
@@ -134,10 +136,28 @@ impl Cluster {
         if self.is_down(node, to) && self.random.chance(700) {
             return self.end_call(node, call, Err(never("the link is down")));
         }
-        self.push_machine(node, limit_ms * 1_000, MachineEvent::CallTimeout(call));
-        if !self.has_lost(node, to) {
-            self.send_on_stream(node, to, Packet::Call { call, request });
+        if let Some(limit_ms) = limit_ms {
+            self.push_machine(node, limit_ms * 1_000, MachineEvent::CallTimeout(call));
         }
+        let packet = Packet::Call { call, request };
+        if self.has_lost(node, to) {
+            return self.lose(node, to, &packet);
+        }
+        self.send_on_stream(node, to, packet);
+    }
+
+    /// Drops a packet. If it is part of a call, the caller later notices the broken connection.
+    fn lose(&mut self, from: NodeId, to: NodeId, packet: &Packet) {
+        match *packet {
+            Packet::Call { call, .. } => self.break_call(from, call),
+            Packet::Reply { call, .. } => self.break_call(to, call),
+            Packet::Frame(_) | Packet::Removed => {}
+        }
+    }
+
+    pub(super) fn break_call(&mut self, caller: NodeId, call: u64) {
+        let delay_us = self.random.magnitude(100, 1_000 * RAFT_IDLE_TIMEOUT_MS);
+        self.push_machine(caller, delay_us, MachineEvent::CallTimeout(call));
     }
 
     /// Whether `to` is unreachable at the address that `from` connects to.
@@ -224,8 +244,9 @@ impl Cluster {
 
     /// Sends a packet that arrives unless the connection breaks.
     pub(super) fn send_on_stream(&mut self, from: NodeId, to: NodeId, packet: Packet) {
-        if let Some(delay) = self.stream_delay(Channel::Raft, from, to, packet.bytes()) {
-            self.push(delay, Event::Deliver { from, to, packet });
+        match self.stream_delay(Channel::Raft, from, to, packet.bytes()) {
+            Some(delay) => self.push(delay, Event::Deliver { from, to, packet }),
+            None => self.lose(from, to, &packet),
         }
     }
 
@@ -237,14 +258,16 @@ impl Cluster {
     fn end_call(&mut self, node: NodeId, call: u64, response: Result<Bytes, Failure>) {
         let Some(process) = &mut self.machine_mut(node).process else { return };
         let Some((to, on_behalf)) = process.calls.remove(&call) else { return };
-        let response = response.and_then(|bytes| calls::decode_response(to, bytes));
+        let decode = |bytes| calls::decode_response(to, bytes);
         match on_behalf {
             CallFor::Clients(forwarding) => {
                 forwarding.finish(response).into_iter().for_each(|input| self.report(node, input));
             }
-            CallFor::Scrub(reply) => drop(reply.send(response.and_then(calls::scrub_answer))),
+            CallFor::Scrub(reply) => {
+                drop(reply.send(response.and_then(decode).and_then(calls::scrub_answer)))
+            }
             CallFor::Membership => {
-                let answer = response.and_then(|body| {
+                let answer = response.and_then(decode).and_then(|body| {
                     if let Some(peer_response::Body::Addresses(known)) = body {
                         self.learn(node, calls::decode_known(known)?);
                     }
@@ -259,17 +282,21 @@ impl Cluster {
     pub(super) fn deliver(&mut self, from: NodeId, to: NodeId, packet: Packet) -> Result<()> {
         let now_us = self.now_us;
         let is_cut = self.network.is_cut(from, to);
-        if is_cut && self.random.chance(500) {
+        // An enrolled node that has not started yet has no machine.
+        if (is_cut && self.random.chance(500)) || !self.machines.contains_key(&to) {
+            self.lose(from, to, &packet);
             return Ok(());
         }
-        // An enrolled node that has not started yet has no machine.
-        let Some(machine) = self.machines.get_mut(&to) else { return Ok(()) };
+        let machine = self.machine_mut(to);
         if let Some(until) = machine.paused_until(now_us) {
             machine.delayed_requests += u64::from(matches!(packet, Packet::Call { .. }));
             self.push_at(until, Event::Deliver { from, to, packet });
             return Ok(());
         }
-        let Some(process) = &mut machine.process else { return Ok(()) };
+        let Some(process) = &mut machine.process else {
+            self.lose(from, to, &packet);
+            return Ok(());
+        };
         let keyring = &process.live.register().keyring;
         let admission = keyring.admit(&self.machine(from).disk.chain);
         ensure!(admission != Admission::Unregistered, "node {to} refuses the key of node {from}");
@@ -279,12 +306,12 @@ impl Cluster {
         }
         match packet {
             Packet::Call { call, request } => {
-                let response = match refused.and_then(|()| calls::decode(request)) {
-                    Ok(Call::Client { request, forwarded }) => {
+                let response = match refused.and_then(|()| calls::decode(from, request)) {
+                    Ok(Call::Client(request, route)) => {
                         let ask = Ask::Request(request.clone());
                         let process = self.machine_mut(to).alive();
                         let request_id = process.add_request(Origin::Peer { from, call }, ask);
-                        self.report(to, Input::Client { request_id, request, forwarded });
+                        self.report(to, Input::Client { request_id, request, route });
                         return Ok(());
                     }
                     Ok(Call::Commands(commands)) => {
@@ -341,18 +368,17 @@ impl Cluster {
             None => self.membership_answered(node, None),
             Some(Question::Addresses(to)) => {
                 let known = calls::encode_known(process.known_with_candidate());
-                let body = peer_request::Body::Addresses(known);
-                let request = encode_call(&PeerRequest { body: Some(body) });
-                self.call(node, to, request, EXCHANGE_MS_MAX, CallFor::Membership);
+                let request = calls::encode_body(peer_request::Body::Addresses(known));
+                self.call(node, to, request, Some(EXCHANGE_MS_MAX), CallFor::Membership);
             }
             Some(Question::Request(Some(to), request)) => {
-                let limit_ms = self.settings.request_timeout_ms;
+                let limit_ms = Some(self.settings.request_timeout_ms);
                 self.call(node, to, calls::encode_request(&request), limit_ms, CallFor::Membership);
             }
             Some(Question::Request(None, request)) => {
                 let request_id =
                     process.add_request(Origin::Membership, Ask::Request(request.clone()));
-                self.report(node, Input::Client { request_id, request, forwarded: false });
+                self.report(node, Input::Client { request_id, request, route: Route::AnyLeader });
             }
         }
     }

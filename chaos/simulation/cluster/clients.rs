@@ -19,6 +19,8 @@ use ratoon_history::{Effect, OperationId, Outcome};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
     Client(usize),
+    /// A client of the liveness phase.
+    Writer(usize),
     Operator,
     /// The generator of random commands.
     Experimenter,
@@ -114,10 +116,20 @@ impl Client {
 impl Cluster {
     /// Starts all clients. Their collection must exist.
     pub(super) fn start_clients(&mut self) {
+        self.have_clients_started = true;
         for client in 0..self.clients.len() {
             self.continue_client(client);
         }
         self.plan_experiment();
+    }
+
+    /// Lets each client complete its last operations again, if it did so in the liveness phase.
+    pub(super) fn restart_clients(&mut self) {
+        for client in 0..self.clients.len() {
+            if std::mem::take(&mut self.clients[client].begun_in_calm) > 0 {
+                self.continue_client(client);
+            }
+        }
     }
 
     fn continue_client(&mut self, client: usize) {
@@ -269,6 +281,7 @@ impl Cluster {
     ) -> Result<()> {
         let client = match caller {
             Caller::Client(client) => client,
+            Caller::Writer(number) => return self.writer_answered(number, attempt, response),
             Caller::Operator => return self.operator_response(attempt, response),
             Caller::Experimenter => {
                 self.experiment_answered(attempt, response);

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use ratoon_core::host::FileOptions;
-use ratoon_core::raft::{ClientRequest, Input};
+use ratoon_core::raft::{ClientRequest, Input, Route};
 use ratoon_core::storage::Storage;
 use ratoon_core::types::{NodeId, Role, SnapshotId};
 use ratoon_snapshot::SnapshotOffer;
@@ -229,11 +229,13 @@ impl Cluster {
         self.calm = true;
         self.lull_until_us = 0;
         self.network.end_faults();
+        self.restart_clients();
         let nodes: Vec<NodeId> = self.machines.keys().copied().collect();
         for node in nodes {
             let machine = self.machine_mut(node);
             machine.skew_ms = 0;
             machine.slow_until_us = 0;
+            machine.slow_append_us = 0;
             machine.disk.data.log().set_unreadable(false);
             self.set_disk_space(node, u64::MAX);
             self.boot_after(node, 100_000);
@@ -336,7 +338,7 @@ impl Cluster {
         self.cut_for(links, length_us);
     }
 
-    fn election_us(&self) -> u64 {
+    pub(super) fn election_us(&self) -> u64 {
         1_000 * self.settings.tick_ms * self.settings.election_ticks as u64
     }
 
@@ -450,6 +452,6 @@ impl Cluster {
         machine.delayed_requests += u64::from(machine.paused_until(now_us).is_some());
         let Some(process) = &mut machine.process else { return };
         let request_id = process.add_request(Origin::Operator, Ask::Request(request.clone()));
-        self.report(node, Input::Client { request_id, request, forwarded: false });
+        self.report(node, Input::Client { request_id, request, route: Route::AnyLeader });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use futures::FutureExt;
 use futures::channel::oneshot::Sender;
-use ratoon_core::host::{Host, JobOptions, Priority, Route, ScrubOptions};
+use ratoon_core::host::{Host, JobOptions, Priority, ScrubOptions};
 use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_core::replica::timing::scrub_call_ms_max;
@@ -132,15 +132,20 @@ impl Cluster {
                     true => scrub_call_ms_max(&call),
                     false => self.settings.request_timeout_ms,
                 };
-                self.call(node, to, calls::encode_scrub(call), limit_ms, CallFor::Scrub(reply));
+                self.call(
+                    node,
+                    to,
+                    calls::encode_scrub(call),
+                    Some(limit_ms),
+                    CallFor::Scrub(reply),
+                );
             }
             Effect::Request(request, route, reply) => {
                 let ask = Ask::Request(request.clone());
                 let request_id = process.add_request(Origin::Job(reply), ask);
                 let is_time = matches!(&request, ClientRequest::Propose(bytes) if bytes.is_empty());
                 self.figures.times_proposed += u64::from(is_time);
-                let forwarded = route == Route::OnlyThisNode;
-                self.report(node, Input::Client { request_id, request, forwarded });
+                self.report(node, Input::Client { request_id, request, route });
             }
             Effect::CatchUp(reply) => {
                 let request_id = process.add_request(Origin::Job(reply), Ask::Get(Vec::new()));

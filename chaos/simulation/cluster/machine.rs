@@ -42,6 +42,8 @@ pub struct Machine {
     pub delayed_until_us: u64,
     /// Until this time, each write to the log takes much longer.
     pub slow_until_us: u64,
+    /// The extra time of each write of entries to the log.
+    pub slow_append_us: u64,
     /// Offset of the wall clock.
     pub skew_ms: i64,
     /// Microseconds between two ticks of this machine.

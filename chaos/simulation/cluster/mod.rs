@@ -16,6 +16,7 @@ mod halts;
 mod health;
 mod jobs;
 pub mod keys;
+mod liveness;
 mod machine;
 mod network;
 mod operations;
@@ -32,6 +33,7 @@ mod stream;
 mod succession;
 mod tasks;
 mod workers;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +56,7 @@ pub use clients::{Caller, Response, collection};
 use clients::{Client, ClientEvent};
 pub use experiments::changes;
 use faults::Fault;
+use liveness::Liveness;
 use machine::{Machine, MachineEvent, Stored};
 use network::{Channel, Network, Packet};
 use operations::Operation;
@@ -104,6 +107,8 @@ enum Event {
     Link(u64, LinkEvent),
     /// The next step of a client.
     Client(usize, ClientEvent),
+    /// The next step of a writer of the liveness phase.
+    Writer(usize, ClientEvent),
     /// The multiplexed stream becomes writable and takes the queued requests.
     StreamWritable,
     /// The next step of the operator.
@@ -123,8 +128,12 @@ pub struct Cluster {
     pub trace: Trace,
     pub figures: Figures,
     pub checks: Checks,
-    /// All faults have ended permanently; the cluster has to recover.
+    /// No fault begins any more. After the liveness phase, all faults have ended, too.
     pub calm: bool,
+    liveness: Option<Liveness>,
+    /// The bytes that the writers of the liveness phase put.
+    written_in_bulk: u64,
+    have_clients_started: bool,
     /// Clients start no operation before this time.
     lull_until_us: u64,
     random: Random,
@@ -191,6 +200,9 @@ impl Cluster {
             experiments: BTreeMap::new(),
             figures: Figures::default(),
             calm: false,
+            liveness: None,
+            written_in_bulk: 0,
+            have_clients_started: false,
             lull_until_us: 0,
             now_us: 0,
             queue: BTreeMap::new(),
@@ -275,12 +287,18 @@ impl Cluster {
             }
             Event::Link(name, event) => self.link_event(name, event),
             Event::Client(client, event) => self.client_event(client, event),
+            Event::Writer(number, event) => self.writer_event(number, event),
             Event::StreamWritable => {
                 self.write_to_stream();
                 Ok(())
             }
             Event::Rot => self.rot(),
             Event::Upgrade => self.step_upgrade(),
+            // The quorum of the liveness phase gets no help.
+            Event::Operator if self.liveness.is_some() => {
+                self.push(1_000_000, Event::Operator);
+                Ok(())
+            }
             Event::Operator => self.operate(),
             Event::Experiment => self.experiment(),
             Event::Fault(fault) => self.fault(fault),
@@ -360,7 +378,12 @@ impl Cluster {
         bytes: usize,
     ) -> Option<u64> {
         let delay = self.network.stream(&mut self.random, from, to)?;
-        Some(delay + self.network.pass(self.now_us, (channel, from, to), bytes))
+        let link = (channel, from, to);
+        let wait_us = match channel {
+            Channel::Raft => self.network.pass_beside(self.now_us, link, bytes),
+            Channel::Bulk => self.network.pass(self.now_us, link, bytes),
+        };
+        Some(delay + wait_us)
     }
 
     /// A number that is unique in this run.

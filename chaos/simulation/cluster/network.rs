@@ -1,4 +1,9 @@
-//! Network links between nodes: delay, loss, duplicates, and cuts in one or both directions.
+//! Network links between nodes: bandwidth, delay, loss, duplicates, and cuts in one or both
+//! directions.
+//!
+//! While there are faults, frames are datagrams, which is worse than what Raft gets from QUIC. In the
+//! liveness phase, a link behaves like the real transport: it loses nothing, appends wait in its
+//! queue, and heartbeats overtake them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,8 +53,13 @@ pub enum Channel {
 /// A link drops a datagram that would wait longer than this in its queue, microseconds.
 const QUEUE_US_MAX: u64 = 500_000;
 
+/// A message of at most this size fits into one packet, so it need not wait for other streams.
+const PACKET_BYTES: usize = 1_200;
+
 pub struct Network {
     settings: NetworkSettings,
+    /// Whether links behave like the real transport.
+    pub is_reliable: bool,
     /// When the queue of each link will be empty, by channel, from, to.
     busy_until_us: BTreeMap<(Channel, NodeId, NodeId), u64>,
     /// Cut links: from, to.
@@ -62,14 +72,26 @@ impl Network {
     pub fn new(settings: NetworkSettings) -> Self {
         Network {
             settings,
+            is_reliable: false,
             busy_until_us: BTreeMap::new(),
             cut: BTreeSet::new(),
             clogged: BTreeMap::new(),
         }
     }
 
-    /// Ends losses and long delays.
+    /// Ends all losses and long delays, and the cuts within a quorum. Other cuts stay.
+    pub fn become_reliable(&mut self, quorum: &BTreeSet<NodeId>, bytes_per_second: u64) {
+        let mut cut = std::mem::take(&mut self.cut);
+        cut.retain(|(from, to)| !quorum.contains(from) || !quorum.contains(to));
+        self.end_faults();
+        self.cut = cut;
+        self.settings.bytes_per_second = bytes_per_second;
+        self.is_reliable = true;
+    }
+
+    /// Ends all faults, and the limit on the bandwidth.
     pub fn end_faults(&mut self) {
+        self.is_reliable = false;
         self.cut.clear();
         self.clogged.clear();
         self.busy_until_us.clear();
@@ -134,10 +156,25 @@ impl Network {
         *busy - now_us
     }
 
+    /// Like `pass`, for a message that has a stream of its own, or a priority. A small one overtakes
+    /// the queue of a reliable link, and delays what is sent after it.
+    pub fn pass_beside(
+        &mut self,
+        now_us: u64,
+        link: (Channel, NodeId, NodeId),
+        bytes: usize,
+    ) -> u64 {
+        let wait_us = self.pass(now_us, link, bytes);
+        if self.is_reliable && bytes <= PACKET_BYTES {
+            return bytes as u64 * 1_000_000 / self.settings.bytes_per_second;
+        }
+        wait_us
+    }
+
     /// Whether the queue of a link is full, so that it drops the next datagram.
     pub fn is_congested(&self, now_us: u64, from: NodeId, to: NodeId) -> bool {
         let busy = self.busy_until_us.get(&(Channel::Raft, from, to));
-        busy.is_some_and(|until| *until > now_us + QUEUE_US_MAX)
+        !self.is_reliable && busy.is_some_and(|until| *until > now_us + QUEUE_US_MAX)
     }
 
     /// Delay of each copy of a datagram; empty if the datagram is lost.
@@ -165,6 +202,10 @@ impl Network {
     }
 
     fn delay(&self, random: &mut Random, from: NodeId, to: NodeId) -> u64 {
+        if self.is_reliable {
+            // Jitter would reorder the appends of a stream.
+            return self.settings.delay_us;
+        }
         let mut delay = self.settings.delay_us + random.interval(self.settings.jitter_us);
         if random.chance(self.settings.stragglers) {
             delay *= 100;

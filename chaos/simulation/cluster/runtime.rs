@@ -256,7 +256,7 @@ impl Cluster {
     }
 
     /// Sends a message that may be lost.
-    pub(super) fn send(&mut self, from: NodeId, to: NodeId, packet: Packet) {
+    fn send(&mut self, from: NodeId, to: NodeId, urgent: bool, packet: Packet) {
         if !self.machine_mut(from).alive().addresses.contains_key(&to) {
             return self.report(from, Input::Unreachable(to));
         }
@@ -271,7 +271,12 @@ impl Cluster {
             self.figures.congestion_drops += 1;
             return;
         }
-        let wait = self.network.pass(self.now_us, (Channel::Raft, from, to), packet.bytes());
+        let link = (Channel::Raft, from, to);
+        let wait = if urgent {
+            self.network.pass_beside(self.now_us, link, packet.bytes())
+        } else {
+            self.network.pass(self.now_us, link, packet.bytes())
+        };
         for delay in self.network.datagram(&mut self.random, from, to) {
             self.push(wait + delay, Event::Deliver { from, to, packet: packet.clone() });
         }
@@ -369,7 +374,7 @@ impl Runtime for SimulatedRuntime<'_> {
     fn send(
         &mut self,
         to: NodeId,
-        _urgent: bool,
+        urgent: bool,
         mut frame: Envelope,
         offers: Option<SnapshotId>,
     ) -> Result<()> {
@@ -380,7 +385,7 @@ impl Runtime for SimulatedRuntime<'_> {
             let is_embedded = snapshots.embed(id, &mut frame).is_ok();
             self.cluster.figures.snapshots_embedded += u64::from(is_embedded);
         }
-        self.cluster.send(self.node, to, Packet::Frame(encode_envelope(&frame)));
+        self.cluster.send(self.node, to, urgent, Packet::Frame(encode_envelope(&frame)));
         Ok(())
     }
 
@@ -416,8 +421,7 @@ impl Runtime for SimulatedRuntime<'_> {
     fn forward(&mut self, forwarding: calls::Forwarding) -> Result<()> {
         let leader = forwarding.leader;
         let bytes = forwarding.encode();
-        let limit_ms = self.cluster.settings.request_timeout_ms;
-        self.cluster.call(self.node, leader, bytes, limit_ms, CallFor::Clients(forwarding));
+        self.cluster.call(self.node, leader, bytes, None, CallFor::Clients(forwarding));
         Ok(())
     }
 
@@ -427,7 +431,7 @@ impl Runtime for SimulatedRuntime<'_> {
             self.node,
             request_id,
             &waiting.ask,
-            result.is_ok(),
+            result.as_ref().is_ok_and(|answer| *answer != Answer::Declined),
         )? {
             true => Err(Failure::new(Code::OutcomeUnknown, "withheld")),
             false => result,

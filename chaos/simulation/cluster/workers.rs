@@ -92,6 +92,9 @@ impl Cluster {
             return;
         }
         let installs = matches!(workers.apply_jobs.front(), Some(ApplyJob::Install(_)));
+        let has_entries =
+            |job: &LogJob| matches!(job, LogJob::Write(_, write) if !write.entries.is_empty());
+        let appends = worker == Worker::Log && workers.log_jobs.iter().any(has_entries);
         let from_us = if worker == Worker::Apply { workers.applies_from_us } else { 0 };
         let disk = &self.settings.disk;
         let (mean, hangs) = match worker {
@@ -102,6 +105,9 @@ impl Cluster {
         let mut delay = from_us.saturating_sub(self.now_us) + self.about(mean);
         if worker == Worker::Log && self.now_us < self.machine(node).slow_until_us {
             delay += SLOW_WRITE_US;
+        }
+        if appends {
+            delay += self.machine(node).slow_append_us;
         }
         if hangs > 0 && !self.calm && self.random.chance(hangs) {
             delay += self.random.below(HANG_US_MAX);

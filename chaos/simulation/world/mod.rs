@@ -90,6 +90,13 @@ impl World {
         self.environment.take_violation()
     }
 
+    /// Begins the liveness phase in each cluster. Stores and the connection between the clusters
+    /// become reliable.
+    pub fn begin_liveness(&mut self) -> Result<()> {
+        self.environment.end_faults();
+        self.clusters.iter_mut().try_for_each(Cluster::begin_liveness)
+    }
+
     pub fn end_faults(&mut self) {
         self.environment.end_faults();
         self.clusters.iter_mut().for_each(Cluster::end_faults);

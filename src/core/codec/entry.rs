@@ -15,6 +15,8 @@ use crate::types::{Code, Failure, Principal, Reply, Request};
 /// The protobuf field numbers of each command that has a list of writes, and of the list within the
 /// command. These commands are a batch, and a run of a load (an atomic import).
 const WRITE_LISTS: [(u32, u32); 2] = [(6, 1), (68, 3)];
+const SESSION_FIELD: u32 = 1;
+const CLIENT_FIELD: u32 = 39;
 /// The field numbers of `UpdateClient` and `DropClient`.
 const CLIENT_CHANGES: [u32; 2] = [37, 38];
 
@@ -75,6 +77,28 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
 /// Whether an encoded request updates or drops a client. It does not look into the command.
 pub fn changes_client(request: &[u8]) -> bool {
     Fields::of(request).flatten().any(|(number, _)| CLIENT_CHANGES.contains(&number))
+}
+
+/// Who has sent a request.
+#[derive(Default)]
+pub struct Sender<'a> {
+    /// The client's name; `None` for a node's own request.
+    pub client: Option<&'a [u8]>,
+    /// Whether the request has a session or an idempotency key.
+    pub has_session: bool,
+}
+
+/// Finds the sender in an encoded request. It does not look into the command.
+pub fn sender_of(request: &[u8]) -> Sender<'_> {
+    let mut sender = Sender::default();
+    for (number, content) in Fields::of(request).flatten() {
+        match number {
+            SESSION_FIELD => sender.has_session = true,
+            CLIENT_FIELD => sender.client = Some(content),
+            _ => {}
+        }
+    }
+    sender
 }
 
 /// Encodes a Raft log entry. `monotonic_ms` is the time by the monotonic clock of the state. An

@@ -242,9 +242,9 @@ fn calls() {
         ("cancel-transfer", Body::CancelTransfer(wire::CancelTransferCall {})),
         ("addresses", Body::Addresses(known_addresses())),
     ];
-    let examples = bodies
-        .into_iter()
-        .map(|(name, body)| (name, encode_call(&wire::PeerRequest { body: Some(body) }).to_vec()));
+    let examples = bodies.into_iter().map(|(name, body)| {
+        (name, encode_call(&wire::PeerRequest { body: Some(body), forwarded: None }).to_vec())
+    });
     Target::new("call", examples.collect()).run(|input| {
         let decode = |bytes: &[u8]| decode_call(Bytes::copy_from_slice(bytes));
         round_trips(input, decode, encode_call)

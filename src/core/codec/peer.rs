@@ -29,6 +29,9 @@ const SCRUB_ANSWER_FIELD: u32 = 6;
 const SCRUB_LIST_FIELDS: [u32; 3] = [2, 3, 4];
 const SCRUB_ITEMS_MAX: usize = 1 << 16;
 const PROPOSE_CALL_FIELD: u32 = 1;
+const FORWARDED_FIELD: u32 = 11;
+/// A number takes up to ten bytes.
+const FORWARDED_FIELD_BYTES_MAX: usize = 10 * (FORWARDED_COMMANDS_MAX + 4);
 /// The field number of a `ProposeGroupCall`. The next constants locate a `ProposeGroupAnswer`, and
 /// the list in each of the two.
 const GROUP_CALL_FIELD: u32 = 9;
@@ -62,7 +65,9 @@ pub fn encode_call(call: &PeerRequest) -> Bytes {
 
 /// Whether an encoded call consists of forwarded commands.
 pub fn has_commands(call: &[u8]) -> bool {
-    Fields::of(call).all(|field| matches!(field, Ok((PROPOSE_CALL_FIELD | GROUP_CALL_FIELD, _))))
+    Fields::of(call).all(|field| {
+        matches!(field, Ok((PROPOSE_CALL_FIELD | GROUP_CALL_FIELD | FORWARDED_FIELD, _)))
+    })
 }
 
 pub fn decode_call(bytes: Bytes) -> Result<PeerRequest, DecodeError> {
@@ -71,6 +76,10 @@ pub fn decode_call(bytes: Bytes) -> Result<PeerRequest, DecodeError> {
     bound(WHAT, &bytes, &SCRUB_RANGES_PATH, 1, SCRUB_ITEMS_MAX)?;
     bound(WHAT, &bytes, &[GROUP_CALL_FIELD], GROUP_LIST_FIELD, FORWARDED_COMMANDS_MAX)?;
     bound(WHAT, &bytes, &[EVENTS_CALL_FIELD], EVENTS_LIST_FIELD, SHARED_EVENTS_MAX)?;
+    let forwarded = Fields::of(&bytes).flatten().filter(|(number, _)| *number == FORWARDED_FIELD);
+    if forwarded.map(|(_, content)| content.len()).sum::<usize>() > FORWARDED_FIELD_BYTES_MAX {
+        return Err(DecodeError::malformed(WHAT, "too many attempts".to_owned()));
+    }
     PeerRequest::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 
@@ -128,7 +137,8 @@ mod tests {
             Body::ProposeGroup(Default::default()),
             Body::Status(Default::default()),
         ];
-        let calls = bodies.map(|body| encode_call(&PeerRequest { body: Some(body) }));
+        let calls =
+            bodies.map(|body| encode_call(&PeerRequest { body: Some(body), forwarded: None }));
         assert_eq!(calls.map(|call| has_commands(&call)), [true, true, false]);
     }
 
@@ -167,7 +177,10 @@ mod tests {
             nodes: vec![NodeAddresses::default(); count],
             ..Default::default()
         };
-        let call = |count| PeerRequest { body: Some(peer_request::Body::Addresses(known(count))) };
+        let call = |count| PeerRequest {
+            body: Some(peer_request::Body::Addresses(known(count))),
+            forwarded: None,
+        };
         let answer = |count| PeerResponse {
             failure: None,
             body: Some(peer_response::Body::Addresses(known(count))),
@@ -190,7 +203,7 @@ mod tests {
             let envelope = Envelope { body, ..Envelope::default() };
             prop_assert_eq!(decode_envelope(encode_envelope(&envelope)).unwrap(), envelope);
             let body = peer_request::Body::Propose(ProposeCall { request: request.into() });
-            let call = PeerRequest { body: Some(body) };
+            let call = PeerRequest { body: Some(body), forwarded: None };
             prop_assert_eq!(decode_call(encode_call(&call)).unwrap(), call);
         }
     }

@@ -24,6 +24,8 @@ pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
 pub use shared::{BackupTraffic, JobState, Signal, StoreHealth};
 pub use task::{Priority, Task};
 
+pub use crate::raft::Route;
+
 use crate::conditions::Observation;
 use crate::kv::View;
 use crate::objects::Objects;
@@ -129,15 +131,6 @@ pub trait Host: Clock {
     ) -> Result<Arc<dyn Objects>, Failure>;
 }
 
-/// Who may execute a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Route {
-    AnyLeader,
-    /// Only this node, because the request was planned from its state, which only a leader has in
-    /// full.
-    OnlyThisNode,
-}
-
 /// Where packs and chunks are.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {
@@ -199,8 +192,16 @@ impl dyn Host {
     /// Like `propose`, but also waits until this node has applied the request.
     pub async fn commit(&self, request: impl Into<Request>) -> Result<(Index, Reply), Failure> {
         let (index, reply) = self.propose(request).await?;
-        self.wait_until_applied(index).await.map_err(|_| lags_behind(index))?;
-        Ok((index, reply))
+        let applied = || self.live().health().mark().map(|mark| mark.index);
+        loop {
+            let before = applied();
+            match self.wait_until_applied(index).await {
+                Ok(()) => return Ok((index, reply)),
+                Err(_) if applied() == before => return Err(lags_behind(index)),
+                // The node is behind a slow link, but is catching up.
+                Err(_) => {}
+            }
+        }
     }
 
     /// Evaluates the health rules on the status of this node, and returns its health conditions.

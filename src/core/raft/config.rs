@@ -15,14 +15,14 @@ pub struct Config {
     pub bulk_address: String,
     /// Seeds the election timeouts, together with node and term.
     pub seed: u64,
-    /// A number that distinguishes this start of the node from earlier starts.
+    /// A random number that distinguishes this start of the node from earlier starts.
     pub boot: u64,
     pub tick_ms: u64,
     /// A follower starts an election after a random number of ticks without a leader, between this
     /// number and twice this number.
     pub election_ticks: usize,
     pub heartbeat_ticks: usize,
-    /// A client request without a result fails after this time.
+    /// A request fails if the log makes no progress for this time.
     pub request_timeout_ms: u64,
     /// The leader ends the offer of a snapshot if the receiver has not reported progress for this
     /// time.

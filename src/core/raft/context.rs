@@ -1,7 +1,6 @@
 //! State that all parts of the core share: raft-rs, configuration, time, and the list of outputs.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, RawNode, StateRole};
@@ -10,7 +9,7 @@ use slog::Logger;
 use super::clock::StateClock;
 use super::log_view::LogView;
 use super::pacing::Pacing;
-use super::{Answer, Condition, Config, Output, RequestId};
+use super::{Answer, AttemptId, Condition, Config, Output, RequestId};
 use crate::codec;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::types::{Code, Command, Failure, Index, NodeId, Now, Request, Term};
@@ -47,9 +46,12 @@ const DISK_HANGS_AFTER: u64 = 10;
 impl Context {
     /// Whether disk I/O that has been in flight since `ms` is hung.
     pub fn is_hanging_since(&self, ms: u64) -> bool {
-        let patience_ms =
-            DISK_HANGS_AFTER * self.config.election_ticks as u64 * self.config.tick_ms;
-        self.now.monotonic_ms >= ms + patience_ms
+        self.now.monotonic_ms >= ms + DISK_HANGS_AFTER * self.election_timeout_ms()
+    }
+
+    /// The shortest election timeout. The longest is twice as long.
+    pub fn election_timeout_ms(&self) -> u64 {
+        self.config.election_ticks as u64 * self.config.tick_ms
     }
 
     /// Whether this node leads and the core has processed that change.
@@ -108,10 +110,14 @@ impl Context {
         self.now.monotonic_ms + self.config.request_timeout_ms
     }
 
-    /// When a request that was not executed is refused: after half of the timeout, so that the
-    /// client can still try another node.
+    /// How long a request waits before it is refused: half of the timeout, so that the client can
+    /// still try again.
+    pub fn refusal_ms(&self) -> u64 {
+        self.config.request_timeout_ms / 2
+    }
+
     pub fn refusal_deadline_ms(&self) -> u64 {
-        self.now.monotonic_ms + self.config.request_timeout_ms / 2
+        self.now.monotonic_ms + self.refusal_ms()
     }
 
     pub fn answer(&mut self, request_id: RequestId, result: Result<Answer, Failure>) {
@@ -130,33 +136,33 @@ impl Context {
     /// Appends an encoded request to the log and returns its index.
     pub fn propose(&mut self, request: &[u8]) -> Result<Index, Failure> {
         check_size(request)?;
-        self.propose_all(&[request]).map(|indexes| *indexes.end())
+        self.propose_all([(None, request)].into_iter())
     }
 
-    /// Appends all of these encoded requests to the log, or none, and returns their indexes. There must
-    /// be at least one, and each must have passed `check_size`.
-    pub fn propose_all(
+    /// Appends all of these encoded requests to the log, or none, and returns the last index. There
+    /// must be at least one, and each must have passed `check_size`.
+    pub fn propose_all<'a>(
         &mut self,
-        requests: &[impl AsRef<[u8]>],
-    ) -> Result<RangeInclusive<Index>, Failure> {
+        mut requests: impl Iterator<Item = (Option<AttemptId>, &'a [u8])> + Clone,
+    ) -> Result<Index, Failure> {
         let time_ms = self.clock.stamp(self.now);
-        let entries = requests.iter().map(|request| Entry {
-            data: codec::encode_entry(time_ms, request.as_ref()),
+        let entries = requests.clone().map(|(attempt, request)| Entry {
+            data: codec::encode_entry(time_ms, request),
+            context: attempt.map(AttemptId::encode).unwrap_or_default().into(),
             ..Entry::default()
         });
         let mut proposal = Message::default();
         proposal.set_msg_type(MessageType::MsgPropose);
         proposal.from = self.raw.raft.id;
         proposal.set_entries(entries.collect());
-        let first = self.raw.raft.raft_log.last_index() + 1;
         let proposed = self.raw.raft.step(proposal);
         let last = self.proposed_index(proposed)?;
         if let Some(leadership) = &mut self.leadership
-            && requests.iter().any(|request| codec::changes_client(request.as_ref()))
+            && requests.any(|(_, request)| codec::changes_client(request))
         {
             leadership.clients_changed_at = last;
         }
-        Ok(first..=last)
+        Ok(last)
     }
 
     /// Records that the entry with this index and term is committed. Normally a leader's messages

@@ -18,7 +18,7 @@ use super::clock::StateClock;
 use super::commit_notice::CommitNotice;
 use super::compaction::{Compaction, Needed};
 use super::config::{check_boot, raft_config, raft_error};
-use super::context::{Context, unavailable};
+use super::context::Context;
 use super::disk_space::DiskSpace;
 use super::flow_control::FlowControl;
 use super::install::Install;
@@ -28,7 +28,7 @@ use super::membership::Membership;
 use super::message_validation::{LocalState, validate};
 use super::pacing::Pacing;
 use super::priority::PreferredLeader;
-use super::proposals::{Parked, Proposals};
+use super::proposals::Proposals;
 use super::reads::Reads;
 use super::refill::Refill;
 use super::repaired::Repaired;
@@ -36,13 +36,11 @@ use super::snapshot_build::SnapshotBuild;
 use super::snapshot_progress::SnapshotProgress;
 use super::wire::decode_message;
 use super::{
-    Answer, AppliedReply, Boot, ClientRequest, Condition, Config, Halt, Input, InstalledState,
-    LogEntry, LogStore, Output, PeerReport, RaftStatus, RequestId,
+    AppliedReply, Boot, Condition, Config, Halt, Input, InstalledState, LogEntry, LogStore, Output,
+    PeerReport, RaftStatus,
 };
-use crate::codec::decode_request;
 use crate::types::{
-    Code, Command, CommitTime, ConfState, Failure, Index, Node, NodeId, Now, Pin, Reply, Role,
-    ShownDuration, Term,
+    CommitTime, ConfState, Index, Node, NodeId, Now, Pin, Role, ShownDuration, Term,
 };
 
 pub struct Core {
@@ -62,7 +60,7 @@ pub struct Core {
     pub(super) preferred: PreferredLeader,
     pub(super) repaired: Repaired,
     install: Install,
-    notice: CommitNotice,
+    pub(super) notice: CommitNotice,
     pub(super) status: RaftStatus,
 }
 
@@ -145,7 +143,7 @@ impl Core {
 
     /// Whether raft-rs is running. It gets no ticks, messages or requests in the last steps of an
     /// install.
-    fn is_raft_running(&self) -> bool {
+    pub(super) fn is_raft_running(&self) -> bool {
         self.install.is_idle() && !self.repaired.is_draining()
     }
 
@@ -157,9 +155,11 @@ impl Core {
     /// Takes one input. Call `advance` after one or many. After an error the core must not be used.
     pub fn handle(&mut self, now: Now, input: Input) -> Result<(), Halt> {
         self.cx.now = now;
-        // Parked proposals soon become entries. The messages with these entries also contain the
+        // Queued commands soon become entries. The messages with these entries also contain the
         // commit index, so raft-rs need not send it separately.
-        self.cx.raw.skip_bcast_commit(self.proposals.has_parked() || self.notice.is_deferred());
+        self.cx
+            .raw
+            .skip_bcast_commit(self.proposals.has_queued_commands() || self.notice.is_deferred());
         unless_the_log_fails(|| self.route(input))
     }
 
@@ -192,11 +192,11 @@ impl Core {
                 self.take_message(from, &bytes, report, embedded)?;
                 self.membership.note_sender(&self.cx, from);
             }
-            Input::Client { request_id, request, forwarded } => {
-                self.take_request(request_id, request, forwarded)
+            Input::Client { request_id, request, route } => {
+                self.take_request(request_id, request, route)
             }
-            Input::Forwarded { request_id, result } => {
-                self.proposals.finish_forwarded(cx, request_id, result)
+            Input::Forwarded { attempt, result } => {
+                self.proposals.note_forwarded(cx, attempt, result)
             }
             Input::Read { request_id } => self.take_read(request_id),
             Input::Health { condition, is_doubted } => self.take_health(condition, is_doubted),
@@ -277,20 +277,12 @@ impl Core {
         Ok(())
     }
 
-    fn take_read(&mut self, request_id: RequestId) {
-        match self.cx.condition.admit_client() {
-            Ok(()) if self.is_raft_running() => self.reads.add(&mut self.cx, request_id),
-            Ok(()) => self.cx.answer(request_id, Err(installing())),
-            Err(failure) => self.cx.answer(request_id, Err(failure)),
-        }
-    }
-
     fn take_health(&mut self, condition: Condition, is_doubted: bool) {
         let cx = &mut self.cx;
         cx.condition = condition;
         self.build.note_doubt(cx, is_doubted);
         if let Err(failure) = condition.admit_client() {
-            self.proposals.note_quarantined(cx);
+            self.proposals.lose_track(cx, "the state of this node is corrupt");
             self.reads.expire(cx, Some(&failure));
             self.membership.continue_transfer(cx);
         }
@@ -326,13 +318,8 @@ impl Core {
         self.draw_election_timeout();
         self.keep_time();
         self.notice.note_commit(self.cx.now.monotonic_ms, self.cx.committed());
-        // Group commit: commands that arrive during a log write go into the next write, because
-        // larger groups are cheaper. A new leader cannot timestamp an entry before it knows the
-        // clock of the state.
         let is_paced = self.proposals.pace(&mut self.cx);
-        if self.cx.has_time() && !is_paced && !self.writes.is_busy() {
-            self.propose_parked();
-        }
+        self.send_queued(is_paced);
         if self.notice.take_due(self.cx.now.monotonic_ms) && self.cx.leads() {
             self.cx.raw.raft.bcast_append();
         }
@@ -380,10 +367,11 @@ impl Core {
     }
 
     fn tick(&mut self) {
+        let progress = self.log_progress();
         let cx = &mut self.cx;
         self.membership.count_tick(cx);
         let lost_majority = self.membership.lost_majority(cx);
-        self.proposals.expire(cx, lost_majority.as_ref());
+        self.proposals.tick(cx, progress, lost_majority.as_ref());
         self.reads.expire(cx, lost_majority.as_ref());
         self.membership.expire(cx);
         if !self.is_raft_running() {
@@ -414,99 +402,6 @@ impl Core {
             self.catch_up.tick(cx);
         }
         self.compaction.tick(cx);
-    }
-
-    pub(super) fn take_request(
-        &mut self,
-        request_id: RequestId,
-        request: ClientRequest,
-        forwarded: bool,
-    ) {
-        if let Some(request) = self.refuse_or_forward(request_id, request, forwarded) {
-            self.execute(request_id, request, forwarded);
-        }
-    }
-
-    /// Refuses a request, or forwards it to the leader. Returns the request instead if this node is
-    /// to execute it.
-    fn refuse_or_forward(
-        &mut self,
-        request_id: RequestId,
-        request: ClientRequest,
-        forwarded: bool,
-    ) -> Option<ClientRequest> {
-        let is_raft_running = self.is_raft_running();
-        let cx = &mut self.cx;
-        let is_local = matches!(request, ClientRequest::CompactLog | ClientRequest::BuildSnapshot);
-        let failure = match cx.condition.admit_client() {
-            Err(failure) if !helps_repair(&request) => failure,
-            _ if is_local => return Some(request),
-            _ if !is_raft_running => installing(),
-            _ if cx.leads() => return Some(request),
-            _ if forwarded => unavailable("the node is no longer the leader"),
-            _ => {
-                self.proposals.forward(cx, request_id, request);
-                return None;
-            }
-        };
-        cx.answer(request_id, Err(failure));
-        None
-    }
-
-    fn execute(&mut self, request_id: RequestId, request: ClientRequest, forwarded: bool) {
-        let cx = &mut self.cx;
-        match request {
-            // See `propose_parked`.
-            ClientRequest::Propose(_) | ClientRequest::ProposeData(_) => {
-                self.proposals.park(cx, request_id, request, forwarded)
-            }
-            ClientRequest::Membership(change, client) => {
-                match self.membership.propose(cx, change, client) {
-                    Ok(Some(index)) => self.proposals.await_applied(cx, request_id, index),
-                    Ok(None) => {
-                        let done = Answer::Applied(cx.applied(), Reply::Done);
-                        cx.answer(request_id, Ok(done));
-                    }
-                    Err(failure) => cx.answer(request_id, Err(failure)),
-                }
-            }
-            ClientRequest::TransferLeader(to) => {
-                self.membership.transfer_leader(cx, request_id, to)
-            }
-            ClientRequest::CompactLog => self.compaction.request(cx, request_id),
-            ClientRequest::BuildSnapshot => self.build.request(cx, request_id),
-        }
-    }
-
-    /// Proposes all commands that have arrived since the last write to the log began.
-    fn propose_parked(&mut self) {
-        let mut commands = Vec::new();
-        let parked = self.proposals.take_parked();
-        let has_forwarded = parked.iter().any(|request| request.forwarded);
-        for Parked { request_id, request, forwarded, .. } in parked {
-            match self.refuse_or_forward(request_id, request, forwarded) {
-                None => {}
-                Some(ClientRequest::Propose(command)) => commands.push((request_id, command)),
-                Some(ClientRequest::ProposeData(command)) => {
-                    match self.disk.accept(&self.cx, &self.membership, command.len()) {
-                        Ok(()) => commands.push((request_id, command)),
-                        Err(failure) => self.cx.answer(request_id, Err(failure)),
-                    }
-                }
-                Some(other) => self.execute(request_id, other, forwarded),
-            }
-        }
-        let last_index = self.cx.raw.raft.raft_log.last_index();
-        self.proposals.propose(&mut self.cx, commands);
-        if self.cx.raw.raft.raft_log.last_index() > last_index {
-            self.notice.note_proposal(self.cx.now.monotonic_ms, has_forwarded);
-        }
-    }
-
-    pub(super) fn retry_parked(&mut self) {
-        for parked in self.proposals.take_parked() {
-            self.take_request(parked.request_id, parked.request, parked.forwarded);
-        }
     }
 
     fn take_message(
@@ -603,7 +498,7 @@ impl Core {
         assert!(expected.contains(&index), "applied {index} out of order: {expected:?}");
         self.applying.note_applied(self.cx.now.monotonic_ms, index);
         self.cx.raw.advance_apply_to(index);
-        self.proposals.note_applied(&mut self.cx, index, replies);
+        self.proposals.note_applied(&mut self.cx, replies);
         self.reads.serve(&mut self.cx);
     }
 
@@ -656,7 +551,7 @@ impl Core {
         self.applying = Applying::new(generation, index, committed);
         self.membership.note_installed(index, conf_state);
         self.compaction.note_installed(index);
-        self.proposals.note_installed(&mut self.cx, index);
+        self.proposals.lose_track(&mut self.cx, "a snapshot has replaced the log of this node");
         self.reads.serve(&mut self.cx);
         self.take_state(Some(pins), Some(nodes), (time, unconfirmed_ms));
     }
@@ -729,22 +624,4 @@ impl Core {
         list.sort_unstable();
         list
     }
-}
-
-/// Whether a quarantined node accepts the request.
-fn helps_repair(request: &ClientRequest) -> bool {
-    match request {
-        ClientRequest::Propose(bytes) => matches!(
-            decode_request(bytes.clone()).map(|request| request.command),
-            Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::SetNodeAddresses(_))
-        ),
-        ClientRequest::Membership(..) | ClientRequest::TransferLeader(_) => true,
-        ClientRequest::ProposeData(_)
-        | ClientRequest::CompactLog
-        | ClientRequest::BuildSnapshot => false,
-    }
-}
-
-fn installing() -> Failure {
-    Failure::new(Code::NotReady, "the node is installing a snapshot")
 }

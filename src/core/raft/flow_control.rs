@@ -137,6 +137,12 @@ impl FlowControl {
         resumed.into_iter().for_each(|follower| raft.send_append(follower));
     }
 
+    /// The size of the oldest append that a follower has not acknowledged; 0 if there is none.
+    pub fn oldest_append_bytes(&self, follower: NodeId) -> u64 {
+        let oldest = self.windows.get(&follower).and_then(|window| window.appends.front());
+        oldest.map_or(0, |append| append.bytes)
+    }
+
     /// Sends an empty append after the last append, which makes the follower acknowledge or reject
     /// all of them. Appends or their acknowledgements may be lost, and a full window would
     /// otherwise stay full.

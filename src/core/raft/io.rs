@@ -26,6 +26,31 @@ pub struct CheckedClient {
 /// Identifies a request until it is answered. Chosen by the runtime.
 pub type RequestId = u64;
 
+/// Identifies one attempt to get a request into the log. The entry carries it as its context.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct AttemptId {
+    /// The node that has taken the request from its client.
+    pub node: NodeId,
+    /// See `Config::boot`.
+    pub boot: u64,
+    pub number: u64,
+}
+
+/// Who may execute a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Route {
+    AnyLeader,
+    /// Only this node, because the request was planned from its state, which only a leader has in
+    /// full.
+    OnlyThisNode,
+    /// Only this node, and only in this term: in a later one, the node that has forwarded the
+    /// request repeats it.
+    Forwarded {
+        attempt: AttemptId,
+        term: Term,
+    },
+}
+
 #[derive(Clone, Debug)]
 pub enum Input {
     Tick,
@@ -42,13 +67,11 @@ pub enum Input {
     Client {
         request_id: RequestId,
         request: ClientRequest,
-        /// Whether another node has forwarded the request. If so, and this node does not lead, it
-        /// refuses the request instead of forwarding it again.
-        forwarded: bool,
+        route: Route,
     },
-    /// The outcome of `Output::Forward`: the leader's response, or why it could not be reached.
+    /// The outcome of `Output::Forward`: the leader's response, or why there is none.
     Forwarded {
-        request_id: RequestId,
+        attempt: AttemptId,
         result: Result<Answer, Failure>,
     },
     /// A client requests a linearizable read. Answered by `Output::ReadReady` or `Answer`.
@@ -231,8 +254,6 @@ pub struct PeerReport {
 #[derive(Clone, PartialEq, Debug)]
 pub struct AppliedReply {
     pub index: Index,
-    /// The entry's term, which distinguishes it from another entry proposed at the same index.
-    pub term: Term,
     /// The index at which the command was executed: the entry's index, or an earlier index if this
     /// is a retry in a session.
     pub executed_at: Index,
@@ -275,6 +296,9 @@ pub enum Answer {
     Compacted(Index),
     /// A snapshot at this index is ready.
     Snapshot(Index),
+    /// The forwarded request was not executed, and may be sent again: the called node was not
+    /// reached, or does not lead in that term.
+    Declined,
 }
 
 impl Answer {
@@ -335,7 +359,7 @@ pub enum Output {
     },
     /// Forward requests of clients to the leader in one call; then `Input::Forwarded` for each. If there
     /// are several, all are commands.
-    Forward { to: NodeId, requests: Vec<(RequestId, ClientRequest)> },
+    Forward { to: NodeId, term: Term, requests: Vec<(AttemptId, ClientRequest)> },
     /// The result of a client's request.
     Answer { request_id: RequestId, result: Result<Answer, Failure> },
     /// A read may be served from the state applied up to `index`: it includes everything that was

@@ -101,9 +101,11 @@ impl Core {
         if role == Role::Leader && (previous.role != Role::Leader || is_new_term) {
             self.begin_to_lead();
         }
-        if is_new_term && let Some(leader) = leader {
+        if is_new_term && previous.leader.or(leader).is_some() {
             self.proposals.note_leader(&mut self.cx, leader);
-            self.retry_parked();
+        }
+        if is_new_term && let Some(leader) = leader {
+            self.send_queued(false);
             self.reads.reissue();
             self.membership.note_leader(&mut self.cx, leader);
         }

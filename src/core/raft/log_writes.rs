@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::context::Context;
 use super::disk_speed::DiskSpeed;
@@ -168,10 +168,16 @@ impl LogWrites {
         hanging.map(|write| cx.now.monotonic_ms - write.requested_ms).or(self.speed.sync_ms())
     }
 
-    /// Delays a message until all writes are durable. Returns the message immediately if they
-    /// already are.
-    pub fn delay_message(&mut self, message: Message) -> Option<Message> {
-        self.delay_until(self.newest, message)
+    /// Delays a message until the writes that it vouches for are durable. Returns the message
+    /// immediately if they already are.
+    ///
+    /// A response to a heartbeat vouches only for the term. If it waited for entries, a slow disk
+    /// would cost the leader its quorum. Only a disk that hangs should do that.
+    pub fn delay_message(&mut self, cx: &Context, message: Message) -> Option<Message> {
+        use MessageType::{MsgHeartbeatResponse, MsgReadIndex};
+        let is_about_term = matches!(message.get_msg_type(), MsgHeartbeatResponse | MsgReadIndex);
+        let needs_entries = !is_about_term || self.is_hanging(cx);
+        self.delay_until(if needs_entries { self.newest } else { self.newest_vote }, message)
     }
 
     /// Delays a leader's message until the leader's term and vote are durable. Returns the message

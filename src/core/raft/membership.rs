@@ -17,7 +17,7 @@ use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 use super::context::{Context, unavailable};
 use super::wire::conf_state_from_raft;
-use super::{Answer, CheckedClient, Condition, Output, PeerReport, RequestId};
+use super::{Answer, AttemptId, CheckedClient, Condition, Output, PeerReport, RequestId};
 use crate::codec;
 use crate::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, SLOW_SYNC_MS};
 use crate::types::{
@@ -289,6 +289,7 @@ impl Membership {
         cx: &mut Context,
         change: MembershipChange,
         client: Option<CheckedClient>,
+        attempt: Option<AttemptId>,
     ) -> Result<Option<Index>, Failure> {
         let (kind, node, command) = match change {
             MembershipChange::AddLearner(node) => {
@@ -327,7 +328,8 @@ impl Membership {
         let client = client.map(|client| Principal { name: client.name, key: [0; 8] });
         let request = codec::encode_request(&Request { session: None, client, command });
         conf_change.context = codec::encode_entry(cx.clock.stamp(cx.now), &request);
-        let proposed = cx.raw.propose_conf_change(Vec::new(), conf_change);
+        let context = attempt.map(AttemptId::encode).unwrap_or_default();
+        let proposed = cx.raw.propose_conf_change(context, conf_change);
         cx.proposed_index(proposed).map(Some)
     }
 
@@ -415,7 +417,7 @@ impl Membership {
         let is_fit = |node: &NodeId| self.is_caught_up(cx, *node) && self.has_disk_space(*node);
         let Some(node) = learners.find(is_fit) else { return };
         self.next_promotion_ms = now_ms + PROMOTION_INTERVAL_MS;
-        match self.propose(cx, MembershipChange::Promote(node), None) {
+        match self.propose(cx, MembershipChange::Promote(node), None, None) {
             Ok(_) => slog::info!(cx.logger, "promoting a learner"; "node" => node.0),
             Err(failure) => {
                 slog::info!(cx.logger, "a learner is not promoted yet"; "node" => node.0,

@@ -7,6 +7,7 @@
 // Generated protobuf types have no constructors.
 #![allow(clippy::field_reassign_with_default)]
 
+mod admission;
 mod applying;
 mod catch_up;
 mod clock;
@@ -33,6 +34,7 @@ mod reads;
 mod ready;
 mod refill;
 mod repaired;
+mod requests;
 mod snapshot_build;
 mod snapshot_progress;
 mod wire;
@@ -44,8 +46,8 @@ pub use self::core::Core;
 pub use crate::log::{HardState, InstallPlan, LogEntry, LogError, LogStart, LogStore, LogWrite};
 pub use config::{Boot, Config, Halt};
 pub use io::{
-    Answer, AppliedReply, CheckedClient, ClientRequest, Condition, Input, InstalledState, Offer,
-    Output, PeerReport, RaftStatus, RequestId, SnapshotMeta,
+    Answer, AppliedReply, AttemptId, CheckedClient, ClientRequest, Condition, Input,
+    InstalledState, Offer, Output, PeerReport, RaftStatus, RequestId, Route, SnapshotMeta,
 };
 pub use log_bounds::LogBounds;
 pub use refill::can_be_refilled;

@@ -1,312 +1,676 @@
-//! Requests that only the leader can execute: proposed by this node, forwarded to the leader, or
-//! parked until a leader can take them.
+//! Requests that only the leader can execute, from their arrival to their response.
 //!
-//! Each gets exactly one response: its result, a refusal, or "outcome unknown".
+//! ```text
+//!                          ┌─► appended by this node ───┐
+//! arrives ──► waits in the ┤                            ├──► applied ──► answered
+//!             queue ▲      └─► forwarded to the leader ─┤
+//!                   └───────────── not executed ────────┘
+//! ```
 //!
-//! Commands that wait at the same time are batched: to the leader in one call, and to each follower
-//! in one append. Each is still an entry of its own, and succeeds or fails alone.
+//! **A change of the leader is hidden.** Each *attempt* is valid for one term, and its entry carries
+//! its id. Terms never decrease along the log. So once an entry of a later term is committed, and no
+//! earlier one had the id, the attempt can never be committed, and the request goes to the new
+//! leader. That is exactly once, even without a session. Only a node that has skipped entries, by
+//! installing a snapshot, must answer "outcome unknown".
+//!
+//! **A retry is not sent again.** In a session, it has the bytes of the request that it repeats, and
+//! waits for that request's result.
+//!
+//! **Slow is not down.** A request times out only when the log makes no progress. Under overload, it
+//! is refused before it is sent; see `admission.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use raft::eraftpb::Entry;
+use twox_hash::{XxHash3_64, XxHash3_128};
 
-use super::context::{Context, check_size, outcome_unknown, unavailable};
+use super::admission::{FairQueue, Queued, Slot, Window};
+use super::context::{Context, outcome_unknown, unavailable};
 use super::pacing::UnderWay;
-use super::{Answer, AppliedReply, ClientRequest, Output, RequestId};
+use super::{Answer, AppliedReply, AttemptId, ClientRequest, Condition, Output, RequestId, Route};
+use crate::codec;
 use crate::limits::{
-    APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, PROPOSALS_WAITING_MAX,
+    APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, PROPOSALS_WAITING_MAX,
     REQUESTS_WAITING_BYTES_MAX,
 };
 use crate::types::{Code, Failure, Index, NodeId, Term};
 
-/// How long a replaced leader may still respond. If it has handed over its leadership, its
-/// responses are already in flight, and they tell the client more than "outcome unknown".
-const REPLACED_LEADER_MS: u64 = 100;
-/// What an entry adds to its command in an append: index, term, time and framing.
-const ENTRY_OVERHEAD_BYTES: usize = 64;
+/// What an entry adds to its command in an append: index, term, time, id and framing.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+/// The core cannot see a part of an append arrive, so it waits as long as the append would take at
+/// this rate: 64 kbit/s.
+const BYTES_PER_MS_MIN: u64 = 8;
+/// A node remembers the results of this many commands of at least this size, because a retry may
+/// arrive just after its command was applied. A smaller retry costs little.
+const RESULTS_KEPT: usize = 256;
+const RESULT_KEPT_FROM_BYTES: u64 = 4 * KIB as u64;
+
+/// Identifies a request on this node.
+type Key = u64;
 
 #[derive(Default)]
 pub(super) struct Proposals {
-    /// The requests that this node has appended to the log as leader, by index.
-    proposed: BTreeMap<Index, Proposed>,
-    forwarded: BTreeMap<RequestId, Forwarded>,
-    /// The requests that wait for a leader, or for the next round of this leader; oldest first.
-    parked: Vec<Parked>,
-    /// Bytes of forwarded and parked requests. They are kept even if their clients disconnect.
-    waiting_bytes: usize,
-    /// When commands were last proposed.
-    proposed_ms: u64,
+    requests: BTreeMap<Key, Pending>,
+    last_key: Key,
+    /// The bytes and the callers of all requests. They stay even if their clients disconnect.
+    bytes: u64,
+    callers: usize,
+    /// The requests that have a session.
+    retryable: BTreeMap<Fingerprint, Key>,
+    recent_results: VecDeque<(Fingerprint, Answer)>,
+
+    commands: FairQueue,
+    /// Changes of the membership or of the leader. They may be the cure for a full window.
+    controls: VecDeque<Key>,
+    window: Window,
+    /// Whether the leader has declined a request, so that nothing is forwarded until the next tick.
+    is_paused: bool,
+
+    attempts: BTreeMap<AttemptId, Attempt>,
+    last_attempt: u64,
+    /// The attempts whose entries are committed, but not applied yet.
+    committed: BTreeMap<Index, AttemptId>,
+    /// The term of the last committed entry that was inspected.
+    committed_term: Term,
+
+    /// The last `Progress::position`, and when it was reached.
+    position: u64,
+    progress_ms: u64,
+    /// When commands were last appended.
+    appended_ms: u64,
     /// While `pace` holds commands back: when it releases them at the latest.
     pub held_until_ms: Option<u64>,
-    /// The last index of the group whose commit is being timed, and when it was proposed.
+    /// The last index of the group whose commit is being timed, and when it was appended.
     timed: Option<(Index, u64)>,
 }
 
-struct Proposed {
-    term: Term,
+/// Hashes of a client's name and of its request. With the name, a client that constructs a collision
+/// deceives only itself.
+type Fingerprint = (u64, u128);
+
+struct Pending {
+    request: ClientRequest,
+    /// The first caller, and its retries. Empty if they have timed out.
+    callers: Vec<Caller>,
+    /// A hash of the client's name; `None` for a node's own request.
+    client: Option<u64>,
+    fingerprint: Option<Fingerprint>,
+    /// When it arrived, or when the leader last changed.
+    since_ms: u64,
+    /// When the current leader first declined it.
+    declined_ms: Option<u64>,
+    is_sent: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Caller {
     request_id: RequestId,
-    deadline_ms: u64,
+    route: Route,
 }
 
-struct Forwarded {
-    to: NodeId,
-    /// The node that the request asks to make the leader, if it is a leadership transfer.
-    successor: Option<NodeId>,
-    bytes: usize,
-    deadline_ms: u64,
+struct Attempt {
+    key: Key,
+    term: Term,
+    slot: Slot,
+    path: Path,
+    /// Whether this node has inspected every entry that was committed since the attempt began.
+    has_seen_log: bool,
 }
 
-/// A request that was not proposed yet.
-pub(super) struct Parked {
-    pub request_id: RequestId,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Path {
+    Appended,
+    Forwarded,
+    /// The call to the leader ended without a result at this time. The log may still have one.
+    Broken {
+        at_ms: u64,
+    },
+}
+
+/// A request that has left the queue, and that the caller must now execute or refuse.
+pub(super) struct Admitted {
     pub request: ClientRequest,
-    /// Whether another node has forwarded it.
-    pub forwarded: bool,
-    deadline_ms: u64,
+    pub attempt: AttemptId,
+    pub is_forwarded: bool,
 }
 
-/// Commands that become one proposal to raft-rs.
-#[derive(Default)]
-struct Group {
-    request_ids: Vec<RequestId>,
-    commands: Vec<Bytes>,
-    bytes: usize,
+/// What shows whether the log is moving.
+pub(super) struct Progress {
+    /// A number that changes when this node applies entries, or a voter that lags receives some.
+    pub position: u64,
+    /// The size of the largest append that a voter is receiving.
+    pub append_bytes: u64,
 }
 
-fn bytes_of(request: &ClientRequest) -> usize {
-    request.command().map_or(0, Bytes::len)
-}
-
-/// Whether a request may go to the leader in the same call as these. The call completes only with
-/// its slowest request, so only commands share a call.
-fn may_join(requests: &[(RequestId, ClientRequest)], request: &ClientRequest) -> bool {
-    let bytes: usize = requests.iter().map(|(_, earlier)| bytes_of(earlier)).sum();
-    request.command().is_some()
-        && requests.first().is_some_and(|(_, first)| first.command().is_some())
-        && requests.len() < FORWARDED_COMMANDS_MAX
-        && bytes + bytes_of(request) <= FORWARDED_BYTES_MAX
-}
-
-fn overloaded() -> Failure {
-    Failure::new(Code::Overloaded, "too many requests wait for the leader")
-}
-
-impl Proposals {
-    /// Proposes commands as leader, in order.
-    ///
-    /// raft-rs sends each follower one append for each proposal, and the rest only after a
-    /// response. So a proposal has as many commands as fit into one append.
-    pub fn propose(&mut self, cx: &mut Context, commands: Vec<(RequestId, Bytes)>) {
-        let mut group = Group::default();
-        for (request_id, command) in commands {
-            if let Err(failure) = self.admit(&group, &command) {
-                cx.answer(request_id, Err(failure));
-                continue;
-            }
-            let bytes = command.len() + ENTRY_OVERHEAD_BYTES;
-            if group.bytes + bytes > APPEND_BYTES_MAX as usize {
-                self.propose_group(cx, std::mem::take(&mut group));
-            }
-            group.request_ids.push(request_id);
-            group.commands.push(command);
-            group.bytes += bytes;
+impl Route {
+    /// Whether this node may take the request now.
+    fn is_open(self, cx: &Context) -> bool {
+        match self {
+            Route::AnyLeader => true,
+            Route::OnlyThisNode => cx.leads(),
+            Route::Forwarded { term, .. } => cx.leads() && term == cx.raw.raft.term,
         }
-        self.propose_group(cx, group);
     }
 
-    /// Group commit: whether the parked commands wait until earlier commands are applied, to become
+    /// Reports that this node does not take a request. A node that has forwarded it tries again.
+    pub(super) fn decline(self, cx: &mut Context, request_id: RequestId, failure: Failure) {
+        let is_forwarded = matches!(self, Route::Forwarded { .. });
+        cx.answer(request_id, if is_forwarded { Ok(Answer::Declined) } else { Err(failure) });
+    }
+}
+
+impl Pending {
+    fn new(request: ClientRequest, now_ms: u64) -> Pending {
+        let command = request.command().map_or(&[][..], |command| command);
+        let sender = codec::sender_of(command);
+        let client = sender.client.map(XxHash3_64::oneshot);
+        let fingerprint =
+            sender.has_session.then(|| (client.unwrap_or(0), XxHash3_128::oneshot(command)));
+        let callers = Vec::new();
+        let declined_ms = None;
+        Pending {
+            request,
+            callers,
+            client,
+            fingerprint,
+            since_ms: now_ms,
+            declined_ms,
+            is_sent: false,
+        }
+    }
+
+    /// Whether it may be refused under overload. Jobs and other nodes limit their own requests, and
+    /// would only have to repeat their work.
+    fn is_from_own_client(&self) -> bool {
+        self.client.is_some() && self.callers.iter().all(|caller| caller.route == Route::AnyLeader)
+    }
+}
+
+fn bytes_of(request: &ClientRequest) -> u64 {
+    request.command().map_or(0, Bytes::len) as u64 + ENTRY_OVERHEAD_BYTES
+}
+
+fn not_leader() -> Failure {
+    unavailable("the node is no longer the leader")
+}
+
+// The queue.
+impl Proposals {
+    /// Queues a request, or lets it wait for the request that it repeats.
+    pub fn add(
+        &mut self,
+        cx: &mut Context,
+        request_id: RequestId,
+        route: Route,
+        request: ClientRequest,
+    ) {
+        if !route.is_open(cx) {
+            return route.decline(cx, request_id, not_leader());
+        }
+
+        let pending = Pending::new(request, cx.now.monotonic_ms);
+        if let Some(answer) = self.recent_result(&pending) {
+            return cx.answer(request_id, Ok(answer));
+        }
+
+        let earlier = pending.fingerprint.and_then(|known| self.retryable.get(&known)).copied();
+        let bytes = if earlier.is_some() { 0 } else { bytes_of(&pending.request) };
+        if self.callers >= PROPOSALS_WAITING_MAX
+            || self.bytes + bytes > REQUESTS_WAITING_BYTES_MAX as u64
+        {
+            let failure = Failure::new(Code::Overloaded, "too many requests wait for the leader");
+            return cx.answer(request_id, Err(failure));
+        }
+
+        let key = earlier.unwrap_or_else(|| self.insert(pending));
+        let pending = self.pending(key);
+        if pending.callers.is_empty() {
+            pending.since_ms = cx.now.monotonic_ms;
+        }
+        pending.callers.push(Caller { request_id, route });
+        self.callers += 1;
+    }
+
+    fn recent_result(&self, pending: &Pending) -> Option<Answer> {
+        if bytes_of(&pending.request) < RESULT_KEPT_FROM_BYTES {
+            return None;
+        }
+        let fingerprint = pending.fingerprint?;
+        let (_, answer) = self.recent_results.iter().find(|(known, _)| *known == fingerprint)?;
+        Some(answer.clone())
+    }
+
+    fn insert(&mut self, pending: Pending) -> Key {
+        self.last_key += 1;
+        let key = self.last_key;
+        self.bytes += bytes_of(&pending.request);
+        self.retryable.extend(pending.fingerprint.map(|fingerprint| (fingerprint, key)));
+        self.requests.insert(key, pending);
+        self.enqueue(key);
+        key
+    }
+
+    fn pending(&mut self, key: Key) -> &mut Pending {
+        self.requests.get_mut(&key).expect("queues and attempts name only pending requests")
+    }
+
+    fn enqueue(&mut self, key: Key) {
+        let pending = self.pending(key);
+        pending.is_sent = false;
+        let client = pending.client.unwrap_or(0);
+        let bytes = bytes_of(&pending.request);
+        if pending.request.command().is_some() {
+            self.commands.push(client, Queued { key, bytes });
+        } else {
+            self.controls.push_back(key);
+        }
+    }
+
+    pub fn has_queued_commands(&self) -> bool {
+        self.commands.len() > 0
+    }
+
+    /// Group commit: whether the queued commands wait until earlier commands are applied, to become
     /// a larger batch. Call it after every input, because it times the commits.
     pub fn pace(&mut self, cx: &mut Context) -> bool {
         let now_ms = cx.now.monotonic_ms;
         if let Some((_, begun_ms)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
             cx.pacing.note_round(begun_ms, now_ms);
         }
-        let under_way = UnderWay { requests: self.proposed.len(), begun_ms: self.proposed_ms };
-        let holds = self.has_parked()
-            && self.waiting_bytes < APPEND_BYTES_MAX as usize
-            && cx.pacing.holds(now_ms, self.parked.len(), under_way);
+
+        let under_way = UnderWay { requests: self.attempts.len(), begun_ms: self.appended_ms };
+        let holds = self.has_queued_commands()
+            && self.commands.bytes() < APPEND_BYTES_MAX
+            && cx.pacing.holds(now_ms, self.commands.len(), under_way);
         self.held_until_ms = holds.then(|| under_way.overdue_ms());
         holds
     }
 
-    fn admit(&self, group: &Group, command: &[u8]) -> Result<(), Failure> {
-        if self.proposed.len() + group.commands.len() >= PROPOSALS_WAITING_MAX {
-            return Err(Failure::new(Code::Overloaded, "too many commands are in progress"));
+    /// Begins an attempt for the next request that has room in the window. A leader must be known.
+    pub fn admit_next(&mut self, cx: &mut Context, takes_commands: bool) -> Option<Admitted> {
+        let now_ms = cx.now.monotonic_ms;
+        if self.is_paused && !cx.leads() {
+            return None;
         }
-        check_size(command)
+        let key = loop {
+            let key = match self.controls.pop_front() {
+                Some(key) => key,
+                None if !takes_commands => return None,
+                None => self.commands.pop_if(|bytes| self.window.has_room(now_ms, bytes))?.key,
+            };
+            if self.decline_misrouted(cx, key) {
+                break key;
+            }
+        };
+
+        let pending = self.pending(key);
+        pending.is_sent = true;
+        let request = pending.request.clone();
+        let forwarded = pending.callers.iter().find_map(|caller| match caller.route {
+            Route::Forwarded { attempt, .. } => Some(attempt),
+            Route::AnyLeader | Route::OnlyThisNode => None,
+        });
+
+        // The entry gets the id that the forwarding node looks for. No correct node reuses one.
+        let unused = forwarded.filter(|attempt| !self.attempts.contains_key(attempt));
+        let id = unused.unwrap_or_else(|| self.next_attempt_id(cx));
+        let attempt = Attempt {
+            key,
+            term: cx.raw.raft.term,
+            slot: self.window.take(now_ms, bytes_of(&request)),
+            path: if cx.leads() { Path::Appended } else { Path::Forwarded },
+            has_seen_log: true,
+        };
+        self.attempts.insert(id, attempt);
+        Some(Admitted { request, attempt: id, is_forwarded: forwarded.is_some() })
     }
 
-    fn propose_group(&mut self, cx: &mut Context, group: Group) {
-        if group.commands.is_empty() {
-            return;
+    fn next_attempt_id(&mut self, cx: &Context) -> AttemptId {
+        self.last_attempt += 1;
+        AttemptId { node: cx.config.node, boot: cx.config.boot, number: self.last_attempt }
+    }
+
+    /// Declines the callers of an unsent request whose route has closed. Returns whether any are
+    /// left; if not, it forgets the request.
+    fn decline_misrouted(&mut self, cx: &mut Context, key: Key) -> bool {
+        let callers = &mut self.pending(key).callers;
+        let misrouted: Vec<_> =
+            callers.extract_if(.., |caller| !caller.route.is_open(cx)).collect();
+        let has_callers = !callers.is_empty();
+
+        self.callers -= misrouted.len();
+        for Caller { request_id, route } in misrouted {
+            route.decline(cx, request_id, not_leader());
         }
-        match cx.propose_all(&group.commands) {
-            Ok(indexes) => {
-                self.proposed_ms = cx.now.monotonic_ms;
-                self.timed.get_or_insert((*indexes.end(), cx.now.monotonic_ms));
-                for (request_id, index) in group.request_ids.into_iter().zip(indexes) {
-                    self.await_applied(cx, request_id, index);
+        if !has_callers {
+            self.remove(key);
+        }
+        has_callers
+    }
+}
+
+// Attempts.
+impl Proposals {
+    /// Appends commands as leader, in order. Each is an entry of its own.
+    ///
+    /// raft-rs sends each follower one append for each proposal, and the rest only after a
+    /// response. So a proposal has as many commands as fit into one append.
+    pub fn append(&mut self, cx: &mut Context, commands: &[(AttemptId, Bytes)]) {
+        let mut rest = commands;
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fitting = rest.iter().take_while(|(_, command)| {
+                bytes += command.len() as u64 + ENTRY_OVERHEAD_BYTES;
+                bytes <= APPEND_BYTES_MAX
+            });
+            let (group, later) = rest.split_at(fitting.count().max(1));
+            rest = later;
+
+            let entries = group.iter().map(|(id, command)| (Some(*id), &command[..]));
+            match cx.propose_all(entries) {
+                Ok(last) => {
+                    self.appended_ms = cx.now.monotonic_ms;
+                    self.timed.get_or_insert((last, cx.now.monotonic_ms));
                 }
-            }
-            Err(failure) => {
-                for request_id in group.request_ids {
-                    cx.answer(request_id, Err(failure.clone()));
+                Err(failure) => {
+                    group.iter().for_each(|(id, _)| self.finish(cx, *id, Err(failure.clone())));
                 }
             }
         }
     }
 
-    /// Answers the request once the entry at `index`, which was just proposed, is applied.
-    pub fn await_applied(&mut self, cx: &mut Context, request_id: RequestId, index: Index) {
+    /// Sends a request to the leader, in one call with the previous request if possible.
+    pub fn forward(cx: &mut Context, to: NodeId, admitted: Admitted) {
+        let Admitted { attempt, request, .. } = admitted;
         let term = cx.raw.raft.term;
-        let deadline_ms = cx.request_deadline_ms();
-        let proposed = Proposed { term, request_id, deadline_ms };
-        // If there is a previous proposal at this index, this node proposed it in an earlier term
-        // and then lost leadership. Another node may still commit that entry.
-        if let Some(previous) = self.proposed.insert(index, proposed) {
-            let failure = outcome_unknown("the leader changed before the command was committed");
-            cx.answer(previous.request_id, Err(failure));
+        if let Some(Output::Forward { to: leader, term: same, requests }) = cx.outputs.back_mut()
+            && (*leader, *same) == (to, term)
+            && may_join(requests, &request)
+        {
+            return requests.push((attempt, request));
+        }
+        cx.outputs.push_back(Output::Forward { to, term, requests: vec![(attempt, request)] });
+    }
+
+    /// Ends an attempt with its result, and answers all callers.
+    pub fn finish(&mut self, cx: &mut Context, id: AttemptId, result: Result<Answer, Failure>) {
+        let Some(attempt) = self.end_attempt(id) else { return };
+        let pending = self.remove(attempt.key);
+        if let (Ok(answer), Some(fingerprint)) = (&result, pending.fingerprint)
+            && bytes_of(&pending.request) >= RESULT_KEPT_FROM_BYTES
+        {
+            self.recent_results.truncate(RESULTS_KEPT - 1);
+            self.recent_results.push_front((fingerprint, answer.clone()));
+        }
+        answer_all(cx, &pending.callers, result);
+    }
+
+    /// Ends an attempt, and leaves it to the caller to answer the returned requests.
+    pub fn hand_back(&mut self, id: AttemptId) -> Vec<RequestId> {
+        let Some(attempt) = self.end_attempt(id) else { return Vec::new() };
+        self.remove(attempt.key).callers.iter().map(|caller| caller.request_id).collect()
+    }
+
+    fn end_attempt(&mut self, id: AttemptId) -> Option<Attempt> {
+        let attempt = self.attempts.remove(&id)?;
+        self.window.release(&attempt.slot);
+        Some(attempt)
+    }
+
+    fn remove(&mut self, key: Key) -> Pending {
+        let pending = self.requests.remove(&key).expect("a request is removed once");
+        self.bytes -= bytes_of(&pending.request);
+        self.callers -= pending.callers.len();
+        if let Some(fingerprint) = &pending.fingerprint {
+            self.retryable.remove(fingerprint);
+        }
+        pending
+    }
+
+    /// Takes the result that the leader or the log has for an attempt.
+    fn deliver(&mut self, cx: &mut Context, id: AttemptId, result: Result<Answer, Failure>) {
+        if let Some(attempt) = self.attempts.get(&id) {
+            self.window.note_delivered(cx.now.monotonic_ms, &attempt.slot);
+        }
+        self.finish(cx, id, result);
+    }
+
+    /// Queues the request of an attempt again that can never be executed.
+    fn repeat(&mut self, cx: &mut Context, id: AttemptId) {
+        if let Some(Attempt { key, .. }) = self.end_attempt(id)
+            && self.decline_misrouted(cx, key)
+        {
+            self.enqueue(key);
         }
     }
 
-    /// Forwards a request to the leader, or keeps it until a leader is known.
-    pub fn forward(&mut self, cx: &mut Context, request_id: RequestId, request: ClientRequest) {
-        let Some(to) = cx.remote_leader() else {
-            return self.park(cx, request_id, request, false);
-        };
-        let bytes = bytes_of(&request);
-        if self.forwarded.len() >= PROPOSALS_WAITING_MAX || !self.has_capacity(bytes) {
-            return cx.answer(request_id, Err(overloaded()));
-        }
-        let deadline_ms = cx.request_deadline_ms();
-        let successor = match request {
-            ClientRequest::TransferLeader(successor) => Some(successor),
-            _ => None,
-        };
-        self.forwarded.insert(request_id, Forwarded { to, successor, bytes, deadline_ms });
-        self.waiting_bytes += bytes;
-        match cx.outputs.back_mut() {
-            Some(Output::Forward { to: leader, requests })
-                if *leader == to && may_join(requests, &request) =>
-            {
-                requests.push((request_id, request));
-            }
-            _ => {
-                cx.outputs.push_back(Output::Forward { to, requests: vec![(request_id, request)] })
-            }
-        }
-    }
-
-    /// Keeps a request until a leader can propose it.
-    pub fn park(
+    /// Takes the end of a call to the leader.
+    pub fn note_forwarded(
         &mut self,
         cx: &mut Context,
-        request_id: RequestId,
-        request: ClientRequest,
-        forwarded: bool,
-    ) {
-        let bytes = bytes_of(&request);
-        if self.parked.len() >= PROPOSALS_WAITING_MAX || !self.has_capacity(bytes) {
-            return cx.answer(request_id, Err(overloaded()));
-        }
-        let deadline_ms = cx.refusal_deadline_ms();
-        self.parked.push(Parked { request_id, request, forwarded, deadline_ms });
-        self.waiting_bytes += bytes;
-    }
-
-    fn has_capacity(&self, bytes: usize) -> bool {
-        self.waiting_bytes + bytes <= REQUESTS_WAITING_BYTES_MAX
-    }
-
-    /// Completes a forwarded request, after the leader has responded or could not be reached.
-    pub fn finish_forwarded(
-        &mut self,
-        cx: &mut Context,
-        request_id: RequestId,
+        id: AttemptId,
         result: Result<Answer, Failure>,
     ) {
-        if let Some(forwarded) = self.forwarded.remove(&request_id) {
-            self.waiting_bytes -= forwarded.bytes;
-            cx.answer(request_id, result);
+        let now_ms = cx.now.monotonic_ms;
+        let Some(attempt) = self.attempts.get_mut(&id) else { return };
+        match result {
+            Ok(Answer::Declined) => {
+                let key = attempt.key;
+                self.is_paused |= attempt.term == cx.raw.raft.term;
+                let declined_ms = *self.pending(key).declined_ms.get_or_insert(now_ms);
+                if now_ms < declined_ms + cx.refusal_ms() {
+                    self.repeat(cx, id);
+                } else {
+                    self.finish(cx, id, Err(unavailable("the leader does not take requests")));
+                }
+            }
+            Err(failure) if failure.code == Code::OutcomeUnknown && attempt.has_seen_log => {
+                attempt.path = Path::Broken { at_ms: now_ms };
+            }
+            result => self.deliver(cx, id, result),
         }
     }
 
-    /// Stops waiting for former leaders, which may be gone. Their requests are not forwarded again:
-    /// the new leader may still commit them, and only a client's session makes a retry safe.
-    pub fn note_leader(&mut self, cx: &mut Context, leader: NodeId) {
-        let is_fulfilled =
-            |_: &RequestId, forwarded: &mut Forwarded| forwarded.successor == Some(leader);
-        for (request_id, forwarded) in self.forwarded.extract_if(.., is_fulfilled) {
-            self.waiting_bytes -= forwarded.bytes;
-            cx.answer(request_id, Ok(Answer::Leader(leader)));
+    /// Looks for attempts in newly committed entries, and repeats those that can no longer follow.
+    pub fn note_committed(&mut self, cx: &mut Context, entries: &[Entry]) {
+        let Some(last) = entries.last() else { return };
+        let is_new_term = std::mem::replace(&mut self.committed_term, last.term) != last.term;
+        if self.attempts.is_empty() {
+            return;
         }
-        let deadline_ms = cx.now.monotonic_ms + REPLACED_LEADER_MS;
-        for forwarded in self.forwarded.values_mut().filter(|forwarded| forwarded.to != leader) {
-            forwarded.deadline_ms = forwarded.deadline_ms.min(deadline_ms);
-        }
-    }
 
-    pub fn has_parked(&self) -> bool {
-        !self.parked.is_empty()
-    }
-
-    pub fn take_parked(&mut self) -> Vec<Parked> {
-        let parked = std::mem::take(&mut self.parked);
-        self.waiting_bytes -= parked.iter().map(|it| bytes_of(&it.request)).sum::<usize>();
-        parked
-    }
-
-    /// Answers the requests whose entries are now applied, up to `index`.
-    pub fn note_applied(&mut self, cx: &mut Context, index: Index, replies: Vec<AppliedReply>) {
-        let replaced = "the leader changed before the command was committed";
-        for applied in replies {
-            let Some(proposed) = self.proposed.remove(&applied.index) else { continue };
-            let result = if proposed.term == applied.term {
-                applied.reply.map(|reply| Answer::Applied(applied.executed_at, reply))
+        for entry in entries {
+            let Some(id) = AttemptId::decode(&entry.context) else { continue };
+            let Some(attempt) = self.attempts.get_mut(&id) else { continue };
+            if attempt.path == Path::Appended || cx.condition == Condition::Intact {
+                self.committed.insert(entry.index, id);
             } else {
-                Err(unavailable(replaced))
-            };
-            cx.answer(proposed.request_id, result);
+                // The leader's result is better than that of a corrupt state.
+                attempt.has_seen_log = false;
+            }
         }
-        // The remaining proposals up to `index` were replaced by entries without a reply, such as
-        // the first entry of a new leader.
-        self.fail_up_to(cx, index, &unavailable(replaced));
-    }
 
-    /// Fails the requests up to `index` with "outcome unknown", because a snapshot has replaced
-    /// their entries.
-    pub fn note_installed(&mut self, cx: &mut Context, index: Index) {
-        self.fail_up_to(cx, index, &outcome_unknown("a snapshot replaced the command's log entry"));
-    }
-
-    /// Fails all proposed requests with "outcome unknown", because a corrupt state may compute
-    /// wrong results.
-    pub fn note_quarantined(&mut self, cx: &mut Context) {
-        self.fail_up_to(cx, Index::MAX, &outcome_unknown("the state of the leader is corrupt"));
-    }
-
-    fn fail_up_to(&mut self, cx: &mut Context, index: Index, failure: &Failure) {
-        for (_, proposed) in self.proposed.extract_if(..=index, |_, _| true) {
-            cx.answer(proposed.request_id, Err(failure.clone()));
+        if is_new_term {
+            let committed: Vec<AttemptId> = self.committed.values().copied().collect();
+            for id in self.attempts_where(|attempt| attempt.term < last.term) {
+                if committed.contains(&id) {
+                    continue;
+                }
+                if self.attempts[&id].has_seen_log {
+                    self.repeat(cx, id);
+                } else {
+                    self.finish(cx, id, Err(outcome_unknown("the leader has changed")));
+                }
+            }
         }
     }
 
-    /// Fails requests that have timed out; all requests if there can be no leader.
-    pub fn expire(&mut self, cx: &mut Context, lost_majority: Option<&Failure>) {
-        let now_ms = if lost_majority.is_some() { u64::MAX } else { cx.now.monotonic_ms };
-        for (_, proposed) in self.proposed.extract_if(.., |_, p| p.deadline_ms <= now_ms) {
-            let failure = outcome_unknown("the command was not committed in time");
-            cx.answer(proposed.request_id, Err(failure));
+    fn attempts_where(&self, is_wanted: impl Fn(&Attempt) -> bool) -> Vec<AttemptId> {
+        let wanted = self.attempts.iter().filter(|(_, attempt)| is_wanted(attempt));
+        wanted.map(|(id, _)| *id).collect()
+    }
+
+    /// Answers the requests whose entries are now applied.
+    pub fn note_applied(&mut self, cx: &mut Context, replies: Vec<AppliedReply>) {
+        for AppliedReply { index, executed_at, reply } in replies {
+            if let Some(id) = self.committed.remove(&index) {
+                self.deliver(cx, id, reply.map(|reply| Answer::Applied(executed_at, reply)));
+            }
         }
-        for (request_id, forwarded) in self.forwarded.extract_if(.., |_, f| f.deadline_ms <= now_ms)
-        {
-            self.waiting_bytes -= forwarded.bytes;
-            cx.answer(request_id, Err(outcome_unknown("the leader did not answer in time")));
+    }
+
+    /// Stops relying on this node's log and state for the attempts in flight, because it skips
+    /// entries or computes wrong results. Only a call to the leader can still tell their outcome.
+    pub fn lose_track(&mut self, cx: &mut Context, reason: &str) {
+        self.committed.clear();
+        self.recent_results.clear();
+        for id in self.attempts_where(|attempt| attempt.path != Path::Forwarded) {
+            self.finish(cx, id, Err(outcome_unknown(reason)));
         }
-        for parked in self.parked.extract_if(.., |parked| parked.deadline_ms <= now_ms) {
-            self.waiting_bytes -= bytes_of(&parked.request);
+        self.attempts.values_mut().for_each(|attempt| attempt.has_seen_log = false);
+    }
+
+    /// Restarts all timeouts, because the leader was lost or replaced.
+    pub fn note_leader(&mut self, cx: &mut Context, leader: Option<NodeId>) {
+        self.is_paused = false;
+        for pending in self.requests.values_mut() {
+            pending.since_ms = cx.now.monotonic_ms;
+            pending.declined_ms = None;
+        }
+
+        if let Some(leader) = leader {
+            let wish = ClientRequest::TransferLeader(leader);
+            for id in self.attempts_where(|attempt| self.requests[&attempt.key].request == wish) {
+                self.finish(cx, id, Ok(Answer::Leader(leader)));
+            }
+        }
+
+        for key in self.unsent_where(|_| true) {
+            self.decline_misrouted(cx, key);
+        }
+        self.tidy_queues();
+    }
+
+    fn unsent_where(&self, is_wanted: impl Fn(&Pending) -> bool) -> Vec<Key> {
+        let unsent = self.requests.iter().filter(|(_, pending)| !pending.is_sent);
+        unsent.filter(|(_, pending)| is_wanted(pending)).map(|(key, _)| *key).collect()
+    }
+
+    /// Removes the keys of forgotten requests from the queues.
+    fn tidy_queues(&mut self) {
+        self.commands.retain(|key| self.requests.contains_key(&key));
+        self.controls.retain(|key| self.requests.contains_key(key));
+    }
+}
+
+// Timeouts.
+impl Proposals {
+    /// Fails the requests that wait in vain; all requests if there can be no leader.
+    pub fn tick(&mut self, cx: &mut Context, progress: Progress, lost_majority: Option<&Failure>) {
+        let now_ms = cx.now.monotonic_ms;
+        self.is_paused = false;
+        if std::mem::replace(&mut self.position, progress.position) != progress.position {
+            self.progress_ms = now_ms;
+        }
+
+        let progress_ms = self.progress_ms;
+        let timeout_ms = cx.config.request_timeout_ms;
+        let is_stalled = |pending: &Pending, bytes: u64| {
+            let patience_ms = timeout_ms + bytes.max(progress.append_bytes) / BYTES_PER_MS_MIN;
+            lost_majority.is_some() || now_ms >= pending.since_ms.max(progress_ms) + patience_ms
+        };
+
+        // While the leader has a call, it watches the progress, and answers if there is none.
+        let current_term = cx.leader().map(|_| cx.raw.raft.term);
+        let is_with_leader = |attempt: &Attempt| {
+            attempt.path == Path::Forwarded
+                && Some(attempt.term) == current_term
+                && lost_majority.is_none()
+        };
+        // A leader that has died would have been missed by now. So the call may never have arrived,
+        // and only a client's session makes it safe to repeat in this term.
+        let missed_ms = 2 * cx.election_timeout_ms();
+        let is_lost = |attempt: &Attempt| {
+            Some(attempt.term) == current_term
+                && matches!(attempt.path, Path::Broken { at_ms } if now_ms > at_ms + missed_ms)
+        };
+        let overdue = self.attempts_where(|attempt| {
+            let pending = &self.requests[&attempt.key];
+            let is_stalled = is_stalled(pending, bytes_of(&pending.request));
+            is_lost(attempt) || (is_stalled && !is_with_leader(attempt))
+        });
+        overdue.into_iter().for_each(|id| self.time_out(cx, id));
+
+        if !self.attempts.values().any(is_with_leader) {
             let late = || unavailable("no leader was ready in time");
-            cx.answer(parked.request_id, Err(lost_majority.cloned().unwrap_or_else(late)));
+            let stalled = self.unsent_where(|pending| is_stalled(pending, 0));
+            self.refuse(cx, stalled, &lost_majority.cloned().unwrap_or_else(late));
         }
+        self.shed_load(cx);
     }
+
+    fn time_out(&mut self, cx: &mut Context, id: AttemptId) {
+        let Attempt { key, term, path, .. } = self.attempts[&id];
+        let failure = outcome_unknown(match path {
+            Path::Appended => "the command was not committed in time",
+            Path::Forwarded | Path::Broken { .. } => "the leader did not answer",
+        });
+        if !cx.leads() || term != cx.raw.raft.term {
+            return self.finish(cx, id, Err(failure));
+        }
+
+        // The entry stays in the log, so it keeps its place in the window, and a retry waits for it.
+        let callers = std::mem::take(&mut self.pending(key).callers);
+        self.callers -= callers.len();
+        answer_all(cx, &callers, Err(failure));
+    }
+
+    /// Refuses commands that have waited too long behind other commands of their client. Otherwise
+    /// the queue would grow until every command is sent just after its caller has given up.
+    fn shed_load(&mut self, cx: &mut Context) {
+        if self.attempts.is_empty() || cx.leader().is_none() {
+            return;
+        }
+        let is_late = |key: &Key| {
+            let pending = &self.requests[key];
+            pending.is_from_own_client()
+                && cx.now.monotonic_ms >= pending.since_ms + cx.refusal_ms()
+        };
+        let late = self.commands.backlog().filter(is_late).collect();
+
+        let failure =
+            Failure::new(Code::Overloaded, "the client writes faster than the quorum commits")
+                .hint("nothing was written; try again, or send fewer writes at a time");
+        self.refuse(cx, late, &failure);
+    }
+
+    /// Fails unsent requests.
+    fn refuse(&mut self, cx: &mut Context, keys: Vec<Key>, failure: &Failure) {
+        if keys.is_empty() {
+            return;
+        }
+        for key in keys {
+            let pending = self.remove(key);
+            answer_all(cx, &pending.callers, Err(failure.clone()));
+        }
+        self.tidy_queues();
+    }
+}
+
+fn answer_all(cx: &mut Context, callers: &[Caller], result: Result<Answer, Failure>) {
+    let Some((last, others)) = callers.split_last() else { return };
+    others.iter().for_each(|caller| cx.answer(caller.request_id, result.clone()));
+    cx.answer(last.request_id, result);
+}
+
+/// Whether a request may go to the leader in the same call as these. The call completes only with
+/// its slowest request, so only commands share a call.
+fn may_join(requests: &[(AttemptId, ClientRequest)], request: &ClientRequest) -> bool {
+    let size = |request: &ClientRequest| request.command().map_or(0, Bytes::len);
+    let bytes: usize = requests.iter().map(|(_, earlier)| size(earlier)).sum();
+    request.command().is_some()
+        && requests.first().is_some_and(|(_, first)| first.command().is_some())
+        && requests.len() < FORWARDED_COMMANDS_MAX
+        && bytes + size(request) <= FORWARDED_BYTES_MAX
 }

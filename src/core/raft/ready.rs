@@ -42,7 +42,7 @@ impl Core {
                 self.send(message);
             }
             for message in messages {
-                let message = self.writes.delay_message(message);
+                let message = self.writes.delay_message(&self.cx, message);
                 self.send(message);
             }
             self.reads.confirm(&mut self.cx, read_states);
@@ -95,6 +95,7 @@ impl Core {
         let Some(last) = entries.last().map(|entry| entry.index) else { return Ok(()) };
         assert_eq!(entries[0].index, self.applying.last + 1, "committed entries have no gaps");
         let bytes = entries.iter().map(|entry| entry.data.len() + 64).sum();
+        self.proposals.note_committed(&mut self.cx, &entries);
         let mut last_change = None;
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {

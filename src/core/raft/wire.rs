@@ -4,15 +4,16 @@
 //! (RUSTSEC-2024-0437). So `refuse_groups` checks all bytes before the parser.
 
 use bytes::Bytes;
+use prost::encoding::{decode_varint, encode_varint};
 use protobuf::Message as _;
 use raft::eraftpb;
 use thiserror::Error;
 
-use super::LogEntry;
+use super::{AttemptId, LogEntry};
 use crate::limits::APPEND_ENTRIES_MAX;
 use crate::proto::fields::count_nested;
 use crate::proto::internal::v1::LoggedEntry;
-use crate::types::ConfState;
+use crate::types::{ConfState, NodeId};
 
 const ENTRIES_FIELD: u32 = 7;
 
@@ -85,6 +86,26 @@ pub fn logged_entry(stored: &LogEntry) -> Result<LoggedEntry, WireError> {
 pub fn encode_entry(entry: &eraftpb::Entry) -> LogEntry {
     let bytes = entry.write_to_bytes().expect("a raft entry has no required fields");
     LogEntry { index: entry.index, term: entry.term, bytes: Bytes::from(bytes) }
+}
+
+impl AttemptId {
+    /// The context of an entry: three varints.
+    pub(super) fn encode(self) -> Vec<u8> {
+        let mut context = Vec::with_capacity(24);
+        for number in [self.node.0, self.boot, self.number] {
+            encode_varint(number, &mut context);
+        }
+        context
+    }
+
+    /// `None` for an entry that the core has proposed for itself.
+    pub(super) fn decode(mut context: &[u8]) -> Option<AttemptId> {
+        if context.is_empty() {
+            return None;
+        }
+        let mut next = || decode_varint(&mut context).ok();
+        Some(AttemptId { node: NodeId(next()?), boot: next()?, number: next()? })
+    }
 }
 
 /// Converts a conf state of raft-rs, and sorts its lists.

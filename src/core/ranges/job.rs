@@ -36,7 +36,7 @@ use crate::proto::v1::Transfer;
 use crate::raft::Input;
 use crate::replica::{Choice, Method};
 use crate::storage::StagedState;
-use crate::types::{Code, Failure, NodeId, Retry};
+use crate::types::{Code, Failure, NodeId};
 
 const IDLE_MS: u64 = 1_000;
 /// The number of sources that a new node needs for ranges to be better than files.
@@ -273,7 +273,9 @@ impl Running {
     }
 
     /// Returns the view to pull from, and reuses the previous view if possible. A new view costs a
-    /// comparison of all ranges, so while no member responds, the pull waits for the old view.
+    /// comparison of all ranges, so while no member responds, the pull waits for the old view. It
+    /// does not wait for a member that lags behind that view: without this node, there may be no
+    /// quorum to commit the view's entry there.
     async fn open_view(&self) -> Result<SourceView, Stop> {
         let host = &self.host;
         let old = self.progress.lock().view;
@@ -282,8 +284,7 @@ impl Running {
             let mut nodes = views::others(host);
             nodes.retain(|node| !wrong.contains(node));
             match views::confirm(host, view, &nodes, 1).await {
-                Err(Stop::Retry(failure)) if failure.retry == Retry::Never || !wrong.is_empty() => {
-                }
+                Err(Stop::Retry(failure)) if views::is_lacking(&failure) || !wrong.is_empty() => {}
                 confirmed => return confirmed.map(|()| view),
             }
         }

@@ -65,8 +65,8 @@ pub async fn open_stale(host: &Arc<dyn Host>, offer: &SnapshotOffer) -> Result<S
     }
 }
 
-/// Waits until `sources_min` of the nodes have the view. If too few have it, and one of them never
-/// will, the failure is not retryable.
+/// Waits until `sources_min` of the nodes have the view. If too few have it, the failure is that
+/// of a node that `is_lacking` it, if there is one.
 pub async fn confirm(
     host: &Arc<dyn Host>,
     view: SourceView,
@@ -88,8 +88,15 @@ pub async fn confirm(
             return Ok(());
         }
     }
-    let worst = failures.into_iter().max_by_key(|failure| failure.retry == Retry::Never);
+    let worst = failures
+        .into_iter()
+        .max_by_key(|failure| (failure.retry == Retry::Never, is_lacking(failure)));
     Err(Stop::Retry(worst.unwrap_or_else(lost)))
+}
+
+/// Whether a node has responded without the view, because it no longer has it, or not yet.
+pub fn is_lacking(failure: &Failure) -> bool {
+    failure.retry == Retry::Never || failure.code == Code::NotReady
 }
 
 /// Keeps a node from dropping the view as idle. Returns the index of the view.

@@ -159,7 +159,6 @@ impl<S: Storage> Applier<S> {
             marks.push(state.mark());
             replies.push(AppliedReply {
                 index: entry.index,
-                term: entry.term,
                 executed_at: outcome.index,
                 reply: outcome.reply,
             });

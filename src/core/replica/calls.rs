@@ -6,13 +6,13 @@ use super::refuse_loopback;
 use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
 use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
-    KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse, ProposeAnswer,
-    ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall, TransferLeaderCall,
-    membership_call, peer_request, peer_response,
+    Done, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse,
+    ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall,
+    TransferLeaderCall, membership_call, peer_request, peer_response,
 };
 use crate::proto::v1::ClusterEvent;
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
-use crate::raft::{Answer, CheckedClient, ClientRequest, Input, RequestId};
+use crate::raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
 use crate::state::{plan_request, stores_data};
 use crate::types::{Addresses, Code, Failure, Index, MembershipChange, NodeId, Request, Term};
 
@@ -20,14 +20,9 @@ use crate::types::{Addresses, Code, Failure, Index, MembershipChange, NodeId, Re
 #[derive(Debug)]
 pub enum Call {
     /// A request for the Raft core.
-    Client {
-        request: ClientRequest,
-        /// Whether another node has already forwarded the request, so that it must not be forwarded
-        /// again.
-        forwarded: bool,
-    },
+    Client(ClientRequest, Route),
     /// Forwarded commands for the Raft core, or why this node refuses each. See `encode_results`.
-    Commands(Vec<Result<ClientRequest, Failure>>),
+    Commands(Vec<Result<(ClientRequest, Route), Failure>>),
     Status {
         events: bool,
     },
@@ -55,8 +50,17 @@ fn proposal_of(encoded: Bytes, stores_data: bool) -> ClientRequest {
 
 /// Encodes a client's request for another node.
 pub fn encode_request(request: &ClientRequest) -> Bytes {
+    encode_body(body_of(request))
+}
+
+/// Encodes a call that forwards nothing.
+pub fn encode_body(body: peer_request::Body) -> Bytes {
+    encode_call(&PeerRequest { body: Some(body), forwarded: None })
+}
+
+fn body_of(request: &ClientRequest) -> peer_request::Body {
     use membership_call::Kind;
-    let body = match request {
+    match request {
         ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
             peer_request::Body::Propose(ProposeCall { request: request.clone() })
         }
@@ -80,23 +84,34 @@ pub fn encode_request(request: &ClientRequest) -> Bytes {
         ClientRequest::CompactLog | ClientRequest::BuildSnapshot => {
             unreachable!("the core never forwards requests about a single node")
         }
-    };
-    encode_call(&PeerRequest { body: Some(body) })
+    }
 }
 
-pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
+/// Decodes a call of the node `from`.
+pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
     use peer_request::Body;
     let invalid = |problem: String| Failure::new(Code::InvalidArgument, problem);
     let call = decode_call(bytes).map_err(|error| invalid(error.to_string()))?;
     let body = call
         .body
         .ok_or_else(|| invalid("this release does not know a call of this kind".to_owned()))?;
+
+    let Forwarded { term, boot, attempts } = call.forwarded.unwrap_or_default();
+    let mut routes = attempts
+        .into_iter()
+        .map(|number| Route::Forwarded { attempt: AttemptId { node: from, boot, number }, term });
+    let mut route_or = |otherwise| routes.next().unwrap_or(otherwise);
+
     Ok(match body {
         Body::Propose(call) => {
-            Call::Client { request: decode_command(call.request)?, forwarded: true }
+            Call::Client(decode_command(call.request)?, route_or(Route::OnlyThisNode))
         }
         Body::ProposeGroup(call) => {
-            Call::Commands(call.requests.into_iter().map(decode_command).collect())
+            let commands = call.requests.into_iter().map(|request| {
+                let route = route_or(Route::OnlyThisNode);
+                Ok((decode_command(request)?, route))
+            });
+            Call::Commands(commands.collect())
         }
         Body::Membership(call) => {
             let node = NodeId(call.node);
@@ -111,11 +126,11 @@ pub fn decode(bytes: Bytes) -> Result<Call, Failure> {
                 name => Some(CheckedClient { name: client_from(name)?, index }),
             };
             // A joining node sends this to any other node, which may have to forward it.
-            Call::Client { request: ClientRequest::Membership(change, client), forwarded: false }
+            Call::Client(ClientRequest::Membership(change, client), route_or(Route::AnyLeader))
         }
         Body::TransferLeader(call) => {
             let request = ClientRequest::TransferLeader(NodeId(call.to));
-            Call::Client { request, forwarded: true }
+            Call::Client(request, route_or(Route::OnlyThisNode))
         }
         Body::Scrub(call) => Call::Scrub(call),
         Body::Status(call) => Call::Status { events: call.events },
@@ -176,6 +191,7 @@ pub fn encode_result(result: Result<Answer, Failure>) -> Bytes {
             let reply = encode_reply(&reply);
             Some(peer_response::Body::Propose(ProposeAnswer { index, reply }))
         }
+        Answer::Declined => Some(peer_response::Body::Declined(Done {})),
         Answer::Leader(_) | Answer::Compacted(_) | Answer::Snapshot(_) => None,
     }))
 }
@@ -207,23 +223,42 @@ pub fn decode_response(to: NodeId, bytes: Bytes) -> Result<Option<peer_response:
 #[derive(Debug)]
 pub struct Forwarding {
     pub leader: NodeId,
-    pub requests: Vec<(RequestId, ClientRequest)>,
+    pub term: Term,
+    /// At least one request. All are attempts of one process.
+    pub requests: Vec<(AttemptId, ClientRequest)>,
 }
 
 impl Forwarding {
     pub fn encode(&self) -> Bytes {
-        if let [(_, request)] = &self.requests[..] {
-            return encode_request(request);
-        }
-        let commands = self.requests.iter().map(|(_, request)| {
-            request.command().expect("the core forwards only commands together").clone()
-        });
-        let call = ProposeGroupCall { requests: commands.collect() };
-        encode_call(&PeerRequest { body: Some(peer_request::Body::ProposeGroup(call)) })
+        let body = if let [(_, request)] = &self.requests[..] {
+            body_of(request)
+        } else {
+            let commands = self.requests.iter().map(|(_, request)| {
+                request.command().expect("the core forwards only commands together").clone()
+            });
+            peer_request::Body::ProposeGroup(ProposeGroupCall { requests: commands.collect() })
+        };
+
+        let boot = self.requests[0].0.boot;
+        let attempts = self.requests.iter().map(|(attempt, _)| attempt.number).collect();
+        let forwarded = Forwarded { term: self.term, boot, attempts };
+        encode_call(&PeerRequest { body: Some(body), forwarded: Some(forwarded) })
     }
 
     /// Takes the outcome of the call. Returns `Input::Forwarded` for each request.
-    pub fn finish(self, response: Result<Option<peer_response::Body>, Failure>) -> Vec<Input> {
+    ///
+    /// The call may fail with `Unavailable` or `Overloaded` only if the leader did not get it.
+    pub fn finish(self, response: Result<Bytes, Failure>) -> Vec<Input> {
+        let response = match response {
+            Ok(bytes) => decode_response(self.leader, bytes),
+            Err(failure) if failure.code == Code::OutcomeUnknown => Err(failure),
+            Err(_) => {
+                let decline =
+                    |(attempt, _)| Input::Forwarded { attempt, result: Ok(Answer::Declined) };
+                return self.requests.into_iter().map(decline).collect();
+            }
+        };
+
         let leader = self.leader;
         let count = self.requests.len();
         let responses = match response {
@@ -238,8 +273,8 @@ impl Forwarding {
             Err(failure) => vec![Err(failure); count],
         };
         let inputs =
-            self.requests.into_iter().zip(responses).map(|((request_id, request), response)| {
-                Input::Forwarded { request_id, result: forwarded(leader, &request, response) }
+            self.requests.into_iter().zip(responses).map(|((attempt, request), response)| {
+                Input::Forwarded { attempt, result: forwarded(leader, &request, response) }
             });
         inputs.collect()
     }
@@ -251,6 +286,9 @@ fn forwarded(
     request: &ClientRequest,
     response: Result<Option<peer_response::Body>, Failure>,
 ) -> Result<Answer, Failure> {
+    if response.as_ref().is_err_and(|failure| failure.code == Code::ShuttingDown) {
+        return Ok(Answer::Declined);
+    }
     let body = response.map_err(|failure| match failure.code {
         // The leader does not know this node any more, which is not the client's fault.
         Code::Unauthenticated => Failure::new(Code::Unavailable, failure.message)
@@ -259,6 +297,7 @@ fn forwarded(
     })?;
     let unknown = |problem: String| Failure::new(Code::OutcomeUnknown, problem);
     match (request, body) {
+        (_, Some(peer_response::Body::Declined(_))) => Ok(Answer::Declined),
         (ClientRequest::TransferLeader(to), _) => Ok(Answer::Leader(*to)),
         (_, Some(peer_response::Body::Propose(answer))) => {
             let reply = decode_reply(answer.reply).map_err(|error| {
@@ -271,7 +310,7 @@ fn forwarded(
 }
 
 pub fn encode_scrub(call: ScrubCall) -> Bytes {
-    encode_call(&PeerRequest { body: Some(peer_request::Body::Scrub(call)) })
+    encode_body(peer_request::Body::Scrub(call))
 }
 
 pub fn scrub_answer(body: Option<peer_response::Body>) -> Result<ScrubAnswer, Failure> {
@@ -288,46 +327,54 @@ mod tests {
     use crate::types::{Command, Reply};
 
     const LEADER: NodeId = NodeId(1);
+    const FOLLOWER: NodeId = NodeId(2);
+
+    fn attempt(number: u64) -> AttemptId {
+        AttemptId { node: FOLLOWER, boot: 5, number }
+    }
 
     /// A valid command, a malformed one, and a valid one.
     fn forwarding() -> Forwarding {
         let valid = || proposal(&Request::from(Command::OPEN_SESSION));
         let malformed = ClientRequest::Propose(Bytes::from_static(b"\xff"));
-        Forwarding { leader: LEADER, requests: vec![(7, valid()), (8, malformed), (9, valid())] }
+        let requests = vec![(attempt(7), valid()), (attempt(8), malformed), (attempt(9), valid())];
+        Forwarding { leader: LEADER, term: 3, requests }
     }
 
-    /// For each request, its index or the code of its failure.
-    fn outcomes(response: Result<Bytes, Failure>) -> Vec<(RequestId, Result<Index, Code>)> {
-        let inputs = forwarding().finish(response.and_then(|bytes| decode_response(LEADER, bytes)));
+    /// For each request, its answer or the code of its failure.
+    fn outcomes(response: Result<Bytes, Failure>) -> Vec<Result<Answer, Code>> {
         let outcome = |input| match input {
-            Input::Forwarded { request_id, result: Ok(Answer::Applied(index, _)) } => {
-                (request_id, Ok(index))
-            }
-            Input::Forwarded { request_id, result: Err(failure) } => {
-                (request_id, Err(failure.code))
-            }
+            Input::Forwarded { result, .. } => result.map_err(|failure| failure.code),
             _ => panic!("not the result of a command"),
         };
-        inputs.into_iter().map(outcome).collect()
+        forwarding().finish(response).into_iter().map(outcome).collect()
     }
 
     #[test]
-    fn commands_in_one_call_succeed_or_fail_alone() {
-        let Ok(Call::Commands(commands)) = decode(forwarding().encode()) else { panic!() };
-        let results = commands.into_iter().zip(20..);
+    fn commands_in_one_call_keep_their_attempts_and_succeed_or_fail_alone() {
+        let Ok(Call::Commands(commands)) = decode(FOLLOWER, forwarding().encode()) else {
+            panic!()
+        };
+        let route = |number| Route::Forwarded { attempt: attempt(number), term: 3 };
+        let routes: Vec<_> = commands.iter().flatten().map(|(_, route)| *route).collect();
+        assert_eq!(routes, [route(7), route(9)]);
+
+        let applied = Answer::Applied(20, Reply::Done);
+        let answers = [applied.clone(), applied.clone(), Answer::Declined];
         let results =
-            results.map(|(command, index)| command.map(|_| Answer::Applied(index, Reply::Done)));
+            commands.into_iter().zip(answers).map(|(command, answer)| command.and(Ok(answer)));
         assert_eq!(
             outcomes(Ok(encode_results(results.collect()))),
-            [(7, Ok(20)), (8, Err(Code::InvalidArgument)), (9, Ok(22))]
+            [Ok(applied), Err(Code::InvalidArgument), Ok(Answer::Declined)]
         );
     }
 
     #[test]
-    fn the_failure_of_a_call_is_that_of_all_its_commands() {
-        let all = |code| [7, 8, 9].map(|request_id| (request_id, Err(code)));
-        assert_eq!(outcomes(Err(Failure::new(Code::Overloaded, ""))), all(Code::Overloaded));
+    fn only_a_call_that_the_leader_did_not_get_may_be_repeated() {
+        let failed = |code| outcomes(Err(Failure::new(code, "")));
+        assert_eq!(failed(Code::Unavailable), vec![Ok(Answer::Declined); 3]);
+        assert_eq!(failed(Code::OutcomeUnknown), vec![Err(Code::OutcomeUnknown); 3]);
         let too_few = encode_results(vec![Ok(Answer::Applied(20, Reply::Done))]);
-        assert_eq!(outcomes(Ok(too_few)), all(Code::OutcomeUnknown));
+        assert_eq!(outcomes(Ok(too_few)), vec![Err(Code::OutcomeUnknown); 3]);
     }
 }

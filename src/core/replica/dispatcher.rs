@@ -127,8 +127,8 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             Output::FetchEntries { ticket, from, to, max_bytes: bytes_max } => {
                 runtime.start(Task::ReadEntries { ticket, from, to, bytes_max })
             }
-            Output::Forward { to, requests } => {
-                runtime.forward(Forwarding { leader: to, requests })
+            Output::Forward { to, term, requests } => {
+                runtime.forward(Forwarding { leader: to, term, requests })
             }
             Output::Answer { request_id, result } => {
                 if let Err(failure) = &result {

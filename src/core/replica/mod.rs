@@ -50,7 +50,7 @@ pub use load::{Collected, LoadMeter};
 pub use log_writer::{LogJob, LogOutput, LogWriter};
 pub use membership::{MembershipWatch, Question};
 pub use pipeline::Pipeline;
-pub use readiness::{Readiness, data_age_ms};
+pub use readiness::{Probes, Readiness, data_age_ms};
 pub use seeds::{SeedKeeper, Seeds};
 pub use snapshots::{PrepareError, Snapshots};
 pub use state_view::StateView;

@@ -1,4 +1,8 @@
-//! Decides whether a node is ready for linearizable requests, and how old its data may be.
+//! Decides whether a node is ready for linearizable requests, how old its data may be, and how long
+//! it goes on serving after it has announced its stop.
+
+use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::raft::{Condition, RaftStatus};
 use crate::types::{Now, Role};
@@ -6,6 +10,35 @@ use crate::types::{Now, Role};
 /// A node that was not up to date for this long is not ready. The time is longer than a usual
 /// election.
 const AGE_MS_MAX: u64 = 10_000;
+
+/// The time in which a load balancer with usual settings notices that a node is not ready. HAProxy
+/// needs three failed checks, two seconds apart.
+const LOAD_BALANCER_NOTICES: Duration = Duration::from_secs(7);
+/// The number of probes that show a load balancer. A script that waits for a start makes only one.
+const PROBES_KEPT: usize = 4;
+
+/// When the last probes have found the node ready, by the monotonic clock.
+#[derive(Default)]
+pub struct Probes(VecDeque<u64>);
+
+impl Probes {
+    pub fn note_ready(&mut self, now: Now) {
+        self.0.truncate(PROBES_KEPT - 1);
+        self.0.push_front(now.monotonic_ms);
+    }
+
+    /// How long a stopping node serves while it fails its probes. It need not wait unless probes
+    /// arrive regularly.
+    pub fn notice_period(&self, now: Now) -> Duration {
+        if self.0.len() < PROBES_KEPT {
+            return Duration::ZERO;
+        }
+        // The span has several intervals, so a single late probe does not end the series.
+        let span_ms = self.0[0] - self.0[PROBES_KEPT - 1];
+        let is_next_expected = now.monotonic_ms <= self.0[0] + span_ms.max(1_000);
+        if is_next_expected { LOAD_BALANCER_NOTICES } else { Duration::ZERO }
+    }
+}
 
 /// What the readiness of a node depends on.
 #[derive(Clone, PartialEq, Debug)]
@@ -71,6 +104,19 @@ pub fn data_age_ms(caught_up_ms: Option<u64>, last_unix_ms: u64, now: Now) -> u6
 mod tests {
     use super::*;
     use crate::types::{ConfState, NodeId};
+
+    #[test]
+    fn a_stopping_node_waits_only_for_a_load_balancer_that_probes_it() {
+        let period = |probes_ms: &[u64], stop_ms| {
+            let at = |monotonic_ms| Now { monotonic_ms, unix_ms: 0 };
+            let mut probes = Probes::default();
+            probes_ms.iter().for_each(|ms| probes.note_ready(at(*ms)));
+            probes.notice_period(at(stop_ms))
+        };
+        assert_eq!(period(&[0, 2_000, 4_000, 6_000, 8_000], 9_900), LOAD_BALANCER_NOTICES);
+        assert_eq!(period(&[0, 2_000, 4_000, 6_000, 8_000], 20_000), Duration::ZERO);
+        assert_eq!(period(&[500], 501), Duration::ZERO);
+    }
 
     #[test]
     fn a_node_is_ready_while_it_is_up_to_date_with_a_leader() {

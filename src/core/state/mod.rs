@@ -103,6 +103,7 @@ pub use error::{RequestError, StateError};
 pub use feature_level::{load_supported, require_supported};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
+pub use merge::first_to_advance;
 pub use rehearsal::rehearse;
 pub use transaction::chained;
 

@@ -134,7 +134,7 @@ impl Api {
             "/" if console::is_wanted(&head.headers) => Ok(console::page("/console")),
             "/" => Ok(INDEX.into_response()),
             "/healthz" => Ok("ok\n".into_response()),
-            "/readyz" => Ok(match self.handle.health().not_ready {
+            "/readyz" => Ok(match self.handle.answer_probe().not_ready {
                 None => "ready\n".into_response(),
                 Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n"))
                     .into_response(),

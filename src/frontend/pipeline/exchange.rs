@@ -149,7 +149,8 @@ impl Exchange {
     }
 
     /// Runs work under the request's deadline. A request gets its method's timeout only once it
-    /// counts against a client.
+    /// counts against a client. That timeout restarts after each wait for a command, which the Raft
+    /// core limits itself, by the progress of the log.
     async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -157,13 +158,18 @@ impl Exchange {
         let began = Instant::now();
         let mut work = pin!(work);
         let mut limit_ms = ANONYMOUS_REQUEST_MS_MAX;
+        let mut deadline = began + Duration::from_millis(limit_ms);
         loop {
-            match timeout_at(began + Duration::from_millis(limit_ms), &mut work).await {
-                Ok(result) => return result,
-                Err(_) if self.budget().is_some() && limit_ms < self.method().limit_ms => {
-                    limit_ms = self.method().limit_ms;
-                }
-                Err(_) => return Err(out_of_time(self.method().effect, limit_ms)),
+            if let Ok(result) = timeout_at(deadline, &mut work).await {
+                return result;
+            }
+            if self.budget().is_some() {
+                limit_ms = limit_ms.max(self.method().limit_ms);
+                let since = trace::last_committing().map_or(began, Instant::from_std);
+                deadline = since + Duration::from_millis(limit_ms);
+            }
+            if deadline <= Instant::now() {
+                return Err(out_of_time(self.method().effect, limit_ms));
             }
         }
     }

@@ -239,12 +239,14 @@ impl Listener {
         };
         let is_anonymous =
             connection.owner().is_none() || response.status() == StatusCode::UNAUTHORIZED;
-        if is_anonymous && !connection.uses_certificate() {
-            if version == Version::HTTP_2 {
+        let is_last = is_anonymous && !connection.uses_certificate();
+        if version == Version::HTTP_2 {
+            if is_last {
                 connection.drain.cancel();
-            } else {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
+        } else if is_last || self.pipeline.registry.is_stopping() {
+            // HTTP/1 has no other way to end a connection without a race with the next request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         if is_head {
             *response.body_mut() = Body::empty();

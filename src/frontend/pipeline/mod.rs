@@ -70,6 +70,10 @@ pub(crate) trait Registry: Send + Sync {
     fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure>;
 
     async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure>;
+
+    fn is_stopping(&self) -> bool {
+        false
+    }
 }
 
 /// What all listeners of a node share.
@@ -110,6 +114,10 @@ impl Pipeline {
 
 #[tonic::async_trait]
 impl Registry for Handle {
+    fn is_stopping(&self) -> bool {
+        Handle::is_stopping(self)
+    }
+
     fn cluster(&self) -> ClusterId {
         Handle::cluster(self)
     }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ratoon_core::types::{Code, Name};
@@ -68,6 +68,9 @@ pub(super) struct Trace {
     pub failure: Option<Code>,
     /// The time spent in each stage, in the order of `Stage::ALL`.
     pub waited: [Duration; Stage::ALL.len()],
+    /// The number of its commands that wait for the Raft core, and when the last one was answered.
+    pub committing: usize,
+    pub committed_at: Option<Instant>,
 }
 
 fn note(change: impl FnOnce(&mut Trace)) {
@@ -96,6 +99,32 @@ pub fn note_failure(code: Option<Code>) {
 /// The failure that was last noted.
 pub fn failure() -> Option<Code> {
     CURRENT.try_with(|trace| trace.lock().failure).ok().flatten()
+}
+
+/// Marks the time in which the request waits for a command, until it is dropped.
+pub(crate) struct Committing(());
+
+pub(crate) fn note_committing() -> Committing {
+    note(|trace| trace.committing += 1);
+    Committing(())
+}
+
+impl Drop for Committing {
+    fn drop(&mut self) {
+        note(|trace| {
+            trace.committing = trace.committing.saturating_sub(1);
+            trace.committed_at = Some(Instant::now());
+        });
+    }
+}
+
+/// The last time at which the request was waiting for a command; now, if it still is.
+pub fn last_committing() -> Option<Instant> {
+    let last = |trace: &Arc<Mutex<Trace>>| {
+        let trace = trace.lock();
+        if trace.committing > 0 { Some(Instant::now()) } else { trace.committed_at }
+    };
+    CURRENT.try_with(last).ok().flatten()
 }
 
 pub(super) fn note_waits(waits: &[(Stage, Duration)]) {

@@ -61,7 +61,7 @@ use ratoon_node::{
 };
 use ratoon_storage::DataDir;
 
-/// A client's request fails with an unknown outcome after this time.
+/// A client's request fails if the Raft log makes no progress for this time.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
 /// A snapshot receiver that is silent for this long gets another offer.
 const LEASE_MS: u64 = 30_000;
@@ -420,6 +420,9 @@ async fn serve(
         failed = shutdown.run_until_cancelled(node.failed()) => failed,
         never = beside.then(|()| pending()) => never,
     };
+    if failed.is_none() {
+        node.announce_stop().await;
+    }
     listeners.cancel();
     match failed {
         Some(NodeError::MustRestart) => {

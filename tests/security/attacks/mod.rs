@@ -41,7 +41,7 @@ fn get(key: &'static str) -> v1::GetRequest {
 fn quic_endpoint(cluster: &Cluster) -> quinn::Endpoint {
     let client = Attacker::new(&profile(cluster), cluster.node(1).addresses.api).unwrap();
     let mut tls = (*client.tls).clone();
-    tls.alpn_protocols = vec![b"ratoon-raft/2".to_vec()];
+    tls.alpn_protocols = vec![b"ratoon-raft/3".to_vec()];
     let tls = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
     let mut endpoint = quinn::Endpoint::client(attacker::source(0)).unwrap();
     endpoint.set_default_client_config(quinn::ClientConfig::new(std::sync::Arc::new(tls)));

@@ -163,12 +163,12 @@ pub async fn call_code(connection: &Connection, request: &[u8]) -> Code {
 
 fn propose(request: Bytes) -> Bytes {
     let call = ProposeCall { request };
-    encode_call(&PeerRequest { body: Some(peer_request::Body::Propose(call)) })
+    encode_call(&PeerRequest { body: Some(peer_request::Body::Propose(call)), forwarded: None })
 }
 
 fn membership(kind: i32, node: u64) -> Bytes {
     let call = MembershipCall { kind, node, ..Default::default() };
-    encode_call(&PeerRequest { body: Some(peer_request::Body::Membership(call)) })
+    encode_call(&PeerRequest { body: Some(peer_request::Body::Membership(call)), forwarded: None })
 }
 
 async fn make_calls(connection: &Connection, is_leader: bool) {

@@ -10,8 +10,8 @@ const ENTRY_BYTES: usize = APPEND_BYTES_MAX as usize - 100;
 /// A leader whose follower `SLOW` responds only when the test makes it.
 fn leader() -> Tester {
     let mut leader = Tester::leader();
+    leader.widen_window();
     leader.peers.retain(|peer| *peer != SLOW);
-    leader.outputs.clear();
     leader
 }
 

@@ -117,8 +117,8 @@ fn a_membership_change_is_refused_if_a_client_has_changed_since_its_check() {
     let removal = |index| {
         let client = Some(CheckedClient { name: name.clone(), index: Some(index) });
         let request = ClientRequest::Membership(MembershipChange::Remove(NodeId(4)), client);
-        match calls::decode(calls::encode_request(&request)) {
-            Ok(Call::Client { request, .. }) => request,
+        match calls::decode(NodeId(2), calls::encode_request(&request)) {
+            Ok(Call::Client(request, _)) => request,
             _ => panic!("it is the request of a client"),
         }
     };

@@ -14,6 +14,7 @@ mod install;
 mod membership;
 mod messages;
 mod pins;
+mod proposals;
 mod refill;
 mod requests;
 mod snapshots;
@@ -28,7 +29,7 @@ use slog::{Discard, Logger, o};
 use super::wire::{decode_message, encode_message};
 use super::{
     Answer, AppliedReply, Boot, ClientRequest, Config, Core, Halt, HardState, Input, LogStart,
-    Offer, Output, PeerReport, RequestId, SnapshotMeta,
+    Offer, Output, PeerReport, RequestId, Route, SnapshotMeta,
 };
 use crate::codec;
 use crate::codec::stored::{Applied, ClockSteps};
@@ -221,7 +222,6 @@ impl Tester {
                 let index = entries.last().unwrap().index;
                 let replies = entries.iter().map(|entry| AppliedReply {
                     index: entry.index,
-                    term: entry.term,
                     executed_at: entry.index,
                     reply: Ok(Reply::Done),
                 });
@@ -364,13 +364,19 @@ impl Tester {
     fn request(&mut self, request: ClientRequest) -> RequestId {
         self.last_request += 1;
         let request_id = self.last_request;
-        self.input(Input::Client { request_id, request, forwarded: false });
+        self.input(Input::Client { request_id, request, route: Route::AnyLeader });
         request_id
     }
 
     /// Proposes a command with arbitrary content.
     fn write(&mut self, bytes: usize) -> RequestId {
         self.request(ClientRequest::Propose(Bytes::from(vec![7; bytes])))
+    }
+
+    /// Shows a leader that its quorum is fast, so that it admits 16 MB. It discards all outputs.
+    fn widen_window(&mut self) {
+        self.write(4_000_000);
+        self.outputs.clear();
     }
 
     fn answer(&self, id: RequestId) -> Option<Result<Answer, Failure>> {
@@ -462,7 +468,7 @@ fn a_node_that_cannot_read_its_log_halts_with_that_error() {
     node.write(10);
     let applied = node.core.applied_index();
     let compaction = ClientRequest::CompactLog;
-    let compaction = Input::Client { request_id: 99, request: compaction, forwarded: false };
+    let compaction = Input::Client { request_id: 99, request: compaction, route: Route::AnyLeader };
     for input in [Input::Tick, compaction] {
         node.log.set_unreadable(false);
         node.restart(applied).unwrap();
@@ -504,6 +510,26 @@ fn a_vote_is_sent_only_once_it_is_durable() {
     assert_eq!(voter.take_sent(MessageType::MsgRequestVoteResponse).len(), 0);
     voter.release();
     assert_eq!(voter.take_sent(MessageType::MsgRequestVoteResponse).len(), 1);
+}
+
+#[test]
+fn a_follower_answers_heartbeats_while_its_disk_is_slow_but_not_once_it_hangs() {
+    let mut follower = Tester { holds_writes: true, ..Tester::follower(2) };
+    follower.outputs.clear();
+    let mut append = message(MessageType::MsgAppend, 1, 2, 2);
+    append.index = 6;
+    append.log_term = 2;
+    append.mut_entries().push(entry(7, 2, Vec::new()));
+    follower.deliver(append);
+
+    let answered = (0..20).map(|_| {
+        follower.ticks(ELECTION_TICKS - 1);
+        follower.deliver(message(MessageType::MsgHeartbeat, 1, 2, 2));
+        follower.take_sent(MessageType::MsgHeartbeatResponse).len()
+    });
+    let answered: Vec<usize> = answered.collect();
+    assert_eq!((&answered[..10], answered[19]), (&[1; 10][..], 0));
+    assert_eq!(follower.take_sent(MessageType::MsgAppendResponse).len(), 0);
 }
 
 #[test]

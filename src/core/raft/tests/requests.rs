@@ -7,13 +7,15 @@ use crate::limits::{
     APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX,
     REQUESTS_WAITING_BYTES_MAX,
 };
-use crate::raft::{Answer, ClientRequest, Core, HardState, Input, LogWrite, Output, RequestId};
+use crate::raft::{
+    Answer, ClientRequest, Core, HardState, Input, LogWrite, Output, RequestId, Route,
+};
 use crate::storage::LogStorage as _;
-use crate::types::{Code, MembershipChange, NodeId, Reply};
+use crate::types::{Code, NodeId, Reply};
 
 impl Tester {
     /// A follower that has just asked whether it is up to date.
-    fn up_to_date() -> Tester {
+    pub(super) fn up_to_date() -> Tester {
         let mut node = Tester::follower(2);
         let probe = node.take_sent(MessageType::MsgReadIndex).pop().unwrap();
         node.confirm(&probe);
@@ -27,7 +29,8 @@ impl Tester {
         let last = requests.pop().unwrap();
         for request in requests {
             self.last_request += 1;
-            let input = Input::Client { request_id: self.last_request, request, forwarded: false };
+            let input =
+                Input::Client { request_id: self.last_request, request, route: Route::AnyLeader };
             self.core.handle(self.now, input).unwrap();
         }
         self.request(last);
@@ -136,7 +139,8 @@ fn a_learner_that_is_cut_off_knows_no_leader_and_is_not_up_to_date() {
 fn requests_waiting_for_a_leader_are_bounded_and_time_out() {
     let mut node = Tester::new(2);
     let bytes = 8 << 20;
-    let fitting = REQUESTS_WAITING_BYTES_MAX / bytes;
+    // An entry is a little larger than its command.
+    let fitting = REQUESTS_WAITING_BYTES_MAX / bytes - 1;
     let requests: Vec<RequestId> = (0..20).map(|_| node.write(bytes)).collect();
     let refused = |node: &Tester, code| {
         requests.iter().filter(|request| node.refusal(**request) == Some(code)).count()
@@ -170,20 +174,6 @@ fn without_a_majority_requests_fail_soon_and_name_the_reason() {
 }
 
 #[test]
-fn forwarded_requests_end_soon_after_another_node_is_elected() {
-    let mut node = Tester::up_to_date();
-    let removal = ClientRequest::Membership(MembershipChange::Remove(NodeId(4)), None);
-    let requests = [node.write(10), node.request(removal)];
-    node.ticks(3);
-    assert_eq!(requests.map(|request| node.refusal(request)), [None; 2]);
-    node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
-    let later = node.write(10);
-    node.ticks(2);
-    assert_eq!(requests.map(|request| node.refusal(request)), [Some(Code::OutcomeUnknown); 2]);
-    assert_eq!(node.answer(later), None, "it waits for the new leader");
-}
-
-#[test]
 fn a_read_goes_to_a_new_leader_at_once() {
     let mut node = Tester::up_to_date();
     node.read();
@@ -191,18 +181,6 @@ fn a_read_goes_to_a_new_leader_at_once() {
     node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
     node.ticks(1);
     assert_eq!(node.take_sent(MessageType::MsgReadIndex)[0].to, 3);
-}
-
-#[test]
-fn a_planned_change_of_the_leader_leaves_no_outcome_unknown() {
-    let mut node = Tester::up_to_date();
-    let write = node.write(10);
-    let transfer = node.request(ClientRequest::TransferLeader(NodeId(3)));
-    node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
-    assert_eq!(node.answer(transfer), Some(Ok(Answer::Leader(NodeId(3)))));
-    let result = Ok(Answer::Applied(7, Reply::Done));
-    node.input(Input::Forwarded { request_id: write, result: result.clone() });
-    assert_eq!(node.answer(write), Some(result));
 }
 
 #[test]
@@ -244,7 +222,7 @@ fn commands_that_wait_together_share_an_append_but_not_their_fate() {
 #[test]
 fn commands_that_fill_several_appends_are_sent_without_waiting_for_answers() {
     let mut node = Tester::leader();
-    node.outputs.clear();
+    node.widen_window();
     node.peers.clear();
     node.together([400, 400, 400, 400, 2_000, 1].map(|kib| command(kib * KIB)));
     assert_eq!(node.take_appends(), [2, 2, 1, 1]);
@@ -282,22 +260,13 @@ fn a_command_waits_for_the_applier_but_not_for_long() {
 }
 
 #[test]
-fn every_command_of_a_group_that_raft_drops_is_refused() {
-    let mut node = Tester::leader();
-    node.peers.clear();
-    node.request(ClientRequest::TransferLeader(NodeId(2)));
-    for request in node.together([command(10), command(10)]) {
-        assert_eq!(node.refusal(request), Some(Code::Unavailable));
-    }
-}
-
-#[test]
 fn only_small_commands_share_a_call_to_the_leader() {
     let mut node = Tester::up_to_date();
     let transfer = ClientRequest::TransferLeader(NodeId(3));
-    let few = [command(10), command(10), transfer, command(10), command(FORWARDED_BYTES_MAX)];
-    node.together(few.into_iter().chain(vec![command(10); FORWARDED_COMMANDS_MAX + 1]));
-    assert_eq!(node.take_calls(), [2, 1, 1, 1, FORWARDED_COMMANDS_MAX, 1]);
+    node.together([command(10), command(10), transfer, command(FORWARDED_BYTES_MAX)]);
+    assert_eq!(node.take_calls(), [1, 2, 1]);
+    node.together(vec![command(10); FORWARDED_COMMANDS_MAX + 1]);
+    assert_eq!(node.take_calls(), [FORWARDED_COMMANDS_MAX, 1]);
 }
 
 #[test]

@@ -1,0 +1,164 @@
+"""Clients that never retry do not notice a rolling restart, or the death of another node."""
+
+import collections
+import contextlib
+import http.client
+import importlib
+import json
+import re
+import sys
+import threading
+import time
+import tomllib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import boto3
+import botocore.config
+import grpc
+import pytest
+from grpc_tools import protoc
+from nodes import COLLECTION, DEADLINE_SECONDS, PORTS, ROOT, S3_PORT, Cluster, Lab, call, wait_for
+
+NAMESPACE, NAME = COLLECTION.split("/")
+RESTARTS = 10
+KILLS = 5
+CLIENTS_PER_INTERFACE = 2
+GENERATING = threading.Lock()
+
+
+def generated_grpc(directory: Path):
+    """The modules that protoc generates for the service Records."""
+    with GENERATING:
+        if "ratoon.v1.records_pb2_grpc" not in sys.modules:
+            files = map(str, (ROOT / "proto/ratoon/v1").glob("*.proto"))
+            flags = [f"-I{ROOT}/proto", f"--python_out={directory}", f"--grpc_python_out={directory}"]
+            assert protoc.main(["protoc", *flags, *files]) == 0
+            # The generated package has the name of ratoon's own.
+            (directory / "ratoon/__init__.py").touch()
+            sys.path.insert(0, str(directory))
+        return [importlib.import_module(f"ratoon.v1.records_{kind}") for kind in ("pb2", "pb2_grpc")]
+
+
+def http_client(cluster: Cluster, host: str) -> Callable[[], None]:
+    connection = http.client.HTTPConnection(host, PORTS["http"], timeout=DEADLINE_SECONDS)
+
+    def send(method: str, path: str) -> None:
+        connection.request(method, path, headers={"Authorization": f"Bearer {cluster.token}"})
+        response = connection.getresponse()
+        body = response.read()
+        assert response.status == 200, body
+
+    def step() -> None:
+        send("POST", f"/v1/increment/{COLLECTION}/http?by=1")
+        send("GET", f"/v1/records/{COLLECTION}/http")
+
+    return step
+
+
+def grpc_client(cluster: Cluster, host: str) -> Callable[[], None]:
+    messages, services = generated_grpc(cluster.lab.directory)
+    profile = tomllib.loads((cluster.directory / "config/profiles/default.toml").read_text())
+    keys = grpc.ssl_channel_credentials(*(profile[name].encode() for name in ("ca_pem", "key_pem", "certificate_pem")))
+    options = [("grpc.ssl_target_name_override", profile["server_name"]), ("grpc.use_local_subchannel_pool", 1)]
+    records = services.RecordsStub(grpc.secure_channel(f"{host}:{PORTS['api']}", keys, options))
+    record = {"collection": {"namespace": NAMESPACE, "name": NAME}, "key": b"grpc"}
+
+    def step() -> None:
+        records.Batch(messages.BatchRequest(writes=[record | {"increment": {"by": 1}}]), timeout=DEADLINE_SECONDS)
+        records.Get(messages.GetRequest(**record), timeout=DEADLINE_SECONDS)
+
+    return step
+
+
+def s3_client(cluster: Cluster, host: str) -> Callable[[], None]:
+    key = dict(re.findall(r"(AWS_\w+)=(\S+)", cluster.ok("client s3-key admin")))
+    config = botocore.config.Config(retries={"total_max_attempts": 1}, read_timeout=DEADLINE_SECONDS)
+    session = boto3.Session(key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
+    s3 = session.client("s3", endpoint_url=f"http://{host}:{S3_PORT}", config=config)
+
+    def step() -> None:
+        # The larger object is stored as a file.
+        for size in (100, 100_000):
+            s3.put_object(Bucket=NAMESPACE, Key=f"{NAME}/s3-{size}", Body=bytes(size))
+            assert len(s3.get_object(Bucket=NAMESPACE, Key=f"{NAME}/s3-{size}")["Body"].read()) == size
+
+    return step
+
+
+CLIENTS = {"http": http_client, "grpc": grpc_client, "s3": s3_client}
+
+
+@contextlib.contextmanager
+def flawless_load(cluster: Cluster, host: str) -> Iterator[None]:
+    """Calls `host` through every interface. No request may fail, and each increment must count once."""
+    done = threading.Event()
+    steps: list[str] = []
+    failures: list[str] = []
+
+    def repeat(interface: str, step: Callable[[], None]) -> None:
+        while not done.wait(0.02):
+            try:
+                step()
+                steps.append(interface)
+            except Exception as error:
+                failures.append(f"{time.strftime('%X')} {interface}: {error!r}")
+
+    clients = [(name, connect(cluster, host)) for name, connect in CLIENTS.items() for _ in range(CLIENTS_PER_INTERFACE)]
+    threads = [threading.Thread(target=repeat, args=client, daemon=True) for client in clients]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        for thread in threads:
+            thread.join()
+
+    counts = collections.Counter(steps)
+    assert not failures and counts.keys() == CLIENTS.keys(), "\n".join(failures)
+    for interface in ("http", "grpc"):
+        assert json.loads(cluster.ok(f"get {COLLECTION} {interface}")) == counts[interface]
+    cluster.lab.measurements.append(f"steps without a failure: {dict(counts)}")
+
+
+def start_haproxy(cluster: Cluster) -> str:
+    """Runs the documented configuration, with the addresses of this cluster. Returns its host."""
+    host = cluster.lab.new_host()
+    text = (ROOT / "docs/deploy/haproxy.cfg").read_text().replace("bind :", f"bind {host}:")
+    for node in cluster.nodes:
+        text = text.replace(f"10.0.0.{node.id}:", f"{node.host}:")
+    ports = {"7402": PORTS["api"], "7403": PORTS["http"], "7404": S3_PORT}
+    config = cluster.directory / "haproxy.cfg"
+    config.write_text(re.sub(r"\b740[234]\b", lambda port: str(ports[port[0]]), text))
+
+    cluster.lab.spawn(["/usr/sbin/haproxy", "-db", "-f", config], cluster.directory / "haproxy.log")
+    wait_for("HAProxy", lambda: call(f"{host}:{PORTS['http']}", "GET /readyz"))
+    return host
+
+
+@pytest.mark.slow
+def test_rolling_restarts_behind_haproxy_fail_no_request(lab):
+    cluster = lab.cluster(3, has_s3=True)
+    with flawless_load(cluster, start_haproxy(cluster)):
+        for restart in range(RESTARTS):
+            # HAProxy needs two checks to use the last node again.
+            time.sleep(5)
+            node = cluster.leader() if restart % 2 else cluster.followers()[0]
+            node.stop()
+            node.start()
+
+
+@pytest.mark.slow
+def test_a_surviving_node_fails_no_request_when_the_leader_is_killed(lab):
+    cluster = lab.cluster(3, has_s3=True)
+    survivor = cluster.nodes[2]
+    cluster.ok(f"node priority {survivor.id} -- -1")
+
+    with flawless_load(cluster, survivor.host):
+        for _ in range(KILLS):
+            leader = wait_for("another node to lead", lambda: (found := cluster.leader()) is not survivor and found)
+            time.sleep(2)
+            leader.kill()
+            cluster.leader()
+            leader.start()
