@@ -2,6 +2,9 @@
 //!
 //! Reads may always be retried, and so may writes in a session, because the cluster deduplicates
 //! them. Other requests are retried only if they were certainly not executed.
+//!
+//! Slow is not down: a write stays at its node for as long as that node reports that it is ready.
+//! The node answers by itself when the cluster makes no progress.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -12,21 +15,20 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use ratoon_api::retry;
 use ratoon_api::types::{Code, Failure, Retry, causes};
+use tokio::time::{sleep, sleep_until, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{ConnectError, Request, Status};
 
 use super::Client;
 use super::endpoints::Choice;
-use super::rpc::{Method, Sending};
+use super::rpc::{self, Method, Sending};
 use super::verifier::OTHER_AUTHORITY;
 use crate::status::{DATA_AGE_HEADER, RENEW_HEADER, failure_in_status};
 
 const CHECK_ENDPOINT: &str = "check that the cluster runs and that the endpoint is right";
 
-/// Backoff after every endpoint has failed once; doubles from then on.
-const BACKOFF_FIRST: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Upper bound on the time before the deadline in which no attempt starts; see
 /// `Times::permit_another`.
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(300);
@@ -166,7 +168,7 @@ pub(super) struct Times {
     repeats_end: Instant,
     /// The deadline of all attempts.
     end: Instant,
-    /// Timeout of one attempt.
+    /// Timeout of one attempt. For a write, it counts from the node's last sign of readiness.
     attempt_max: Duration,
     /// Whether each endpoint gets only one attempt.
     is_one_round: bool,
@@ -187,6 +189,11 @@ impl Times {
 
     pub(super) fn until(end: Instant, attempt_max: Duration) -> Self {
         Times { repeats_end: end, end, attempt_max, is_one_round: false }
+    }
+
+    /// Lets an attempt that is still waiting go on until `end`.
+    pub(super) fn prolonged_to(self, end: Instant) -> Self {
+        Times { end: self.end.max(end), ..self }
     }
 
     pub(super) fn once_at_each_endpoint(self) -> Self {
@@ -322,34 +329,38 @@ impl Client {
             // A large value on a slow connection needs more time, once every endpoint has been too slow.
             let limit =
                 left.min(times.attempt_max.saturating_mul(1 + 3 * (timeouts / endpoints) as u32));
-            let due = Instant::now() + limit;
+            let sent = Instant::now();
+            let end = if kind == Kind::Read { sent + limit } else { times.end };
             let mut request = Request::new(());
-            request.set_timeout(limit);
+            request.set_timeout(end.saturating_duration_since(sent));
             *is_in_doubt = true;
-            let answer = tokio::time::timeout(limit, start(choice.clone(), request));
+            let answer = await_answer(start(choice.clone(), request), &choice, limit, end);
             let answer = match attempts {
                 0 if self.on_wait.is_some() => self.report_silence(&choice, answer).await,
                 _ => answer.await,
             };
             let attempt = match answer {
-                Ok(Ok(response)) => {
+                Some(Ok(response)) => {
+                    if kind != Kind::Read {
+                        self.sessions.note_latency(sent.elapsed());
+                    }
                     *is_in_doubt = may_have_run;
                     self.take_headers(&choice, response.metadata()).await;
                     return Ok(response.into_inner());
                 }
-                Ok(Err(status)) => match classify(kind, &choice, &status) {
+                Some(Err(status)) => match classify(kind, &choice, &status) {
                     refused if refused.failure.code == Code::CertificateOutdated => {
                         Box::pin(self.renew_after(refused, &choice, limit)).await
                     }
                     attempt => attempt,
                 },
-                Err(_) => timed_out(kind, &choice, limit),
+                None => timed_out(kind, &choice, sent.elapsed()),
             };
             if attempt.try_next {
                 self.endpoints.failed(choice.position);
             }
             attempts += 1;
-            if Instant::now() >= due {
+            if sent.elapsed() >= limit && attempt.source != Source::Node {
                 timeouts += 1;
             }
             let earlier_may_have_run = may_have_run;
@@ -366,14 +377,19 @@ impl Client {
                 return Err(Failed { failure, earlier_may_have_run });
             }
             troubles.add(choice.position, attempts, &attempt);
-            let pause = pause(attempts, endpoints);
+            let pause = retry::pause(attempts, endpoints, rand::random());
+            // An overloaded cluster would execute a late attempt after its caller has given up.
+            let needed = match attempt.failure.code {
+                Code::Overloaded if kind != Kind::Read => self.time_for_write(sent.elapsed()),
+                _ => Duration::ZERO,
+            };
             let is_outage = troubles.is_outage(endpoints);
             let is_over = is_outage && began.elapsed() + pause >= self.options.outage_timeout;
-            if !is_over && times.permit_another(began, attempts, endpoints, pause) {
+            if !is_over && times.permit_another(began, attempts, endpoints, pause + needed) {
                 if is_outage || began.elapsed() >= SILENCE_MAX {
                     self.report(&troubles.explain().message);
                 }
-                tokio::time::sleep(pause).await;
+                sleep(pause).await;
                 // On a busy machine, the pause may have taken much longer.
                 if times.permit_another(began, attempts, endpoints, Duration::ZERO) {
                     continue;
@@ -382,6 +398,13 @@ impl Client {
             let failure = final_failure(kind, troubles.explain(), may_have_run);
             return Err(Failed { failure, earlier_may_have_run });
         }
+    }
+
+    /// The time to allow for a write, if the last one has spent `queued` in a node's queue. Half of
+    /// the timeout at most, so that one slow write cannot keep all later ones from being sent.
+    pub(super) fn time_for_write(&self, queued: Duration) -> Duration {
+        let expected = queued.max(self.sessions.latency());
+        (expected + expected / 2).min(self.options.timeout / 2)
     }
 
     /// Renews the certificate that a node has refused, so that the attempt can be retried.
@@ -401,7 +424,7 @@ impl Client {
         let mut answer = std::pin::pin!(answer);
         tokio::select! {
             answer = &mut answer => return answer,
-            () = tokio::time::sleep(SILENCE_MAX) => {}
+            () = sleep(SILENCE_MAX) => {}
         }
         // The node that was called may be healthy, and wait for others.
         self.report(&format!("no result from the cluster yet (asked through {})", choice.address));
@@ -462,15 +485,32 @@ fn may_repeat(kind: Kind, failure: &Failure) -> bool {
     }
 }
 
-/// The backoff before the next attempt: short until every endpoint was tried, then growing. Jitter
-/// prevents many clients from retrying at the same time.
-fn pause(attempts: u32, endpoints: usize) -> Duration {
-    let rounds = attempts as usize / endpoints.max(1);
-    let full = match u32::try_from(rounds).unwrap_or(u32::MAX) {
-        0 => BACKOFF_FIRST / 5,
-        round => BACKOFF_FIRST.saturating_mul(1 << (round - 1).min(10)).min(BACKOFF_MAX),
+/// Waits for the response to an attempt until `end`, but for at most `limit` after the node has last
+/// reported that it is ready.
+async fn await_answer<T>(
+    answer: impl Future<Output = T>,
+    choice: &Choice,
+    limit: Duration,
+    end: Instant,
+) -> Option<T> {
+    let probing = async {
+        let mut due = Instant::now() + limit;
+        while due < end {
+            sleep(limit / 2).await;
+            let probe = timeout_at(due.into(), rpc::is_serving(choice.channel.clone()));
+            if probe.await != Ok(true) {
+                break;
+            }
+            due = Instant::now() + limit;
+        }
+        sleep_until(due.min(end).into()).await;
     };
-    full.mul_f64(rand::random_range(0.5..1.0))
+
+    tokio::select! {
+        biased;
+        answer = answer => Some(answer),
+        () = probing => None,
+    }
 }
 
 fn timed_out(kind: Kind, choice: &Choice, limit: Duration) -> Attempt {
@@ -496,15 +536,16 @@ fn classify(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
     let Some(failure) = failure_in_status(status) else {
         return classify_transport(kind, choice, status);
     };
-    let try_next = matches!(
-        failure.code,
+    let try_next = match failure.code {
+        // Another node would only pass a write to the same leader, perhaps over the slow link.
+        Code::Overloaded => kind == Kind::Read,
         Code::Unavailable
-            | Code::NotReady
-            | Code::NoMajority
-            | Code::ShuttingDown
-            | Code::Overloaded
-            | Code::OutcomeUnknown
-    );
+        | Code::NotReady
+        | Code::NoMajority
+        | Code::ShuttingDown
+        | Code::OutcomeUnknown => true,
+        _ => false,
+    };
     let may_have_run = failure.retry == Retry::Unknown;
     Attempt { failure, may_have_run, try_next, source: Source::Node }
 }
@@ -657,16 +698,5 @@ mod tests {
         let mut later = troubles([&busy, &no_majority]);
         later.add(1, 7, &silent);
         assert_eq!(later.explain().code, Code::NoMajority, "an answer outweighs later silence");
-    }
-
-    #[test]
-    fn pauses_are_short_until_every_endpoint_was_tried_and_then_grow_to_a_bound() {
-        assert!(pause(1, 3) <= BACKOFF_FIRST / 5);
-        assert!(pause(2, 3) <= BACKOFF_FIRST / 5);
-        assert!(pause(3, 3) >= BACKOFF_FIRST / 2);
-        for tried in [50, 1000, u32::MAX] {
-            let pause = pause(tried, 1);
-            assert!(pause <= BACKOFF_MAX && pause >= BACKOFF_MAX / 2, "{tried}: {pause:?}");
-        }
     }
 }

@@ -293,7 +293,7 @@ pub struct ClientOptions {
     pub timeout: Duration,
     /// Time for one attempt at one endpoint, after which the client tries the next. Default: 10 s.
     /// It is shorter if there would not be time for an attempt at every endpoint, and grows once
-    /// all of them have timed out.
+    /// all of them have timed out. A write waits longer while its node reports that it is ready.
     pub attempt_timeout: Duration,
     /// Time after which a call fails if the cluster is down: nothing listens at any endpoint, or a
     /// majority of the voters is unreachable. Default: 30 s.
@@ -315,8 +315,8 @@ pub struct ClientOptions {
 impl Default for ClientOptions {
     fn default() -> Self {
         ClientOptions {
-            timeout: Duration::from_secs(30),
-            attempt_timeout: Duration::from_secs(10),
+            timeout: ratoon_api::retry::TIMEOUT,
+            attempt_timeout: ratoon_api::retry::ATTEMPT_TIMEOUT,
             outage_timeout: Duration::from_secs(30),
             writes_max: 256,
             follows_cluster: true,

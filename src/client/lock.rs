@@ -20,11 +20,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::call::Kind;
 use super::detached::detached;
+use super::endpoints::Choice;
 use super::{Client, rpc};
 
 const RENEWALS_PER_TTL: u32 = 4;
-/// Timeout of a renewal. It is short, because a long call would back off for seconds between its
-/// attempts.
+/// The time in which the attempts of a renewal begin. It is short, because a long call would back off
+/// for seconds between its attempts.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 const RENEWAL_ATTEMPT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -271,7 +272,12 @@ impl Holder {
         match self.form {
             Form::Cluster => {
                 let request = target.name.renew_request(self.fence);
-                target.client.call(Kind::Session, request, rpc::records::renew_lock).await?;
+                // A slow quorum may take longer than the timeout, and still be in time.
+                let expires = std::time::Instant::now() + self.time_left();
+                let times = target.client.usual_times(Kind::Session).prolonged_to(expires);
+                let send =
+                    |choice: Choice, request| rpc::records::renew_lock(choice.channel, request);
+                target.client.call_within(Kind::Session, request, times, send).await?;
             }
             Form::Records => record_lock::renew(target, self.fence).await?,
         }

@@ -26,6 +26,14 @@ pub type Method<Sent, Answer> = fn(Channel, Request<Sent>) -> Sending<'static, A
 
 include!(concat!(env!("OUT_DIR"), "/rpc.rs"));
 
+/// Asks the standard gRPC health service whether the node is ready.
+pub fn is_serving(channel: Channel) -> BoxFuture<'static, bool> {
+    const SERVING: u32 = 1;
+    // The request is empty, and the response has the encoding of a wrapped number.
+    let asking = unary::<u32>(channel, "/grpc.health.v1.Health/Check", Request::new(()));
+    Box::pin(async { asking.await.is_ok_and(|status| *status.get_ref() == SERVING) })
+}
+
 fn unary<Answer: Message + Default>(
     channel: Channel,
     path: &'static str,

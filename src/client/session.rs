@@ -59,6 +59,8 @@ pub(super) struct Sessions {
     /// sends the fence may safely be cancelled, too.
     in_doubt: Mutex<Vec<SessionSequence>>,
     permits: Semaphore,
+    /// How long the last successful attempt of a write has taken.
+    latency: Mutex<Duration>,
 }
 
 /// Exclusive use of a session.
@@ -78,7 +80,20 @@ impl Sessions {
     /// Allows `writes_max` concurrent writes, but at least one.
     pub(super) fn new(writes_max: usize) -> Self {
         let permits = Semaphore::new(writes_max.clamp(1, Semaphore::MAX_PERMITS));
-        Sessions { idle: Mutex::default(), in_doubt: Mutex::default(), permits }
+        Sessions {
+            idle: Mutex::default(),
+            in_doubt: Mutex::default(),
+            permits,
+            latency: Mutex::default(),
+        }
+    }
+
+    pub(super) fn latency(&self) -> Duration {
+        *self.latency.lock()
+    }
+
+    pub(super) fn note_latency(&self, latency: Duration) {
+        *self.latency.lock() = latency;
     }
 
     /// Waits for a permit, then reuses an idle session if there is one.
@@ -229,10 +244,15 @@ impl Client {
         if !in_doubt.is_empty() {
             Box::pin(self.fence_all(in_doubt, deadline)).await.map_err(not_sent)?;
         }
-        let waiting = timeout_at(deadline.into(), self.sessions.lease());
+
+        // Under overload, the oldest waiting write is next. Without this margin, each would be sent
+        // just before its deadline, and none would be acknowledged.
+        let last_start = deadline - self.time_for_write(Duration::ZERO);
+        let waiting = timeout_at(last_start.into(), self.sessions.lease());
         let mut lease = waiting.await.map_err(|_| {
             not_sent(Failure::new(Code::Overloaded, "too many writes of this client are waiting"))
         })?;
+
         loop {
             let sequence = match lease.next() {
                 Some(sequence) => sequence,
@@ -310,9 +330,9 @@ impl Client {
         method: Method<Message, Answer>,
         deadline: Instant,
     ) -> Result<Answer, Failure> {
-        let times = Times::until(deadline, self.attempt_max(Kind::Read));
+        let times = Times::until(deadline, self.attempt_max(Kind::Session));
         let send = |choice: Choice, request| method(choice.channel, request);
-        match self.call_within(Kind::Read, request, times, send).await {
+        match self.call_within(Kind::Session, request, times, send).await {
             Ok(answer) => Ok(answer),
             Err(failure) if failure.code == Code::OutcomeUnknown => {
                 Err(Failure::new(Code::Unavailable, failure.message)

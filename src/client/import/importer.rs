@@ -1,9 +1,9 @@
 //! The calls of one import, from its beginning to its entry in the commit history of the collection.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use ratoon_api::limits::IMPORT_BATCHES_IN_FLIGHT;
 use ratoon_api::proto::{LoadedAction, Run};
@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::comparison::{Target, is_missing};
+use super::pace::Pace;
 use super::removals::{KeyHash, hashes_of};
 use super::{Counts, Mode, Options};
 use crate::{Client, Load};
@@ -31,6 +32,7 @@ pub struct Importer {
     pub sink: Sink,
     /// The keys of the input so far, if this client must find the removals.
     pub named_keys: Option<Mutex<Vec<KeyHash>>>,
+    pace: Mutex<Pace>,
 }
 
 /// Where the differences go.
@@ -84,14 +86,24 @@ impl Importer {
         };
         let target = Target::new(described);
         let named_keys = (finds_removals && !target.is_empty).then(Mutex::default);
-        Ok(Importer { client, collection: collection.clone(), options, target, sink, named_keys })
+        let collection = collection.clone();
+        Ok(Importer {
+            client,
+            collection,
+            options,
+            target,
+            sink,
+            named_keys,
+            pace: Mutex::default(),
+        })
     }
 
     /// Sends all runs of the feed, and returns the total counts when the feed has ended, for
     /// whatever reason.
     pub(super) async fn send_all(&self, runs: mpsc::Receiver<Run>) -> Result<Counts, Failure> {
-        let sending = ReceiverStream::new(runs).map(|run| self.send(run));
-        let mut sent = sending.buffer_unordered(IMPORT_BATCHES_IN_FLIGHT);
+        let parts =
+            ReceiverStream::new(runs).flat_map(|run| stream::iter(self.divide(run))).boxed();
+        let mut sent = parts.map(|run| self.send(run)).buffer_unordered(IMPORT_BATCHES_IN_FLIGHT);
         let mut total = Counts::default();
         while let Some(counts) = sent.try_next().await? {
             total.add(&counts);
@@ -100,16 +112,33 @@ impl Importer {
         Ok(total)
     }
 
+    /// Divides a run into parts, each of the size that suits the cluster when it is taken.
+    fn divide(&self, run: Run) -> impl Iterator<Item = Run> {
+        let mut waiting = vec![run];
+        std::iter::from_fn(move || {
+            let mut part = waiting.pop()?;
+            while part.bytes() > self.pace.lock().run_bytes()
+                && let Some([first, second]) = part.halves()
+            {
+                part = first;
+                waiting.push(second);
+            }
+            Some(part)
+        })
+    }
+
     async fn send(&self, run: Run) -> Result<Counts, Failure> {
         let mut total = Counts::default();
         let mut waiting = vec![run];
         while let Some(input) = waiting.pop() {
+            let began = Instant::now();
             let existing = self.existing(&input).await?;
             let (differences, counts) = self.target.compare(&input, &existing);
             if let Some(named_keys) = &self.named_keys {
                 named_keys.lock().extend(hashes_of(&differences));
             }
             let Err(failure) = self.write(differences).await else {
+                self.pace.lock().note_sent(input.bytes(), began.elapsed());
                 total.add(&counts);
                 continue;
             };

@@ -31,6 +31,7 @@
 mod comparison;
 mod feed;
 mod importer;
+mod pace;
 mod removals;
 mod sorter;
 

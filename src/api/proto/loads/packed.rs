@@ -66,6 +66,10 @@ impl Packer {
         split(&self.data, &self.lengths)
     }
 
+    pub fn bytes(&self) -> usize {
+        self.data.len()
+    }
+
     pub fn finish(self) -> PackedBytes {
         PackedBytes { data: self.data.into(), lengths: self.lengths }
     }

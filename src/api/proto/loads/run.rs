@@ -63,6 +63,11 @@ impl Run {
         self.len() == 0
     }
 
+    /// The size of the keys and values of the puts and deletions.
+    pub fn bytes(&self) -> usize {
+        self.keys.bytes() + self.values.bytes()
+    }
+
     /// The puts and deletions, in the order in which they were added.
     pub fn writes(&self) -> impl Iterator<Item = (&[u8], LoadedAction<'_>)> {
         let actions = self.kinds.iter().zip(self.values.iter()).map(|(kind, value)| match *kind {
