@@ -6,3 +6,4 @@ mod channels;
 mod membership;
 mod multiplexing;
 mod replacement;
+mod slow_quorum;

@@ -64,6 +64,22 @@ fn the_leader_alone_serves_ranges_to_the_node_that_its_majority_needs() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn a_pull_does_not_wait_for_a_view_that_needs_its_own_vote() {
+    let mut cluster = with_absent_node();
+    cluster.node_mut(3).settings.push("bulk.bytes_per_second_max=20000".to_owned());
+    cluster.launch(3);
+    let staged = cluster.node(3).data.join("incoming/ranges");
+    cluster.wait_for("the pull to begin", |_| staged.exists().then_some(()));
+
+    // Node 2 forgets that the entry of the view is committed, and cannot learn it without node 3.
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.start(2);
+    cluster.wait_for("a write", |cluster| cluster.try_ok(&["put", "cold", "later", "1"]));
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn a_join_over_a_slow_link_survives_a_kill_and_the_loss_of_the_leader() {
     let mut cluster = Cluster::of_three(&[]);
     let input = tree::create_random(cluster.directory(), 40 * MIB, "ranges");

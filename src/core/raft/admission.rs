@@ -198,7 +198,7 @@ impl FairQueue {
 mod tests {
     use super::*;
 
-    /// Keeps a path full of commands for a minute. Returns the share of its rate that was used, in
+    /// Keeps a path full of commands for 90 s. Returns the share of its rate that was used, in
     /// percent, and the longest latency, both for the last 30 s.
     fn saturate(bytes_per_ms: u64, round_trip_ms: u64, bytes: u64) -> (u64, u64) {
         let mut window = Window::default();
@@ -211,11 +211,11 @@ mod tests {
         let mut busy_until = 0;
         let mut delivered = 0;
         let mut latency_ms_max = 0;
-        for now_ms in round_trip_ms..60_000 {
+        for now_ms in round_trip_ms..90_000 {
             while let Some((_, slot)) = in_flight.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
                 window.note_delivered(now_ms, &slot);
                 window.release(&slot);
-                if now_ms >= 30_000 {
+                if now_ms >= 60_000 {
                     delivered += bytes;
                     latency_ms_max = latency_ms_max.max(now_ms - slot.taken_ms);
                 }
