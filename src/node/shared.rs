@@ -116,6 +116,18 @@ impl Published {
     }
 }
 
+/// Tells the core that the caller of a request has gone, for example because it has disconnected.
+struct CancelOnDrop<'a> {
+    inbox: &'a Inbox,
+    request_id: RequestId,
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        self.inbox.report(Input::Cancelled { request_id: self.request_id });
+    }
+}
+
 impl Shared {
     pub fn id(&self) -> NodeId {
         self.identity.node()
@@ -133,6 +145,7 @@ impl Shared {
         input: impl FnOnce(RequestId) -> Input,
     ) -> Result<Outcome, Failure> {
         let (request_id, outcome) = self.pending.add(origin);
+        let unless_answered = CancelOnDrop { inbox: &self.inbox, request_id };
         let is_queued = match self.pending.are_several() {
             true => self.inbox.put_with_others(input(request_id)).await,
             false => self.inbox.put(input(request_id)).await,
@@ -140,7 +153,10 @@ impl Shared {
         if !is_queued {
             return Err(shutting_down());
         }
-        outcome.await.map_err(|_| shutting_down())
+
+        let outcome = outcome.await;
+        std::mem::forget(unless_answered);
+        outcome.map_err(|_| shutting_down())
     }
 
     /// Runs a task for the core and reports its result. Blocks.

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::raft::Answer;
+use ratoon_core::raft::{Answer, Input};
 use ratoon_core::retry;
 use ratoon_core::types::{
     Action, Code, Command, Condition, NodeId, Reply, SessionSequence, Write, WriteBatch,
@@ -11,6 +11,7 @@ use ratoon_core::types::{
 use ratoon_history::random::Random;
 use ratoon_history::{Effect, OperationId, Outcome};
 
+use super::calls::Origin;
 use super::clients::{Caller, ClientEvent, Response, collection, propose};
 use super::{Ask, Cluster, Event};
 
@@ -85,6 +86,7 @@ impl Cluster {
                 let Some((node, life)) = writer.waits_for else { return Ok(()) };
                 let probes = writer.probes;
                 if !probes || !self.is_running(node) || self.machine(node).life != life {
+                    self.disconnect(node, number, attempt);
                     return self.writer_answered(number, attempt, Response::Lost);
                 }
                 self.plan_impatience(number, attempt);
@@ -92,6 +94,17 @@ impl Cluster {
             ClientEvent::Next | ClientEvent::Impatient(_) => {}
         }
         Ok(())
+    }
+
+    /// Lets a node notice that a writer has given up an attempt.
+    fn disconnect(&mut self, node: NodeId, number: usize, attempt: u64) {
+        let Some(process) = &self.machine(node).process else { return };
+        let request = process.pending.iter().find(|(_, waiting)| {
+            matches!(waiting.origin, Origin::Caller(Caller::Writer(writer), of) if (writer, of) == (number, attempt))
+        });
+        if let Some((&request_id, _)) = request {
+            self.report(node, Input::Cancelled { request_id });
+        }
     }
 
     fn send_attempt(&mut self, number: usize) {

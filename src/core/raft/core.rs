@@ -198,6 +198,7 @@ impl Core {
             Input::Forwarded { attempt, result } => {
                 self.proposals.note_forwarded(cx, attempt, result)
             }
+            Input::Cancelled { request_id } => self.proposals.note_cancelled(request_id),
             Input::Read { request_id } => self.take_read(request_id),
             Input::Health { condition, is_doubted } => self.take_health(condition, is_doubted),
             Input::Persisted { number, log_bytes } => {

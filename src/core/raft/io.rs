@@ -69,6 +69,10 @@ pub enum Input {
         request: ClientRequest,
         route: Route,
     },
+    /// Nobody waits for this request any more. It is still answered, and may still be executed.
+    Cancelled {
+        request_id: RequestId,
+    },
     /// The outcome of `Output::Forward`: the leader's response, or why there is none.
     Forwarded {
         attempt: AttemptId,

@@ -19,7 +19,7 @@
 //! **Slow is not down.** A request times out only when the log makes no progress. Under overload, it
 //! is refused before it is sent; see `admission.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
@@ -59,6 +59,8 @@ pub(super) struct Proposals {
     /// The requests that have a session.
     retryable: BTreeMap<Fingerprint, Key>,
     recent_results: VecDeque<(Fingerprint, Answer)>,
+    /// The callers that have given up since the last tick.
+    cancelled: BTreeSet<RequestId>,
 
     commands: FairQueue,
     /// Changes of the membership or of the leader. They may be the cure for a full window.
@@ -107,6 +109,7 @@ struct Pending {
 struct Caller {
     request_id: RequestId,
     route: Route,
+    has_left: bool,
 }
 
 struct Attempt {
@@ -228,7 +231,7 @@ impl Proposals {
         if pending.callers.is_empty() {
             pending.since_ms = cx.now.monotonic_ms;
         }
-        pending.callers.push(Caller { request_id, route });
+        pending.callers.push(Caller { request_id, route, has_left: false });
         self.callers += 1;
     }
 
@@ -340,7 +343,7 @@ impl Proposals {
         let has_callers = !callers.is_empty();
 
         self.callers -= misrouted.len();
-        for Caller { request_id, route } in misrouted {
+        for Caller { request_id, route, .. } in misrouted {
             route.decline(cx, request_id, not_leader());
         }
         if !has_callers {
@@ -570,6 +573,7 @@ impl Proposals {
     pub fn tick(&mut self, cx: &mut Context, progress: Progress, lost_majority: Option<&Failure>) {
         let now_ms = cx.now.monotonic_ms;
         self.is_paused = false;
+        self.drop_cancelled(cx);
         if std::mem::replace(&mut self.position, progress.position) != progress.position {
             self.progress_ms = now_ms;
         }
@@ -608,6 +612,25 @@ impl Proposals {
             self.refuse(cx, stalled, &lost_majority.cloned().unwrap_or_else(late));
         }
         self.shed_load(cx);
+    }
+
+    pub fn note_cancelled(&mut self, request_id: RequestId) {
+        self.cancelled.insert(request_id);
+    }
+
+    /// Forgets the unsent requests that nobody waits for, so that they do not prolong an overload.
+    fn drop_cancelled(&mut self, cx: &mut Context) {
+        let cancelled = std::mem::take(&mut self.cancelled);
+        if cancelled.is_empty() {
+            return;
+        }
+        let callers = self.requests.values_mut().flat_map(|pending| &mut pending.callers);
+        for caller in callers {
+            caller.has_left |= cancelled.contains(&caller.request_id);
+        }
+
+        let unwanted = self.unsent_where(|pending| pending.callers.iter().all(|it| it.has_left));
+        self.refuse(cx, unwanted, &unavailable("the request was cancelled"));
     }
 
     fn time_out(&mut self, cx: &mut Context, id: AttemptId) {

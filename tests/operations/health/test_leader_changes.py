@@ -2,23 +2,24 @@
 
 import collections
 import contextlib
+import functools
 import http.client
 import importlib
 import json
 import re
-import sys
+import tempfile
 import threading
 import time
 import tomllib
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import boto3
 import botocore.config
 import grpc
 import pytest
+import ratoon
 from grpc_tools import protoc
-from nodes import COLLECTION, DEADLINE_SECONDS, PORTS, ROOT, S3_PORT, Cluster, Lab, call, wait_for
+from nodes import COLLECTION, DEADLINE_SECONDS, PORTS, ROOT, S3_PORT, Cluster, call, wait_for
 
 NAMESPACE, NAME = COLLECTION.split("/")
 RESTARTS = 10
@@ -27,16 +28,16 @@ CLIENTS_PER_INTERFACE = 2
 GENERATING = threading.Lock()
 
 
-def generated_grpc(directory: Path):
+@functools.cache
+def generated_grpc() -> list:
     """The modules that protoc generates for the service Records."""
-    with GENERATING:
-        if "ratoon.v1.records_pb2_grpc" not in sys.modules:
-            files = map(str, (ROOT / "proto/ratoon/v1").glob("*.proto"))
-            flags = [f"-I{ROOT}/proto", f"--python_out={directory}", f"--grpc_python_out={directory}"]
-            assert protoc.main(["protoc", *flags, *files]) == 0
-            # The generated package has the name of ratoon's own.
-            (directory / "ratoon/__init__.py").touch()
-            sys.path.insert(0, str(directory))
+    with tempfile.TemporaryDirectory() as directory:
+        files = map(str, (ROOT / "proto/ratoon/v1").glob("*.proto"))
+        flags = [f"-I{ROOT}/proto", f"--python_out={directory}", f"--grpc_python_out={directory}"]
+        assert protoc.main(["protoc", *flags, *files]) == 0
+
+        # The generated package has the name of ratoon's own.
+        ratoon.__path__.append(f"{directory}/ratoon")
         return [importlib.import_module(f"ratoon.v1.records_{kind}") for kind in ("pb2", "pb2_grpc")]
 
 
@@ -57,7 +58,8 @@ def http_client(cluster: Cluster, host: str) -> Callable[[], None]:
 
 
 def grpc_client(cluster: Cluster, host: str) -> Callable[[], None]:
-    messages, services = generated_grpc(cluster.lab.directory)
+    with GENERATING:
+        messages, services = generated_grpc()
     profile = tomllib.loads((cluster.directory / "config/profiles/default.toml").read_text())
     keys = grpc.ssl_channel_credentials(*(profile[name].encode() for name in ("ca_pem", "key_pem", "certificate_pem")))
     options = [("grpc.ssl_target_name_override", profile["server_name"]), ("grpc.use_local_subchannel_pool", 1)]
@@ -71,8 +73,14 @@ def grpc_client(cluster: Cluster, host: str) -> Callable[[], None]:
     return step
 
 
+@functools.cache
+def s3_key(cluster: Cluster) -> dict[str, str]:
+    """A second key would replace the first."""
+    return dict(re.findall(r"(AWS_\w+)=(\S+)", cluster.ok("client s3-key admin")))
+
+
 def s3_client(cluster: Cluster, host: str) -> Callable[[], None]:
-    key = dict(re.findall(r"(AWS_\w+)=(\S+)", cluster.ok("client s3-key admin")))
+    key = s3_key(cluster)
     config = botocore.config.Config(retries={"total_max_attempts": 1}, read_timeout=DEADLINE_SECONDS)
     session = boto3.Session(key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
     s3 = session.client("s3", endpoint_url=f"http://{host}:{S3_PORT}", config=config)

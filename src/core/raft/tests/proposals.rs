@@ -150,6 +150,22 @@ fn under_overload_a_client_is_refused_before_its_commands_are_sent_and_others_ov
 }
 
 #[test]
+fn a_queued_command_is_dropped_once_all_its_callers_have_left() {
+    let mut leader = Tester { peers: Vec::new(), ..Tester::leader() };
+    let [sent, first, retry] = [1, 2, 2].map(|number| leader.request(put("a", number, 400 * KIB)));
+    let index = leader.last_index();
+    for request_id in [sent, first, retry] {
+        assert_eq!(leader.answer(retry), None);
+        leader.input(Input::Cancelled { request_id });
+        leader.congest(TICK_MS);
+    }
+    assert_eq!(leader.refusal(retry), Some(Code::Unavailable));
+
+    leader.acknowledge_up_to(index);
+    assert_eq!((leader.answer(sent), leader.last_index()), (applied(index), index));
+}
+
+#[test]
 fn a_command_that_the_old_leader_has_appended_is_answered_from_the_log() {
     let (mut node, write, attempt) = Tester::with_broken_call();
     node.commit_by_new_leader(vec![entry_of(attempt, 7, 2), entry(8, 3, Vec::new())]);
