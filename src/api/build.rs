@@ -52,6 +52,7 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
             ("pins", "skip"),
             ("conditions", "skip"),
             ("events", "skip"),
+            ("unconfirmed_addresses", "skip"),
             ("pack_bytes", "skip"),
         ],
     ),

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::context::Context;
 use super::failure::CliError;
 use super::node_commands::{NodeCommand, ReplaceArguments};
+use super::status::best_informed;
 use super::{parse, text};
 use ratoon_api::types::{Name, NodeId};
 use ratoon_api::v1;
@@ -69,7 +70,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let client = context.default_client()?;
     match verb {
         Verb::List => {
-            let nodes = client.list_nodes().await?;
+            let nodes = best_informed(&client).await?.list_nodes().await?;
             output.result(json!({"nodes": nodes}), &nodes_text(&nodes))
         }
         Verb::Promote(Target { node }) => {

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use serde_json::json;
 
 use super::context::Context;
@@ -11,8 +13,9 @@ use super::node::role_text;
 use super::transfer::progress_line;
 use super::{channels, health, jobs, parse, text};
 use ratoon_api::documents::{health_summary, pins_of, status_document, transfers_of};
-use ratoon_api::types::ConditionCode;
+use ratoon_api::types::{Code, ConditionCode, Failure};
 use ratoon_api::v1;
+use ratoon_client::Client;
 
 const EXAMPLES: &str = "\
 docs/reference/conditions.md lists the health conditions, and status.md the fields of --json.
@@ -30,6 +33,9 @@ Examples:
 
 /// A client is listed if it has had this many requests in flight on average.
 const BUSY_REQUESTS_MIN: f64 = 0.5;
+
+/// How long `best_informed` waits for each of the other nodes.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Escape codes that clear a terminal and move the cursor to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -63,8 +69,10 @@ pub struct Arguments {
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let client = context.default_client()?;
+    let witness =
+        async || if arguments.local { Ok(client.clone()) } else { best_informed(&client).await };
     if arguments.events {
-        let events = client.events(arguments.local).await?;
+        let events = witness().await?.events(arguments.local).await?;
         return context.output.result(json!({"events": events}), &events_table(&events));
     }
     let shown = |status: &v1::StatusResponse| match arguments.jobs {
@@ -72,7 +80,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         false => status_text(status, arguments.channels),
     };
     let Some(every) = arguments.watch else {
-        let status = client.status(arguments.local).await?;
+        let status = witness().await?.status(arguments.local).await?;
         let mut report = shown(&status);
         let has_corruption = status.files.as_ref().is_some_and(|files| files.damaged_packs > 0);
         if has_corruption && status.leader != 0 && !arguments.jobs {
@@ -86,7 +94,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         };
     };
     loop {
-        match client.status(arguments.local).await {
+        match async { witness().await?.status(arguments.local).await }.await {
             Ok(status) => {
                 if context.output.is_terminal() {
                     context.output.bytes(CLEAR.as_bytes())?;
@@ -101,6 +109,30 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         }
         tokio::time::sleep(every).await;
     }
+}
+
+/// A client for questions about the whole cluster. A node that is cut off sees all others as dead,
+/// so this prefers an endpoint that knows a leader.
+pub async fn best_informed(client: &Client) -> Result<Client, Failure> {
+    let endpoints = client.endpoints();
+    match client.status(true).await {
+        Ok(status) if status.leader == 0 && endpoints.len() > 1 => {}
+        // The caller's own question may need a lesser grant.
+        Err(failure) if failure.code != Code::PermissionDenied => return Err(failure),
+        _ => return Ok(client.clone()),
+    }
+
+    let mut asked = FuturesUnordered::from_iter(endpoints.iter().map(async |endpoint| {
+        let pinned = client.pinned(endpoint).ok()?;
+        let status = pinned.with_timeout(PROBE_TIMEOUT).status(true).await.ok()?;
+        (status.leader != 0).then_some(pinned)
+    }));
+    while let Some(answer) = asked.next().await {
+        if let Some(pinned) = answer {
+            return Ok(pinned);
+        }
+    }
+    Ok(client.clone())
 }
 
 /// The whole status as text: the cluster, its nodes, transfers in progress, and pins.

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::context::{Context, unreachable_nodes};
 use super::failure::CliError;
+use super::status::best_informed;
 use super::{parse, text};
 use ratoon_api::types::{NodeId, Retry};
 use ratoon_api::v1;
@@ -51,7 +52,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let output = context.output;
     match verb {
         Verb::List { details } => {
-            let transfers = context.default_client()?.list_transfers().await?;
+            let client = best_informed(&context.default_client()?).await?;
+            let transfers = client.list_transfers().await?;
             let shown = if details { details_text } else { progress_line };
             let lines: Vec<_> = transfers.iter().map(shown).collect();
             let text = if lines.is_empty() { "no transfers".to_owned() } else { lines.join("\n") };

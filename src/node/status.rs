@@ -50,6 +50,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
     v1::NodeStatus {
         id: shared.id().0,
         addresses: Some(shared.addresses.published()),
+        unconfirmed_addresses: shared.addresses.candidate(),
         reachable: true,
         role: role_to_proto(published.raft_status.role).into(),
         term: published.raft_status.term,

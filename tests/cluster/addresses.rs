@@ -107,6 +107,9 @@ fn an_advertised_address_that_leads_elsewhere_does_not_replace_a_working_one() {
         cluster.node_mut(second).addresses = wrong;
         cluster.start(second);
         cluster.wait_for("a failed probe", |cluster| (refusals(cluster) > before).then_some(()));
+        cluster.wait_for("a warning", |cluster| {
+            cluster.status()?["conditions"].to_string().contains("at its new address").then_some(())
+        });
 
         cluster.wait_until_equal();
         let listed = &cluster.ok(&["node", "list"])["nodes"][1]["addresses"];

@@ -16,6 +16,7 @@ pub(super) const OTHERS_HAVE_LEADER: &str =
     "the cluster has a leader; repair the network between it and this node";
 pub(super) const NEVER_CONNECTED: &str =
     "start it, or repair its network; if it is no longer wanted: `ratoon node remove`";
+pub(super) const UNCONFIRMED_ADDRESS: &str = "check its `advertise.*` settings, and the network to that address; the old address stays in use";
 
 /// For a channel that does not work. `None` if the peer may simply be down.
 pub(super) fn channel(channel: &PeerChannel) -> Option<&'static str> {

@@ -4,7 +4,7 @@
 use super::{DATA_AGE_MS_MAX, Finding, Observation, advice, is_current, node_name, seconds};
 use crate::limits::SLOW_SYNC_MS;
 use crate::proto::v1::peer_channel::{Kind, State};
-use crate::proto::v1::{self, NodeRole, NodeStatus, PeerChannel};
+use crate::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
 use crate::types::{ConditionCode as Code, Now, PUSHED_MIRRORS, ShownSize, ShownTime};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -22,6 +22,7 @@ const JOBS_WITH_CONDITIONS: [&str; 3] = ["link", "backup", "repair"];
 pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     let mut node = Node { status, name: node_name(status.id), found: Vec::new() };
     node.voters();
+    node.addresses();
     node.channels();
     node.disk_and_memory();
     node.requests();
@@ -153,11 +154,22 @@ impl Node<'_> {
                 format!("the cluster has only {voters}, and would not survive the loss of one");
             self.found.push(Finding::new(Code::TooFewVoters, "", message));
         } else if is_at_risk(heard, all) {
-            let message = format!(
-                "only {heard} of {all} voters are reachable: one more loss stops the cluster"
-            );
+            let consequence = if 2 * heard > all {
+                "one more loss stops the cluster"
+            } else {
+                "that is no quorum"
+            };
+            let message = format!("only {heard} of {all} voters are reachable: {consequence}");
             self.found.push(Finding::new(Code::MajorityAtRisk, "", message));
         }
+    }
+
+    fn addresses(&mut self) {
+        let Some(Addresses { raft, bulk, .. }) = &self.status.unconfirmed_addresses else { return };
+        let subject = format!("{} at its new address", self.name);
+        let message = format!("no node has reached {subject}, UDP {raft} and {bulk}");
+        let finding = Finding::new(Code::NodeUnreachable, subject, message);
+        self.found.push(finding.advising(advice::UNCONFIRMED_ADDRESS));
     }
 
     fn upgrade(&mut self) {

@@ -190,7 +190,7 @@ impl RangePull {
             }
         };
         let TransferStatus { started_unix_ms, received_bytes, .. } = files;
-        let reason = "a single source was too slow, so all members share the work";
+        let reason = "the files arrived slowly, so all members share the work";
         let transfer = Transfer {
             started_unix_ms,
             received_bytes,

@@ -67,6 +67,18 @@ def test_a_new_node_that_is_cut_off_is_not_told_to_recover_or_to_remove_a_node(l
     assert not re.search("ratoon (recover|node remove)", new.log.read_text())
 
 
+def test_the_lists_come_from_a_node_that_is_not_cut_off(lab):
+    cluster = lab.cluster(3, relayed=True)
+    first = cluster.nodes[0]
+    cluster.ok("node list")
+    first.raft_link.is_cut = True
+    wait_for("it to lose its leader", lambda: is_open_in_log(first, "no_leader"))
+    cluster.leader()
+
+    assert cluster.json("status")["leader"] in (2, 3)
+    assert [node["reachable"] for node in cluster.json("node list")["nodes"]] == [False, True, True]
+
+
 def test_a_node_ends_although_nobody_reads_its_log(lab):
     node = lab.cluster().nodes[0]
     node.stop()
