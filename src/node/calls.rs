@@ -115,7 +115,7 @@ pub(super) async fn ask_core(
     let began = Instant::now();
     let is_write = matches!(request, ClientRequest::Propose(_) | ClientRequest::ProposeData(_));
     let origin = if route == Route::AnyLeader { Origin::Client } else { Origin::Node };
-    let _committing = trace::note_committing();
+    let _waiting = trace::note_waiting_for_raft();
     match shared.submit(origin, |request_id| Input::Client { request_id, request, route }).await? {
         Outcome::Answer(result) => {
             if is_write {

@@ -11,7 +11,7 @@ use super::pending::{Origin, Outcome};
 use super::shared::{Shared, not_ready};
 use super::{metrics, status};
 use crate::meters::Requests;
-use crate::meters::trace::Stage;
+use crate::meters::trace::{self, Stage};
 use ratoon_core::admin;
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
@@ -124,6 +124,7 @@ impl Handle {
 
     async fn await_read_index(&self) -> Result<(), Failure> {
         let began = Instant::now();
+        let _waiting = trace::note_waiting_for_raft();
         let outcome =
             self.shared.submit(Origin::Client, |request_id| Input::Read { request_id }).await?;
         self.shared.timeline.note_wait(Stage::ReadIndex, began);

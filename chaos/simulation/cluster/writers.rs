@@ -86,7 +86,7 @@ impl Cluster {
                 let Some((node, life)) = writer.waits_for else { return Ok(()) };
                 let probes = writer.probes;
                 if !probes || !self.is_running(node) || self.machine(node).life != life {
-                    self.disconnect(node, number, attempt);
+                    self.cancel_attempt(node, number, attempt);
                     return self.writer_answered(number, attempt, Response::Lost);
                 }
                 self.plan_impatience(number, attempt);
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// Lets a node notice that a writer has given up an attempt.
-    fn disconnect(&mut self, node: NodeId, number: usize, attempt: u64) {
+    fn cancel_attempt(&mut self, node: NodeId, number: usize, attempt: u64) {
         let Some(process) = &self.machine(node).process else { return };
         let request = process.pending.iter().find(|(_, waiting)| {
             matches!(waiting.origin, Origin::Caller(Caller::Writer(writer), of) if (writer, of) == (number, attempt))

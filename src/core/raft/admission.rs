@@ -12,8 +12,10 @@ use crate::limits::{KIB, UNCOMMITTED_BYTES_MAX};
 const QUEUEING_MS: u64 = 1_000;
 /// An idle path with a longer latency is treated as if it had this one.
 const IDLE_LATENCY_MS_MAX: u64 = 4_000;
-/// The window of a path whose rate is unknown: two seconds of 256 kbit/s.
-const WINDOW_BYTES_MIN: u64 = 64 * KIB as u64;
+/// The window of a path whose rate is unknown: one second of 256 kbit/s.
+const WINDOW_BYTES_MIN: u64 = 32 * KIB as u64;
+/// A path with at most this much in flight counts as idle.
+const IDLE_BYTES_MAX: u64 = 4 * KIB as u64;
 const WINDOW_BYTES_MAX: u64 = UNCOMMITTED_BYTES_MAX / 2;
 /// The factor by which the window grows in one round trip at most. A short burst says little about
 /// the rate, because rate limiters let it pass.
@@ -80,10 +82,9 @@ impl Window {
         let delivered = self.delivered_bytes - slot.delivered_before;
         let latency_ms = (now_ms - slot.taken_ms).max(1);
 
-        // A latency that even the smallest window has is not caused by the window. Without this
-        // allowance, a fast path with a long latency would never be filled.
+        // Without an allowance for this latency, a fast but long path would never be filled.
         let concurrent_bytes = delivered + self.bytes + self.oversized_bytes.unwrap_or(0);
-        if self.limit(now_ms) == WINDOW_BYTES_MIN && concurrent_bytes <= 3 * WINDOW_BYTES_MIN {
+        if concurrent_bytes <= IDLE_BYTES_MAX {
             self.idle_latency_ms = latency_ms.min(IDLE_LATENCY_MS_MAX);
         }
 
@@ -236,7 +237,7 @@ mod tests {
                 let (percent, latency_ms) = saturate(bytes_per_ms, round_trip_ms, 2_000);
                 let case = format!("{bytes_per_ms} kB/s, {round_trip_ms} ms");
                 assert!(percent >= 95, "{case}: {percent}%");
-                assert!(latency_ms <= round_trip_ms + 3_500, "{case}: {latency_ms} ms");
+                assert!(latency_ms <= round_trip_ms + 1_300, "{case}: {latency_ms} ms");
             }
         }
     }
@@ -245,6 +246,8 @@ mod tests {
     fn commands_that_take_longer_than_the_horizon_go_one_at_a_time() {
         let (percent, latency_ms) = saturate(250, 50, 400_000);
         assert!(percent >= 90 && latency_ms <= 1_700, "{percent}%, {latency_ms} ms");
+        let (percent, latency_ms) = saturate(32, 50, 100_000);
+        assert!(percent >= 90 && latency_ms <= 3_200, "{percent}%, {latency_ms} ms");
     }
 
     #[test]

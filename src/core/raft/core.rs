@@ -28,6 +28,7 @@ use super::membership::Membership;
 use super::message_validation::{LocalState, validate};
 use super::pacing::Pacing;
 use super::priority::PreferredLeader;
+use super::progress::Progress;
 use super::proposals::Proposals;
 use super::reads::Reads;
 use super::refill::Refill;
@@ -61,6 +62,7 @@ pub struct Core {
     pub(super) repaired: Repaired,
     install: Install,
     pub(super) notice: CommitNotice,
+    pub(super) log_progress: Progress,
     pub(super) status: RaftStatus,
 }
 
@@ -115,6 +117,7 @@ impl Core {
             repaired: Repaired::default(),
             install: Install::default(),
             catch_up,
+            log_progress: Progress::default(),
             notice: CommitNotice::default(),
             status: RaftStatus {
                 role: Role::Enrolled,
@@ -284,7 +287,7 @@ impl Core {
         self.build.note_doubt(cx, is_doubted);
         if let Err(failure) = condition.admit_client() {
             self.proposals.lose_track(cx, "the state of this node is corrupt");
-            self.reads.expire(cx, Some(&failure));
+            self.reads.expire(cx, &self.log_progress, Some(&failure));
             self.membership.continue_transfer(cx);
         }
     }
@@ -368,12 +371,12 @@ impl Core {
     }
 
     fn tick(&mut self) {
-        let progress = self.log_progress();
+        self.watch_progress();
         let cx = &mut self.cx;
         self.membership.count_tick(cx);
         let lost_majority = self.membership.lost_majority(cx);
-        self.proposals.tick(cx, progress, lost_majority.as_ref());
-        self.reads.expire(cx, lost_majority.as_ref());
+        self.proposals.tick(cx, &self.log_progress, lost_majority.as_ref());
+        self.reads.expire(cx, &self.log_progress, lost_majority.as_ref());
         self.membership.expire(cx);
         if !self.is_raft_running() {
             return;

@@ -29,6 +29,7 @@ mod membership;
 mod message_validation;
 mod pacing;
 mod priority;
+mod progress;
 mod proposals;
 mod reads;
 mod ready;

@@ -28,6 +28,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 use super::admission::{FairQueue, Queued, Slot, Window};
 use super::context::{Context, outcome_unknown, unavailable};
 use super::pacing::UnderWay;
+use super::progress::Progress;
 use super::{Answer, AppliedReply, AttemptId, ClientRequest, Condition, Output, RequestId, Route};
 use crate::codec;
 use crate::limits::{
@@ -38,9 +39,6 @@ use crate::types::{Code, Failure, Index, NodeId, Term};
 
 /// What an entry adds to its command in an append: index, term, time, id and framing.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
-/// The core cannot see a part of an append arrive, so it waits as long as the append would take at
-/// this rate: 64 kbit/s.
-const BYTES_PER_MS_MIN: u64 = 8;
 /// A node remembers the results of this many commands of at least this size, because a retry may
 /// arrive just after its command was applied. A smaller retry costs little.
 const RESULTS_KEPT: usize = 256;
@@ -76,9 +74,6 @@ pub(super) struct Proposals {
     /// The term of the last committed entry that was inspected.
     committed_term: Term,
 
-    /// The last `Progress::position`, and when it was reached.
-    position: u64,
-    progress_ms: u64,
     /// When commands were last appended.
     appended_ms: u64,
     /// While `pace` holds commands back: when it releases them at the latest.
@@ -136,14 +131,6 @@ pub(super) struct Admitted {
     pub request: ClientRequest,
     pub attempt: AttemptId,
     pub is_forwarded: bool,
-}
-
-/// What shows whether the log is moving.
-pub(super) struct Progress {
-    /// A number that changes when this node applies entries, or a voter that lags receives some.
-    pub position: u64,
-    /// The size of the largest append that a voter is receiving.
-    pub append_bytes: u64,
 }
 
 impl Route {
@@ -570,19 +557,15 @@ impl Proposals {
 // Timeouts.
 impl Proposals {
     /// Fails the requests that wait in vain; all requests if there can be no leader.
-    pub fn tick(&mut self, cx: &mut Context, progress: Progress, lost_majority: Option<&Failure>) {
+    pub fn tick(&mut self, cx: &mut Context, progress: &Progress, lost_majority: Option<&Failure>) {
         let now_ms = cx.now.monotonic_ms;
         self.is_paused = false;
         self.drop_cancelled(cx);
-        if std::mem::replace(&mut self.position, progress.position) != progress.position {
-            self.progress_ms = now_ms;
-        }
 
-        let progress_ms = self.progress_ms;
         let timeout_ms = cx.config.request_timeout_ms;
         let is_stalled = |pending: &Pending, bytes: u64| {
-            let patience_ms = timeout_ms + bytes.max(progress.append_bytes) / BYTES_PER_MS_MIN;
-            lost_majority.is_some() || now_ms >= pending.since_ms.max(progress_ms) + patience_ms
+            lost_majority.is_some()
+                || now_ms >= progress.expected_ms(pending.since_ms, bytes) + timeout_ms
         };
 
         // While the leader has a call, it watches the progress, and answers if there is none.

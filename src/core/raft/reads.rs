@@ -7,6 +7,7 @@ use raft::ReadState;
 
 use super::context::{Context, unavailable};
 use super::pacing::UnderWay;
+use super::progress::Progress;
 use super::{Output, RequestId};
 use crate::limits::READS_WAITING_MAX;
 use crate::types::{Code, Failure, Index};
@@ -39,7 +40,7 @@ pub(super) struct Reads {
 
 struct Read {
     request_id: RequestId,
-    deadline_ms: u64,
+    since_ms: u64,
 }
 
 /// Reads issued to raft-rs together; none if the node only asks whether its state is up to date.
@@ -62,7 +63,7 @@ impl Reads {
             return cx.answer(request_id, Err(failure));
         }
         self.count += 1;
-        self.queued.push(Read { request_id, deadline_ms: cx.refusal_deadline_ms() });
+        self.queued.push(Read { request_id, since_ms: cx.now.monotonic_ms });
     }
 
     /// Issues all queued reads to raft-rs as one batch, and retries batches that raft-rs seems to
@@ -152,12 +153,21 @@ impl Reads {
         self.queued.extend(lost.into_iter().flat_map(|batch| batch.reads));
     }
 
-    /// Fails reads that have timed out; all reads if there can be no leader.
-    pub fn expire(&mut self, cx: &mut Context, lost_majority: Option<&Failure>) {
+    /// Fails reads that wait in vain; all reads if there can be no leader.
+    pub fn expire(
+        &mut self,
+        cx: &mut Context,
+        progress: &Progress,
+        lost_majority: Option<&Failure>,
+    ) {
         let now_ms = if lost_majority.is_some() { u64::MAX } else { cx.now.monotonic_ms };
+        let timeout_ms = cx.refusal_ms();
+        let is_late =
+            |read: &mut Read| now_ms >= progress.expected_ms(read.since_ms, 0) + timeout_ms;
+
         let issued = self.issued.iter_mut().map(|batch| &mut batch.reads);
         for reads in self.confirmed.values_mut().chain([&mut self.queued]).chain(issued) {
-            for read in reads.extract_if(.., |read| read.deadline_ms <= now_ms) {
+            for read in reads.extract_if(.., is_late) {
                 self.count -= 1;
                 let late = || unavailable("this node could not serve the read in time");
                 cx.answer(read.request_id, Err(lost_majority.cloned().unwrap_or_else(late)));

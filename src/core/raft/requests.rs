@@ -5,10 +5,10 @@ use bytes::Bytes;
 
 use super::context::check_size;
 use super::core::Core;
-use super::proposals::{Admitted, Progress, Proposals};
+use super::proposals::{Admitted, Proposals};
 use super::{Answer, AttemptId, ClientRequest, RequestId, Route};
 use crate::codec::decode_request;
-use crate::types::{Code, Command, Failure, NodeId, Reply};
+use crate::types::{Code, Command, Failure, Reply};
 
 impl Core {
     pub(super) fn take_read(&mut self, request_id: RequestId) {
@@ -121,25 +121,6 @@ impl Core {
         };
         self.proposals.finish(cx, attempt, result);
         None
-    }
-
-    pub(super) fn log_progress(&self) -> Progress {
-        let applied = self.cx.applied();
-        let mut progress = Progress { position: applied, append_bytes: 0 };
-        if !self.cx.leads() {
-            return progress;
-        }
-
-        for voter in self.membership.conf_state.voters.iter().map(|voter| NodeId(*voter)) {
-            // What a voter gets beyond the applied index proves nothing: the others may be stuck.
-            let matched = self.cx.progress(voter).map_or(0, |peer| peer.matched.min(applied));
-            progress.position = progress.position.wrapping_add(matched);
-            if self.membership.is_reachable(&self.cx, voter) {
-                let bytes = self.flow.oldest_append_bytes(voter);
-                progress.append_bytes = progress.append_bytes.max(bytes);
-            }
-        }
-        progress
     }
 }
 

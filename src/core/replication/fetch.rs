@@ -272,7 +272,8 @@ impl Fetch {
         let wire_bytes = arrived.wire_bytes;
         // An answer that was sent ahead has waited in buffers, so its transfer time says nothing
         // about the connection.
-        let transfer_ms = arrived.transfer_ms.min(self.host.elapsed_ms() - began_ms);
+        let arrived_ms = self.host.elapsed_ms();
+        let transfer_ms = arrived.transfer_ms.min(arrived_ms - began_ms);
         if let Err(failure) =
             apply_pages(&self.host, None, &self.scope, &mut replication_index, arrived).await
         {
@@ -282,6 +283,7 @@ impl Fetch {
         self.note_own_entry(replication_index);
         let round_ms = self.host.elapsed_ms() - began_ms;
         let pause_ms = self.pacer.answered(wire_bytes, transfer_ms, round_ms, replication.rate);
+        self.pacer.committed(wire_bytes, self.host.elapsed_ms() - arrived_ms);
         Ok(JobStep::Worked { pause_ms })
     }
 

@@ -149,8 +149,8 @@ impl Exchange {
     }
 
     /// Runs work under the request's deadline. A request gets its method's timeout only once it
-    /// counts against a client. That timeout restarts after each wait for a command, which the Raft
-    /// core limits itself, by the progress of the log.
+    /// counts against a client. That timeout restarts after each wait for a result that the Raft
+    /// core times out itself, by the progress of the log.
     async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -165,7 +165,7 @@ impl Exchange {
             }
             if self.budget().is_some() {
                 limit_ms = limit_ms.max(self.method().limit_ms);
-                let since = trace::last_committing().map_or(began, Instant::from_std);
+                let since = trace::last_wait_for_raft().map_or(began, Instant::from_std);
                 deadline = since + Duration::from_millis(limit_ms);
             }
             if deadline <= Instant::now() {

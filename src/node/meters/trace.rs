@@ -68,9 +68,9 @@ pub(super) struct Trace {
     pub failure: Option<Code>,
     /// The time spent in each stage, in the order of `Stage::ALL`.
     pub waited: [Duration; Stage::ALL.len()],
-    /// The number of its commands that wait for the Raft core, and when the last one was answered.
-    pub committing: usize,
-    pub committed_at: Option<Instant>,
+    /// The number of its commands and reads that wait for the Raft core, and when the last one was answered.
+    pub raft_waits: usize,
+    pub raft_answered_at: Option<Instant>,
 }
 
 fn note(change: impl FnOnce(&mut Trace)) {
@@ -101,28 +101,28 @@ pub fn failure() -> Option<Code> {
     CURRENT.try_with(|trace| trace.lock().failure).ok().flatten()
 }
 
-/// Marks the time in which the request waits for a command, until it is dropped.
-pub(crate) struct Committing(());
+/// Marks the time in which the request waits for the Raft core, until it is dropped.
+pub(crate) struct WaitingForRaft(());
 
-pub(crate) fn note_committing() -> Committing {
-    note(|trace| trace.committing += 1);
-    Committing(())
+pub(crate) fn note_waiting_for_raft() -> WaitingForRaft {
+    note(|trace| trace.raft_waits += 1);
+    WaitingForRaft(())
 }
 
-impl Drop for Committing {
+impl Drop for WaitingForRaft {
     fn drop(&mut self) {
         note(|trace| {
-            trace.committing = trace.committing.saturating_sub(1);
-            trace.committed_at = Some(Instant::now());
+            trace.raft_waits = trace.raft_waits.saturating_sub(1);
+            trace.raft_answered_at = Some(Instant::now());
         });
     }
 }
 
-/// The last time at which the request was waiting for a command; now, if it still is.
-pub fn last_committing() -> Option<Instant> {
+/// The last time at which the request was waiting for the Raft core; now, if it still is.
+pub fn last_wait_for_raft() -> Option<Instant> {
     let last = |trace: &Arc<Mutex<Trace>>| {
         let trace = trace.lock();
-        if trace.committing > 0 { Some(Instant::now()) } else { trace.committed_at }
+        if trace.raft_waits > 0 { Some(Instant::now()) } else { trace.raft_answered_at }
     };
     CURRENT.try_with(last).ok().flatten()
 }

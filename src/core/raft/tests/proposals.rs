@@ -131,6 +131,34 @@ fn a_large_command_has_the_time_that_a_slow_link_needs() {
 }
 
 #[test]
+fn the_commit_of_a_large_command_is_progress_before_it_is_applied() {
+    let mut leader = Tester { peers: Vec::new(), ..Tester::leader() };
+    leader.request(put("a", 1, 4_000 * KIB));
+    let small = leader.request(put("b", 1, 100));
+    leader.congest(20_000);
+
+    leader.holds_applies = true;
+    leader.acknowledge_up_to(leader.last_index());
+    leader.congest(1_000);
+    leader.release();
+    assert_eq!(leader.answer(small), applied(leader.last_index()));
+}
+
+#[test]
+fn commands_and_reads_wait_while_a_new_leader_brings_its_quorum_up_to_date() {
+    let (mut node, write, attempt) = Tester::with_broken_call();
+    let read = node.read();
+    for _ in 0..60_000 / TICK_MS {
+        node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
+        node.ticks(1);
+    }
+    assert_eq!([write, read].map(|id| node.answer(id)), [None, None]);
+
+    node.commit_by_new_leader(vec![entry_of(attempt, 7, 2), entry(8, 3, Vec::new())]);
+    assert_eq!(node.answer(write), applied(7));
+}
+
+#[test]
 fn under_overload_a_client_is_refused_before_its_commands_are_sent_and_others_overtake_it() {
     let mut leader = Tester { peers: Vec::new(), ..Tester::leader() };
     let before = leader.last_index();

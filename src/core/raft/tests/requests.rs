@@ -53,7 +53,7 @@ impl Tester {
         appends.map(|append| append.entries.len()).filter(|entries| *entries > 0).collect()
     }
 
-    fn read(&mut self) -> RequestId {
+    pub(super) fn read(&mut self) -> RequestId {
         self.last_request += 1;
         self.input(Input::Read { request_id: self.last_request });
         self.last_request
