@@ -60,7 +60,7 @@ pub struct Core {
     pub(super) refill: Refill,
     pub(super) preferred: PreferredLeader,
     pub(super) repaired: Repaired,
-    install: Install,
+    pub(super) install: Install,
     pub(super) notice: CommitNotice,
     pub(super) log_progress: Progress,
     pub(super) status: RaftStatus,

@@ -19,6 +19,8 @@ pub(super) struct Install {
     current: Option<(SnapshotMeta, Step)>,
     /// The result of a snapshot, to be reported as soon as a leader is known.
     unreported: Option<(SnapshotId, Index, Result<(), String>)>,
+    /// The index of the last offer that this node has needed.
+    offered: Index,
 }
 
 enum Step {
@@ -45,6 +47,11 @@ impl Install {
 
     pub fn is_busy(&self) -> bool {
         self.current.is_some()
+    }
+
+    /// Whether this node can catch up only by a snapshot.
+    pub fn is_needed(&self, cx: &Context) -> bool {
+        self.offered > cx.committed()
     }
 
     fn holds(&self, id: SnapshotId) -> bool {
@@ -74,6 +81,8 @@ impl Install {
             // this node.
             return cx.step(message);
         }
+        self.offered = index;
+
         // raft-rs must hear from the leader, but not about the snapshot: a heartbeat does that.
         let mut heartbeat = Message::default();
         heartbeat.set_msg_type(MessageType::MsgHeartbeat);

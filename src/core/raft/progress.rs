@@ -55,8 +55,12 @@ impl Core {
                     append_bytes = append_bytes.max(self.flow.oldest_append_bytes(voter));
                 }
             }
-        } else if leader.is_some() && !cx.raw.raft.commit_to_current_term() {
-            // A new leader first brings a quorum up to date, with appends that only it can see.
+        } else if leader.is_some()
+            && !cx.raw.raft.commit_to_current_term()
+            && !self.install.is_needed(cx)
+        {
+            // A new leader first brings a quorum up to date, with appends that only it can see. A
+            // node that needs a snapshot must not wait for that, because its pull makes requests.
             append_bytes = REQUEST_BYTES_MAX as u64;
         }
 

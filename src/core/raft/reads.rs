@@ -17,8 +17,10 @@ const BATCHES_MAX: usize = 4;
 /// A node without reads asks the leader at this interval whether its state is up to date.
 const PROBE_MS: u64 = 1_000;
 /// raft-rs may drop a read without an error. So a batch is issued again after this many ticks, then
-/// after twice as many, and so on.
+/// after twice as many, up to `RETRY_DOUBLINGS_MAX` times.
 const RETRY_TICKS: u64 = 6;
+/// A new leader drops all reads until its first commit, and must get them again soon after that.
+const RETRY_DOUBLINGS_MAX: usize = 2;
 
 #[derive(Default)]
 pub(super) struct Reads {
@@ -114,7 +116,8 @@ impl Reads {
         // The numbers restart with each boot, so the context includes the boot.
         let context = [cx.config.node.0, cx.config.boot, self.contexts];
         let context: Vec<u8> = context.iter().flat_map(|number| number.to_be_bytes()).collect();
-        let pause_ms = (RETRY_TICKS * cx.config.tick_ms) << batch.attempts.len().min(8);
+        let pause_ms =
+            (RETRY_TICKS * cx.config.tick_ms) << batch.attempts.len().min(RETRY_DOUBLINGS_MAX);
         batch.retry_at_ms = cx.now.monotonic_ms + pause_ms;
         batch.attempts.push(context.clone());
         cx.raw.read_index(context);

@@ -153,6 +153,7 @@ fn commands_and_reads_wait_while_a_new_leader_brings_its_quorum_up_to_date() {
         node.ticks(1);
     }
     assert_eq!([write, read].map(|id| node.answer(id)), [None, None]);
+    assert!(node.take_sent(MessageType::MsgReadIndex).len() > 20, "the read is repeated often");
 
     node.commit_by_new_leader(vec![entry_of(attempt, 7, 2), entry(8, 3, Vec::new())]);
     assert_eq!(node.answer(write), applied(7));
