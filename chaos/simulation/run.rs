@@ -113,12 +113,17 @@ fn play(world: &mut World, features: Features, steps: u64) -> Result<()> {
     (0..world.clusters.len()).try_for_each(|site| recover(world, &mut workloads, site))
 }
 
-/// Runs the liveness phase. In most runs, it begins during a transfer, if there is one within another
-/// half of the fault phase.
+/// Runs the liveness phase. In most runs, it begins soon after a voter has begun a pull, because the
+/// quorum then depends on a transfer.
 fn check_liveness(world: &mut World, workloads: &mut Workloads, steps: u64) -> Result<()> {
-    if world.random.chance(600) {
-        while world.steps() < steps + steps / 2 && !world.clusters[0].is_transferring() {
+    if world.random.chance(700) {
+        world.clusters[0].provoke_pull()?;
+        let earlier = world.clusters[0].pulling_voters();
+        while world.steps() < steps + steps / 2
+            && world.clusters[0].pulling_voters().is_subset(&earlier)
+        {
             workloads.step(world)?;
+            world.clusters[0].continue_provocation();
         }
         for _ in 0..world.random.magnitude(1, 300) {
             workloads.step(world)?;

@@ -68,6 +68,8 @@ pub(super) enum Kind {
     Read,
     /// A write that may be retried, because it has a session or is idempotent.
     Session,
+    /// Prepares a write. It waits like a write, but fails like a read, because its effect is harmless.
+    Preparation,
     /// A write without a session. It is retried only if the last attempt was certainly not
     /// executed.
     Once,
@@ -257,7 +259,9 @@ impl Client {
         let endpoints = u32::try_from(self.endpoints.count()).unwrap_or(u32::MAX);
         match kind {
             Kind::Once => limit,
-            Kind::Read | Kind::Session => limit.min(self.options.timeout / endpoints),
+            Kind::Read | Kind::Session | Kind::Preparation => {
+                limit.min(self.options.timeout / endpoints)
+            }
         }
     }
 
@@ -465,7 +469,7 @@ fn final_failure(kind: Kind, failure: Failure, may_have_run: bool) -> Failure {
             failure.code,
             Code::WrongCluster | Code::Unauthenticated | Code::PermissionDenied
         );
-    if kind != Kind::Read && may_have_run && of_last_attempt {
+    if matches!(kind, Kind::Session | Kind::Once) && may_have_run && of_last_attempt {
         return unknown(format!("the request may have been executed: {}", failure.message));
     }
     failure
@@ -526,7 +530,9 @@ fn lost(failure: Failure, may_have_run: bool, try_next: bool) -> Attempt {
 /// The failure of a request that may have been executed.
 fn unanswered(kind: Kind, message: String) -> Failure {
     match kind {
-        Kind::Read => Failure::new(Code::Unavailable, message).hint(CHECK_ENDPOINT),
+        Kind::Read | Kind::Preparation => {
+            Failure::new(Code::Unavailable, message).hint(CHECK_ENDPOINT)
+        }
         Kind::Session | Kind::Once => unknown(message),
     }
 }

@@ -330,9 +330,9 @@ impl Client {
         method: Method<Message, Answer>,
         deadline: Instant,
     ) -> Result<Answer, Failure> {
-        let times = Times::until(deadline, self.attempt_max(Kind::Session));
+        let times = Times::until(deadline, self.attempt_max(Kind::Preparation));
         let send = |choice: Choice, request| method(choice.channel, request);
-        match self.call_within(Kind::Session, request, times, send).await {
+        match self.call_within(Kind::Preparation, request, times, send).await {
             Ok(answer) => Ok(answer),
             Err(failure) if failure.code == Code::OutcomeUnknown => {
                 Err(Failure::new(Code::Unavailable, failure.message)

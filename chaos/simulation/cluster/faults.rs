@@ -110,7 +110,12 @@ impl Cluster {
     }
 
     pub(super) fn fault(&mut self, fault: Fault) -> Result<()> {
-        if self.calm {
+        let is_sequel = matches!(
+            fault,
+            Fault::Heal(_) | Fault::Unclog(_) | Fault::FreeDisk(_) | Fault::CompactAll
+        );
+        let is_quiet = self.provocation.is_some_and(|provocation| provocation.is_quiet);
+        if self.calm || (is_quiet && !is_sequel) {
             return Ok(());
         }
         self.trace.describe(self.now_us, NodeId(0), || format!("fault: {fault:?}"));
@@ -441,7 +446,7 @@ impl Cluster {
         self.send_operator_request(node, request);
     }
 
-    fn send_to_all(&mut self, request: &ClientRequest) {
+    pub(super) fn send_to_all(&mut self, request: &ClientRequest) {
         let nodes: Vec<NodeId> = self.machines.keys().copied().collect();
         nodes.into_iter().for_each(|node| self.send_operator_request(node, request.clone()));
     }

@@ -11,9 +11,12 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use ratoon_core::codec::decode_entry;
+use ratoon_core::raft::{ClientRequest, LogStore};
+use ratoon_core::replica::Method;
 use ratoon_core::state::first_to_advance;
 use ratoon_core::storage::{LogStorage, StateStorage, Storage};
 use ratoon_core::types::{ConfState, Index, NodeId, Payload, Role};
+use ratoon_snapshot::TransferState;
 
 use super::Cluster;
 use super::writers::{VALUE_BYTES_MIN, Writer};
@@ -40,6 +43,17 @@ pub struct Liveness {
     stage: Stage,
 }
 
+/// Prepares a liveness phase that begins during a pull.
+#[derive(Clone, Copy)]
+pub struct Provocation {
+    /// The voter that stays down until it needs a snapshot.
+    absent: Option<NodeId>,
+    compacted_us: u64,
+    /// No further fault disturbs the pull, and clients pause during it. Without later writes, a
+    /// crash makes a node forget that its last entries are committed.
+    pub is_quiet: bool,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     /// The quorum may first need an election, or a snapshot.
@@ -50,13 +64,62 @@ enum Stage {
 }
 
 impl Cluster {
-    /// Whether a node has just begun to pull key ranges, or is in the middle of any pull.
-    pub fn is_transferring(&self) -> bool {
-        !self.running_pulls().is_empty()
+    /// Makes a voter need a snapshot: it stays away until the others have compacted their logs.
+    pub fn provoke_pull(&mut self) -> Result<()> {
+        let voters = self.existing_voters();
+        if voters.len() < 3 {
+            return Ok(());
+        }
+        // Most simulated states are so small that a node would never choose ranges by itself.
+        if self.random.chance(500) {
+            self.settings.ranges.method = Some(Method::Ranges);
+        }
+
+        let absent = *self.random.pick(&voters);
+        let is_quiet = self.random.chance(700);
+        self.provocation =
+            Some(Provocation { absent: Some(absent), compacted_us: self.now_us, is_quiet });
+        self.crash(absent)
+    }
+
+    /// Call it after each event, until the liveness phase begins.
+    pub fn continue_provocation(&mut self) {
+        let Some(mut provocation) = self.provocation else { return };
+        if provocation.is_quiet && provocation.absent.is_none() {
+            self.lull_until_us = self.lull_until_us.max(self.now_us + self.election_us());
+        }
+
+        if let Some(absent) = provocation.absent
+            && self.now_us >= provocation.compacted_us + self.election_us()
+        {
+            let last = self.machine(absent).disk.data.log().last_index();
+            let is_compacted =
+                |voter: &NodeId| self.machine(*voter).disk.data.log().start().index > last;
+            if self.existing_voters().iter().filter(|voter| **voter != absent).all(is_compacted) {
+                provocation.absent = None;
+                self.boot_after(absent, 100_000);
+            } else {
+                provocation.compacted_us = self.now_us;
+                self.send_to_all(&ClientRequest::CompactLog);
+            }
+        }
+        self.provocation = Some(provocation);
+    }
+
+    /// The voters that are pulling files, or key ranges of a view that they have opened.
+    pub fn pulling_voters(&self) -> BTreeSet<NodeId> {
+        let is_pulling_voter = |node: &NodeId| {
+            let Some(process) = &self.machine(*node).process else { return false };
+            let ranges = process.live.transfer.shown(None).filter(|it| it.finished_unix_ms == 0);
+            process.core.status().conf_state.voters.contains(&node.0)
+                && ranges.is_none_or(|ranges| ranges.state == TransferState::Pulling.name())
+        };
+        self.running_pulls().into_iter().map(|pull| pull.0).filter(is_pulling_voter).collect()
     }
 
     /// Begins the phase, unless the cluster has no quorum that could work.
     pub fn begin_liveness(&mut self) -> Result<()> {
+        self.provocation = None;
         let Some(quorum) = self.choose_quorum() else { return Ok(()) };
         self.calm = true;
         self.lull_until_us = 0;
@@ -80,7 +143,7 @@ impl Cluster {
             stage: Stage::FirstWrite,
         });
 
-        let is_power_cut = self.random.chance(500);
+        let is_power_cut = self.random.chance(700);
         for node in self.machines.keys().copied().collect::<Vec<_>>() {
             // The cluster refuses data while the disk of any voter is full.
             self.set_disk_space(node, u64::MAX);
@@ -98,8 +161,7 @@ impl Cluster {
     /// nothing can then be committed until the pull ends.
     fn choose_quorum(&mut self) -> Option<BTreeSet<NodeId>> {
         let voters = self.committed_members()?.voters;
-        let mut candidates: Vec<NodeId> = voters.iter().map(|voter| NodeId(*voter)).collect();
-        candidates.retain(|node| self.machines.get(node).is_some_and(|found| !found.is_retired));
+        let mut candidates = self.existing_voters();
         if self.rot.is_some() || !self.have_clients_started || 2 * candidates.len() <= voters.len()
         {
             return None;
@@ -108,6 +170,12 @@ impl Cluster {
         let receivers: Vec<NodeId> = self.running_pulls().into_iter().map(|pull| pull.0).collect();
         candidates.sort_by_cached_key(|node| (!receivers.contains(node), self.random.next_u64()));
         Some(candidates.into_iter().take(voters.len() / 2 + 1).collect())
+    }
+
+    /// The voters whose machines were not retired.
+    fn existing_voters(&self) -> Vec<NodeId> {
+        let voters = self.committed_members().unwrap_or_default().voters.into_iter().map(NodeId);
+        voters.filter(|node| self.machines.get(node).is_some_and(|it| !it.is_retired)).collect()
     }
 
     /// The newest committed membership.
@@ -121,7 +189,7 @@ impl Cluster {
 
     fn make_reliable(&mut self, node: NodeId, is_power_cut: bool) -> Result<()> {
         let is_pulling = self.running_pulls().iter().any(|(receiver, _)| *receiver == node);
-        if is_power_cut && (!is_pulling || self.random.chance(300)) {
+        if is_power_cut && (!is_pulling || self.random.chance(200)) {
             self.crash(node)?;
         }
 
@@ -154,6 +222,7 @@ impl Cluster {
     /// Whether the node may not boot, because its crash is one of the faults that stay.
     pub(super) fn stays_down(&self, node: NodeId) -> bool {
         self.liveness.as_ref().is_some_and(|phase| !phase.quorum.contains(&node))
+            || self.provocation.is_some_and(|provocation| provocation.absent == Some(node))
     }
 
     /// The time for elections and for catching up by the log or by snapshots, in microseconds.

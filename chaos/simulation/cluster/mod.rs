@@ -56,7 +56,7 @@ pub use clients::{Caller, Response, collection};
 use clients::{Client, ClientEvent};
 pub use experiments::changes;
 use faults::Fault;
-use liveness::Liveness;
+use liveness::{Liveness, Provocation};
 use machine::{Machine, MachineEvent, Stored};
 use network::{Channel, Network, Packet};
 use operations::Operation;
@@ -130,6 +130,7 @@ pub struct Cluster {
     pub checks: Checks,
     /// No fault begins any more. After the liveness phase, all faults have ended, too.
     pub calm: bool,
+    provocation: Option<Provocation>,
     liveness: Option<Liveness>,
     /// The bytes that the writers of the liveness phase put.
     written_in_bulk: u64,
@@ -204,6 +205,7 @@ impl Cluster {
             written_in_bulk: 0,
             have_clients_started: false,
             lull_until_us: 0,
+            provocation: None,
             now_us: 0,
             queue: BTreeMap::new(),
             sequence: 0,
