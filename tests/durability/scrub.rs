@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use crate::support::Cluster;
 
-/// The records have 10 MB.
-const WIRE_BYTES_MAX: u64 = 400_000;
+/// The records have 10 MB. A corrupt block may reach into two ranges, of 270 kB each.
+const WIRE_BYTES_MAX: u64 = 600_000;
 /// A node looks for alarms, and RocksDB for files to rewrite, several times in this time.
 const SETTLING: Duration = Duration::from_millis(1_500);
 

@@ -17,8 +17,8 @@ use ratoon_core::proto::v1::{self, LinkState};
 use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::state::replication;
 use ratoon_core::types::{
-    Code, CollectionName, Command, Failure, Index, LinkAction, Record, Reply, Revision,
-    SERIAL_LARGE_WRITES, ScanOptions, Scope,
+    Code, CollectionName, Command, EXPIRY_EVENTS, Failure, Index, LinkAction, Record, Reply,
+    Revision, SERIAL_LARGE_WRITES, ScanOptions, Scope,
 };
 
 use super::actors::{collection, name};
@@ -232,12 +232,17 @@ impl Oracle {
             matches!(command, Command::Write(_) | Command::DeleteRange(_))
                 || is_about_collection(command)
         });
+        // Below this level, a promotion revives the records that have expired only by the clock of the
+        // source, until they are collected.
+        let may_have_revived =
+            self.clusters[at].was_fenced && read::feature_level(view)? < EXPIRY_EVENTS;
         for name in before.keys().chain(now.keys()) {
             let [old, new] = [&before, &now].map(|content| content.get(name).map(|it| &it.records));
             let is_read_only =
                 self.is_linked(name) && was_read_only && self.clusters[at].is_read_only;
             let is_permitted = match old.zip(new) {
                 _ if has_published && self.is_linked(name) => true,
+                Some((old, new)) if is_read_only && may_have_revived => is_similar(old, new),
                 _ if is_read_only => old == new,
                 _ if is_trusted && !self.clusters[at].merges.contains_key(name) => true,
                 Some(_) if merged.contains(name) => true,
