@@ -48,7 +48,9 @@ def test_an_entry_that_waits_long_for_its_commit_is_no_wrong_clock(lab):
     [follower] = cluster.followers()
     follower.faults.set(sync_ms=3_600_000)
     with contextlib.suppress(AssertionError):
-        cluster.try_put("key")
+        # The fault begins with a short delay.
+        while True:
+            cluster.try_put("key")
     begins(cluster, "commits_stalled")
     # The entry becomes older than the tolerated clock skew, and stays the last one.
     time.sleep(3)
