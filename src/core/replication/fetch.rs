@@ -282,8 +282,8 @@ impl Fetch {
         }
         self.note_own_entry(replication_index);
         let round_ms = self.host.elapsed_ms() - began_ms;
-        let pause_ms = self.pacer.answered(wire_bytes, transfer_ms, round_ms, replication.rate);
-        self.pacer.committed(wire_bytes, self.host.elapsed_ms() - arrived_ms);
+        let slowest_ms = transfer_ms.max(self.host.elapsed_ms() - arrived_ms);
+        let pause_ms = self.pacer.answered(wire_bytes, slowest_ms, round_ms, replication.rate);
         Ok(JobStep::Worked { pause_ms })
     }
 

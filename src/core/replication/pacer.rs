@@ -2,7 +2,8 @@
 //! speed of its connection.
 //!
 //! In each *round*, a replication sends one request, and gets an *answer* that consists of *pages*.
-//! The receiver applies each page as one log entry. An answer should take about a second:
+//! The receiver applies each page as one log entry. An answer should take about a second, on the
+//! wire and also in the receiver's quorum, where every other write waits for it:
 //!
 //! | the last answer took | the next answer is |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | 1 to 3 s | as large |
 //! | 3 s or more | half as large |
 //!
-//! Pages shrink to an eighth when the receiver refuses one as too large, and to a second's worth when
-//! its quorum commits them slowly. They grow by a quarter with each answer.
+//! Pages shrink to an eighth when the receiver refuses one as too large, and grow by a quarter with
+//! each answer.
 
 use crate::limits::{ANSWERS_AHEAD_MAX, KIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
 use crate::proto::internal::v1::PageRequest;
@@ -22,9 +23,6 @@ const TOTAL_BYTES_MIN: usize = 32 * KIB;
 /// The minimum page size. A page of this size has so few rows that applying it never exceeds the
 /// limits of a log entry.
 const PAGE_BYTES_MIN: usize = KIB;
-/// The commit of an answer is slow from this time on. It then leaves pages of at least this size.
-const SLOW_COMMIT_MS: u64 = 1_500;
-const SLOW_PAGE_BYTES_MIN: usize = 16 * KIB;
 /// The largest answer that is treated as a heartbeat. A heartbeat says nothing about the speed of
 /// the connection.
 const HEARTBEAT_BYTES_MAX: u64 = KIB as u64 / 2;
@@ -80,7 +78,7 @@ impl ReplicationPacer {
         if self.total_bytes == PAGES_BYTES_MAX { ANSWERS_AHEAD_MAX } else { 0 }
     }
 
-    /// Adapts the sizes after an answer that took `transfer_ms` on the wire, in a round of
+    /// Adapts the sizes after an answer that took `transfer_ms` to send or to commit, in a round of
     /// `round_ms`. Returns the pause in ms that keeps the replication within `rate` (bytes per
     /// second; 0: no limit).
     pub fn answered(&mut self, wire_bytes: u64, transfer_ms: u64, round_ms: u64, rate: u64) -> u64 {
@@ -91,20 +89,9 @@ impl ReplicationPacer {
             0..3_000 => self.total_bytes,
             _ => TOTAL_BYTES_MIN.max(self.total_bytes / 2),
         };
-        if wire_bytes > HEARTBEAT_BYTES_MAX {
-            self.page_bytes = PAGE_BYTES_MAX.min(self.page_bytes + self.page_bytes / 4);
-        }
+        self.page_bytes = PAGE_BYTES_MAX.min(self.page_bytes + self.page_bytes / 4);
         let ms_at_rate = (wire_bytes * 1000).checked_div(rate).unwrap_or(0);
         ms_at_rate.max(ROUND_MS_MIN).saturating_sub(round_ms)
-    }
-
-    /// Adapts the pages to the time that the commit of an answer took. Every other write waits for
-    /// a page, including the renewals of locks.
-    pub fn committed(&mut self, wire_bytes: u64, commit_ms: u64) {
-        if commit_ms >= SLOW_COMMIT_MS && wire_bytes > SLOW_PAGE_BYTES_MIN as u64 {
-            let bytes_per_second = (wire_bytes * 1_000 / commit_ms) as usize;
-            self.page_bytes = self.page_bytes.min(bytes_per_second.max(SLOW_PAGE_BYTES_MIN));
-        }
     }
 
     /// Decides whether a failed round is simply retried.
@@ -159,16 +146,6 @@ mod tests {
         }
         assert_eq!(sizes(&pacer, 0), (TOTAL_BYTES_MIN, TOTAL_BYTES_MIN));
         assert_eq!(pacer.answered(30_000, 100, 500, 20_000), 1_000, "the rest of 1.5 s");
-    }
-
-    #[test]
-    fn pages_shrink_behind_a_slow_quorum_and_stay_small_while_the_source_is_idle() {
-        let mut pacer = ReplicationPacer::default();
-        pacer.committed(64_000, 2_000);
-        for _ in 0..100 {
-            pacer.answered(100, 10, 10, 0);
-        }
-        assert_eq!(sizes(&pacer, 0).0, 32_000);
     }
 
     #[test]

@@ -314,7 +314,6 @@ impl<S: PushSource> Push<S> {
         let round_ms = self.asked_ms - began_ms;
         let wire_bytes = sent.map_or(0, |sent| sent.pages.len() as u64);
         let pause_ms = self.pacer.answered(wire_bytes, round_ms, round_ms, self.options.rate);
-        self.pacer.committed(wire_bytes, round_ms);
         Ok(JobStep::Worked { pause_ms })
     }
 
