@@ -208,6 +208,11 @@ bench-ranges: prepare ## Measure what a returning node receives, and joins from 
 	$(BUILD) --bin ratoon
 	python3 -B benches/python/peers/ranges.py --ratoon "$(BIN)/ratoon" $(ARGS)
 
+.PHONY: bench-slow-quorum
+bench-slow-quorum: prepare ## Overload a quorum behind slow links. Needs root or user namespaces. Arguments: ARGS='--etcd PATH --mbit-per-second 2'.
+	$(BUILD) --bin ratoon
+	python3 -B benches/python/peers/slow_quorum.py --ratoon "$(BIN)/ratoon" $(ARGS)
+
 .PHONY: bench-library
 bench-library: ## Send 10 GB over loopback with ratoon-snapshot, by TCP and by QUIC. Arguments: ARGS='--megabytes 400 --files 100000'.
 	$(CARGO) bench --locked $(LIBRARY) --bench library -- $(ARGS)

@@ -23,6 +23,10 @@ class Etcd(System):
         f"experimental-snapshot-catchup-entries {CATCH_UP_ENTRIES}; no TLS"
     )
     snapshot_message = "applied snapshot"
+    tuning = [
+        f"--snapshot-count={SNAPSHOT_COUNT}",
+        f"--experimental-snapshot-catchup-entries={CATCH_UP_ENTRIES}",
+    ]
 
     def __init__(self, program: Path, network: Network) -> None:
         super().__init__(program, network)
@@ -74,8 +78,7 @@ class Etcd(System):
             f"--advertise-client-urls=http://{machine.address}:2379",
             "--initial-cluster=" + ",".join(f"{peer.name}={peer_url(peer)}" for peer in cluster),
             f"--initial-cluster-state={state}",
-            f"--snapshot-count={SNAPSHOT_COUNT}",
-            f"--experimental-snapshot-catchup-entries={CATCH_UP_ENTRIES}",
+            *self.tuning,
         )
 
 
