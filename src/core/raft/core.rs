@@ -433,6 +433,7 @@ impl Core {
             return Ok(());
         }
         self.membership.note_message(&self.cx, from, report);
+        let Message { term, commit, .. } = message;
         match kind {
             MessageType::MsgSnapshot => {
                 self.install.take_offer(&mut self.cx, message, bytes.len(), embedded);
@@ -453,6 +454,7 @@ impl Core {
         if kind == MessageType::MsgHeartbeat && self.cx.leader() == Some(from) {
             self.catch_up.note_leader_message(report.needed_after);
             self.cx.clock.note_heartbeat(self.cx.now, &report);
+            self.log_progress.note_heartbeat(term, commit);
         }
         Ok(())
     }

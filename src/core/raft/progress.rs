@@ -17,6 +17,8 @@ pub(super) struct Progress {
     append_bytes: u64,
     /// The time that an election may take; 0 while a leader is known.
     election_ms: u64,
+    /// The last term whose leader has shown that it hears this node.
+    heard_in: Term,
 }
 
 #[derive(Default, PartialEq)]
@@ -28,6 +30,13 @@ struct Position {
 }
 
 impl Progress {
+    /// A heartbeat has a commit index only once its receiver has acknowledged an append.
+    pub fn note_heartbeat(&mut self, term: Term, commit: u64) {
+        if commit > 0 {
+            self.heard_in = term;
+        }
+    }
+
     /// When the log should have moved again at the latest, for a request of this size that has
     /// waited since `since_ms`.
     pub fn expected_ms(&self, since_ms: u64, bytes: u64) -> u64 {
@@ -55,7 +64,7 @@ impl Core {
                     append_bytes = append_bytes.max(self.flow.oldest_append_bytes(voter));
                 }
             }
-        } else if leader.is_some()
+        } else if leader.is_some_and(|(_, term)| term == self.log_progress.heard_in)
             && !cx.raw.raft.commit_to_current_term()
             && !self.install.is_needed(cx)
         {

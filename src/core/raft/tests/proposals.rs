@@ -148,8 +148,10 @@ fn the_commit_of_a_large_command_is_progress_before_it_is_applied() {
 fn commands_and_reads_wait_while_a_new_leader_brings_its_quorum_up_to_date() {
     let (mut node, write, attempt) = Tester::with_broken_call();
     let read = node.read();
+    let mut heartbeat = message(MessageType::MsgHeartbeat, 3, 2, 3);
+    heartbeat.commit = 6;
     for _ in 0..60_000 / TICK_MS {
-        node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
+        node.deliver(heartbeat.clone());
         node.ticks(1);
     }
     assert_eq!([write, read].map(|id| node.answer(id)), [None, None]);
@@ -157,6 +159,16 @@ fn commands_and_reads_wait_while_a_new_leader_brings_its_quorum_up_to_date() {
 
     node.commit_by_new_leader(vec![entry_of(attempt, 7, 2), entry(8, 3, Vec::new())]);
     assert_eq!(node.answer(write), applied(7));
+}
+
+#[test]
+fn a_node_that_the_new_leader_does_not_hear_fails_its_requests() {
+    let (mut node, write, _) = Tester::with_broken_call();
+    for _ in 0..11_000 / TICK_MS {
+        node.deliver(message(MessageType::MsgHeartbeat, 3, 2, 3));
+        node.ticks(1);
+    }
+    assert_eq!(node.refusal(write), Some(Code::OutcomeUnknown));
 }
 
 #[test]
