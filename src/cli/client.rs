@@ -220,7 +220,7 @@ fn keep_existing(
             "`ratoon client set` changes them",
         ));
     }
-    // Whoever reads the output would take any text for the profile.
+    // A script would save any message on stdout as the profile.
     if output.is_printed() {
         let message = format!("the client {name} exists, and its key cannot be printed again");
         return Err(CliError::refused(

@@ -8,7 +8,7 @@
 //! | is absent | forgotten; a measurement that varies must first be absent for a while |
 //! | is absent only because its rule cannot see it at present | an *undecided* condition, if it was one |
 //!
-//! An undecided condition stays in all lists, so that nobody is told that it has ended.
+//! An undecided condition stays in all lists, so that its alert does not resolve.
 
 use std::collections::BTreeMap;
 

@@ -612,8 +612,9 @@ impl Proposals {
             caller.has_left |= cancelled.contains(&caller.request_id);
         }
 
-        let unwanted = self.unsent_where(|pending| pending.callers.iter().all(|it| it.has_left));
-        self.refuse(cx, unwanted, &unavailable("the request was cancelled"));
+        let is_abandoned = |pending: &Pending| pending.callers.iter().all(|caller| caller.has_left);
+        let abandoned = self.unsent_where(is_abandoned);
+        self.refuse(cx, abandoned, &unavailable("the request was cancelled"));
     }
 
     fn time_out(&mut self, cx: &mut Context, id: AttemptId) {

@@ -98,7 +98,8 @@ impl AttemptId {
         context
     }
 
-    /// `None` for an entry that the core has proposed for itself.
+    /// `None` for an entry that the core has proposed for itself. A malformed context gives `None`,
+    /// too: `encode` cannot have written it, so no attempt waits for that entry.
     pub(super) fn decode(mut context: &[u8]) -> Option<AttemptId> {
         if context.is_empty() {
             return None;

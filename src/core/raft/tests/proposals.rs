@@ -59,7 +59,7 @@ impl Tester {
         let calls = self.outputs.extract_if(.., |output| matches!(output, Output::Forward { .. }));
         let attempts = calls.flat_map(|call| match call {
             Output::Forward { to, requests, .. } => {
-                requests.into_iter().map(move |it| (to.0, it.0))
+                requests.into_iter().map(move |(attempt, _)| (to.0, attempt))
             }
             _ => unreachable!(),
         });
