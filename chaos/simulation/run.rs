@@ -107,7 +107,10 @@ fn play(world: &mut World, features: Features, steps: u64) -> Result<()> {
     while world.steps() < steps {
         workloads.step(world)?;
     }
-    check_liveness(world, &mut workloads, steps)?;
+    // A quorum of corrupt nodes promises nothing, and cannot send the snapshot that the phase provokes.
+    if !features.corruption {
+        check_liveness(world, &mut workloads, steps)?;
+    }
     world.end_faults();
     workloads.finish(world)?;
     (0..world.clusters.len()).try_for_each(|site| recover(world, &mut workloads, site))

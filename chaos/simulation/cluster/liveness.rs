@@ -162,8 +162,7 @@ impl Cluster {
     fn choose_quorum(&mut self) -> Option<BTreeSet<NodeId>> {
         let voters = self.committed_members()?.voters;
         let mut candidates = self.existing_voters();
-        if self.rot.is_some() || !self.have_clients_started || 2 * candidates.len() <= voters.len()
-        {
+        if !self.have_clients_started || 2 * candidates.len() <= voters.len() {
             return None;
         }
 
