@@ -456,8 +456,9 @@ pub const RESOLVE_MS_MAX: u64 = 2_000;
 pub const RESOLVED_NAMES_MAX: usize = 4 * NODES_MAX;
 /// Unidirectional streams from a peer on one connection. Heartbeats use four new ones per second.
 pub const UNI_STREAMS_MAX: u32 = 16;
-/// Bidirectional streams from a peer on one Raft connection: its concurrent calls.
-pub const RAFT_BI_STREAMS_MAX: u32 = 128;
+/// Bidirectional streams from a peer on one Raft connection: its concurrent calls. A forwarded
+/// command keeps one until it is committed, and the smallest admission window holds a few hundred.
+pub const RAFT_BI_STREAMS_MAX: u32 = 1_024;
 /// Receive window of one Raft stream. Also limits how far appends run ahead.
 pub const RAFT_STREAM_WINDOW_BYTES: usize = 4 * MIB;
 /// Receive window of one Raft connection.

@@ -32,7 +32,11 @@ fn group(conditions: &[HealthCondition]) -> String {
     let mut lines = vec![format!("{} {}", first.severity().name().to_uppercase(), first.code)];
     // Messages may quote what another cluster has sent.
     let line = |found: &HealthCondition| {
-        format!("  {} (for {})", printable(found.message.as_bytes()), text::seconds(found.age_ms))
+        let message = printable(found.message.as_bytes());
+        match found.age_ms {
+            ..1_000 => format!("  {message}"),
+            age_ms => format!("  {message} (for {})", text::seconds(age_ms)),
+        }
     };
     lines.extend(conditions.iter().take(LISTED_OF_CODE_MAX).map(line));
     if let more @ 1.. = conditions.len().saturating_sub(LISTED_OF_CODE_MAX) {

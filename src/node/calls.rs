@@ -19,7 +19,7 @@ use ratoon_core::proto::internal::v1::{
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
 use ratoon_core::replica::calls::{self, Call, Forwarding};
-use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
+use ratoon_core::types::{Code, Failure, Index, NodeId, Role, Term};
 
 /// Timeout for a peer's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -60,9 +60,28 @@ pub(super) async fn send(shared: &Shared, to: NodeId, request: &ClientRequest) -
 
 /// Forwards requests of clients to the leader, and reports their results to the core.
 pub(super) async fn forward(shared: Arc<Shared>, forwarding: Forwarding) {
-    let response = shared.peers.call(forwarding.leader, forwarding.encode(), FORWARD_TIMEOUT).await;
-    for input in forwarding.finish(response.map_err(failure_of)) {
+    let calling = shared.peers.call(forwarding.leader, forwarding.encode(), FORWARD_TIMEOUT);
+    let response = tokio::select! {
+        response = calling => response.map_err(failure_of),
+        // The core has the outcome from the log. An upload would only compete with its repetition.
+        () = commit_after(&shared, forwarding.term) => {
+            Err(Failure::new(Code::OutcomeUnknown, "the leader has changed"))
+        }
+    };
+    for input in forwarding.finish(response) {
         shared.inbox.report(input);
+    }
+}
+
+/// Waits until an entry of a later term is committed. It polls, because most calls end sooner, and
+/// should not wake up at each change of the status.
+async fn commit_after(shared: &Shared, term: Term) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let (_, committed_term) = shared.published.borrow().last_committed;
+        if committed_term > term {
+            return;
+        }
     }
 }
 

@@ -46,6 +46,10 @@ impl PendingRequests {
         (request_id, receiver)
     }
 
+    pub fn remove(&self, request_id: RequestId) {
+        self.lock().remove(&request_id);
+    }
+
     /// Requests since the start.
     pub fn count(&self) -> u64 {
         self.next.load(Ordering::Relaxed)

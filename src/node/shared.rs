@@ -22,7 +22,7 @@ use ratoon_core::raft::{Core, Input, RaftStatus, RequestId};
 use ratoon_core::replica::{
     AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
 };
-use ratoon_core::types::{Failure, Index, Keyring, Node, NodeId, Term};
+use ratoon_core::types::{Code, Failure, Index, Keyring, Node, NodeId, Term};
 use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
 use ratoon_storage::StateDb;
 
@@ -118,13 +118,15 @@ impl Published {
 
 /// Tells the core that the caller of a request has gone, for example because it has disconnected.
 struct CancelOnDrop<'a> {
-    inbox: &'a Inbox,
+    shared: &'a Shared,
     request_id: RequestId,
 }
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        self.inbox.report(Input::Cancelled { request_id: self.request_id });
+        // The core never answers a request that has not reached its inbox.
+        self.shared.pending.remove(self.request_id);
+        self.shared.inbox.report(Input::Cancelled { request_id: self.request_id });
     }
 }
 
@@ -145,7 +147,7 @@ impl Shared {
         input: impl FnOnce(RequestId) -> Input,
     ) -> Result<Outcome, Failure> {
         let (request_id, outcome) = self.pending.add(origin);
-        let unless_answered = CancelOnDrop { inbox: &self.inbox, request_id };
+        let unless_answered = CancelOnDrop { shared: self, request_id };
         let is_queued = match self.pending.are_several() {
             true => self.inbox.put_with_others(input(request_id)).await,
             false => self.inbox.put(input(request_id)).await,
@@ -156,7 +158,7 @@ impl Shared {
 
         let outcome = outcome.await;
         std::mem::forget(unless_answered);
-        outcome.map_err(|_| shutting_down())
+        outcome.map_err(|_| Failure::new(Code::OutcomeUnknown, "the node is shutting down"))
     }
 
     /// Runs a task for the core and reports its result. Blocks.

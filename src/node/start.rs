@@ -737,6 +737,7 @@ fn start_core(
 async fn watch_membership(shared: Arc<Shared>) {
     let now_ms = || shared.clock.now().monotonic_ms;
     let mut watch = MembershipWatch::new(shared.id(), shared.addresses.clone(), now_ms());
+    let mut logged = None;
     loop {
         let raft_status = shared.published.borrow().raft_status.clone();
         let nodes = shared.nodes.borrow().clone();
@@ -751,7 +752,9 @@ async fn watch_membership(shared: Arc<Shared>) {
                 Some(calls::ask_core(&shared, request, Route::AnyLeader).await.map(|_| ()))
             }
         };
-        if let Some(Err(failure)) = &answer {
+        if let Some(Err(failure)) = &answer
+            && logged.replace(failure.code) != Some(failure.code)
+        {
             slog::info!(shared.logger, "the cluster does not answer this node yet";
                 "error" => %failure);
         }

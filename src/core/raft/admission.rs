@@ -183,11 +183,19 @@ impl FairQueue {
 
     /// Removes all commands whose key is not kept.
     pub fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {
-        for queue in self.flows.values_mut() {
+        for (finish_time, flow) in std::mem::take(&mut self.finish_times) {
+            let queue = self.flows.get_mut(&flow).expect("it has a finish time");
+            let first = queue[0];
             queue.retain(|queued| is_kept(queued.key));
+            match queue.front() {
+                None => drop(self.flows.remove(&flow)),
+                Some(next) => {
+                    let start_time = finish_time - first.bytes;
+                    self.finish_times
+                        .insert((self.virtual_time.max(start_time + next.bytes), flow));
+                }
+            }
         }
-        self.flows.retain(|_, queue| !queue.is_empty());
-        self.finish_times.retain(|(_, flow)| self.flows.contains_key(flow));
 
         let left = self.flows.values().flatten();
         self.len = left.clone().count();
@@ -292,5 +300,11 @@ mod tests {
         queue.retain(|key| key == 12);
         assert_eq!((queue.len(), queue.bytes()), (1, 5_000));
         assert_eq!(drain(&mut queue), [12]);
+
+        for (client, key, bytes) in [(1, 10, 4_000_000), (1, 11, 2_000), (2, 20, 5_000)] {
+            queue.push(client, Queued { key, bytes });
+        }
+        queue.retain(|key| key != 10);
+        assert_eq!(drain(&mut queue), [11, 20]);
     }
 }

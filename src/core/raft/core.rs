@@ -4,7 +4,7 @@
 //! `poll_output` returns the next output. `Core` only dispatches: its fields, such as `Proposals`,
 //! make the decisions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -38,7 +38,7 @@ use super::snapshot_progress::SnapshotProgress;
 use super::wire::decode_message;
 use super::{
     AppliedReply, Boot, Condition, Config, Halt, Input, InstalledState, LogEntry, LogStore, Output,
-    PeerReport, RaftStatus,
+    PeerReport, RaftStatus, RequestId,
 };
 use crate::types::{
     CommitTime, ConfState, Index, Node, NodeId, Now, Pin, Role, ShownDuration, Term,
@@ -63,6 +63,8 @@ pub struct Core {
     pub(super) install: Install,
     pub(super) notice: CommitNotice,
     pub(super) log_progress: Progress,
+    /// The requests whose callers have given up since the last tick.
+    cancelled: BTreeSet<RequestId>,
     pub(super) status: RaftStatus,
 }
 
@@ -118,6 +120,7 @@ impl Core {
             install: Install::default(),
             catch_up,
             log_progress: Progress::default(),
+            cancelled: BTreeSet::new(),
             notice: CommitNotice::default(),
             status: RaftStatus {
                 role: Role::Enrolled,
@@ -201,7 +204,9 @@ impl Core {
             Input::Forwarded { attempt, result } => {
                 self.proposals.note_forwarded(cx, attempt, result)
             }
-            Input::Cancelled { request_id } => self.proposals.note_cancelled(request_id),
+            Input::Cancelled { request_id } => {
+                self.cancelled.insert(request_id);
+            }
             Input::Read { request_id } => self.take_read(request_id),
             Input::Health { condition, is_doubted } => self.take_health(condition, is_doubted),
             Input::Persisted { number, log_bytes } => {
@@ -287,7 +292,7 @@ impl Core {
         self.build.note_doubt(cx, is_doubted);
         if let Err(failure) = condition.admit_client() {
             self.proposals.lose_track(cx, "the state of this node is corrupt");
-            self.reads.expire(cx, &self.log_progress, Some(&failure));
+            self.reads.expire(cx, &self.log_progress, &self.cancelled, Some(&failure));
             self.membership.continue_transfer(cx);
         }
     }
@@ -375,8 +380,10 @@ impl Core {
         let cx = &mut self.cx;
         self.membership.count_tick(cx);
         let lost_majority = self.membership.lost_majority(cx);
+        let cancelled = std::mem::take(&mut self.cancelled);
+        self.proposals.drop_cancelled(cx, &cancelled);
         self.proposals.tick(cx, &self.log_progress, lost_majority.as_ref());
-        self.reads.expire(cx, &self.log_progress, lost_majority.as_ref());
+        self.reads.expire(cx, &self.log_progress, &cancelled, lost_majority.as_ref());
         self.membership.expire(cx);
         if !self.is_raft_running() {
             return;

@@ -7,12 +7,15 @@ use crate::types::{NodeId, Term};
 /// The core cannot see a part of an append arrive, so it waits as long as the append would take at
 /// this rate: 64 kbit/s.
 const BYTES_PER_MS_MIN: u64 = 8;
+/// Changes of the leader alone keep a request waiting for at most this long.
+const LEADER_CHANGES_MS_MAX: u64 = 30_000;
 
 #[derive(Default)]
 pub(super) struct Progress {
     position: Position,
-    /// When the position last changed.
+    /// When the log last moved.
     moved_ms: u64,
+    leader_changed_ms: u64,
     /// The size of the largest append that the next step may be waiting for.
     append_bytes: u64,
     /// The time that an election may take; 0 while a leader is known.
@@ -21,7 +24,7 @@ pub(super) struct Progress {
     heard_in: Term,
 }
 
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 struct Position {
     leader: Option<(NodeId, Term)>,
     applied: u64,
@@ -41,7 +44,14 @@ impl Progress {
     /// waited since `since_ms`.
     pub fn expected_ms(&self, since_ms: u64, bytes: u64) -> u64 {
         let sending_ms = bytes.max(self.append_bytes) / BYTES_PER_MS_MIN;
-        since_ms.max(self.moved_ms) + sending_ms + self.election_ms
+        let idle_ms = self.idle_since_ms(since_ms);
+        let restarted_ms = self.leader_changed_ms.clamp(idle_ms, idle_ms + LEADER_CHANGES_MS_MAX);
+        restarted_ms + sending_ms + self.election_ms
+    }
+
+    /// Since when a request that arrived at `since_ms` has seen no progress.
+    pub fn idle_since_ms(&self, since_ms: u64) -> u64 {
+        since_ms.max(self.moved_ms)
     }
 }
 
@@ -74,7 +84,14 @@ impl Core {
         }
 
         let progress = &mut self.log_progress;
-        if position != progress.position {
+        let before = &progress.position;
+        let has_new_leader = position.leader != before.leader;
+        if has_new_leader {
+            progress.leader_changed_ms = cx.now.monotonic_ms;
+        }
+        if position.applied != before.applied
+            || (position.replicated != before.replicated && !has_new_leader)
+        {
             progress.moved_ms = cx.now.monotonic_ms;
         }
         progress.position = position;

@@ -43,6 +43,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// arrive just after its command was applied. A smaller retry costs little.
 const RESULTS_KEPT: usize = 256;
 const RESULT_KEPT_FROM_BYTES: u64 = 4 * KIB as u64;
+/// Changes of the membership or of the leader that may wait although commands fill the queue.
+const CONTROLS_RESERVED: usize = 64;
 
 /// Identifies a request on this node.
 type Key = u64;
@@ -56,9 +58,8 @@ pub(super) struct Proposals {
     callers: usize,
     /// The requests that have a session.
     retryable: BTreeMap<Fingerprint, Key>,
-    recent_results: VecDeque<(Fingerprint, Answer)>,
-    /// The callers that have given up since the last tick.
-    cancelled: BTreeSet<RequestId>,
+    /// The newest is first.
+    recent_results: VecDeque<RecentResult>,
 
     commands: FairQueue,
     /// Changes of the membership or of the leader. They may be the cure for a full window.
@@ -66,6 +67,7 @@ pub(super) struct Proposals {
     window: Window,
     /// Whether the leader has declined a request, so that nothing is forwarded until the next tick.
     is_paused: bool,
+    leader_changed_ms: u64,
 
     attempts: BTreeMap<AttemptId, Attempt>,
     last_attempt: u64,
@@ -86,6 +88,13 @@ pub(super) struct Proposals {
 /// deceives only itself.
 type Fingerprint = (u64, u128);
 
+struct RecentResult {
+    fingerprint: Fingerprint,
+    answer: Answer,
+    /// Later, the state decides, which may have forgotten the request.
+    expires_ms: u64,
+}
+
 struct Pending {
     request: ClientRequest,
     /// The first caller, and its retries. Empty if they have timed out.
@@ -93,7 +102,7 @@ struct Pending {
     /// A hash of the client's name; `None` for a node's own request.
     client: Option<u64>,
     fingerprint: Option<Fingerprint>,
-    /// When it arrived, or when the leader last changed.
+    /// When it arrived.
     since_ms: u64,
     /// When the current leader first declined it.
     declined_ms: Option<u64>,
@@ -206,9 +215,13 @@ impl Proposals {
 
         let earlier = pending.fingerprint.and_then(|known| self.retryable.get(&known)).copied();
         let bytes = if earlier.is_some() { 0 } else { bytes_of(&pending.request) };
-        if self.callers >= PROPOSALS_WAITING_MAX
-            || self.bytes + bytes > REQUESTS_WAITING_BYTES_MAX as u64
-        {
+        let is_full = if pending.request.command().is_some() {
+            self.callers >= PROPOSALS_WAITING_MAX
+                || self.bytes + bytes > REQUESTS_WAITING_BYTES_MAX as u64
+        } else {
+            self.callers >= PROPOSALS_WAITING_MAX + CONTROLS_RESERVED
+        };
+        if is_full {
             let failure = Failure::new(Code::Overloaded, "too many requests wait for the leader");
             return cx.answer(request_id, Err(failure));
         }
@@ -227,8 +240,8 @@ impl Proposals {
             return None;
         }
         let fingerprint = pending.fingerprint?;
-        let (_, answer) = self.recent_results.iter().find(|(known, _)| *known == fingerprint)?;
-        Some(answer.clone())
+        let result = self.recent_results.iter().find(|result| result.fingerprint == fingerprint)?;
+        Some(result.answer.clone())
     }
 
     fn insert(&mut self, pending: Pending) -> Key {
@@ -391,7 +404,9 @@ impl Proposals {
             && bytes_of(&pending.request) >= RESULT_KEPT_FROM_BYTES
         {
             self.recent_results.truncate(RESULTS_KEPT - 1);
-            self.recent_results.push_front((fingerprint, answer.clone()));
+            let expires_ms = cx.now.monotonic_ms + cx.config.request_timeout_ms;
+            let answer = answer.clone();
+            self.recent_results.push_front(RecentResult { fingerprint, answer, expires_ms });
         }
         answer_all(cx, &pending.callers, result);
     }
@@ -521,11 +536,11 @@ impl Proposals {
         self.attempts.values_mut().for_each(|attempt| attempt.has_seen_log = false);
     }
 
-    /// Restarts all timeouts, because the leader was lost or replaced.
+    /// Notes that the leader was lost or replaced.
     pub fn note_leader(&mut self, cx: &mut Context, leader: Option<NodeId>) {
         self.is_paused = false;
+        self.leader_changed_ms = cx.now.monotonic_ms;
         for pending in self.requests.values_mut() {
-            pending.since_ms = cx.now.monotonic_ms;
             pending.declined_ms = None;
         }
 
@@ -560,7 +575,7 @@ impl Proposals {
     pub fn tick(&mut self, cx: &mut Context, progress: &Progress, lost_majority: Option<&Failure>) {
         let now_ms = cx.now.monotonic_ms;
         self.is_paused = false;
-        self.drop_cancelled(cx);
+        self.recent_results.retain(|result| now_ms < result.expires_ms);
 
         let timeout_ms = cx.config.request_timeout_ms;
         let is_stalled = |pending: &Pending, bytes: u64| {
@@ -597,13 +612,8 @@ impl Proposals {
         self.shed_load(cx);
     }
 
-    pub fn note_cancelled(&mut self, request_id: RequestId) {
-        self.cancelled.insert(request_id);
-    }
-
     /// Forgets the unsent requests that nobody waits for, so that they do not prolong an overload.
-    fn drop_cancelled(&mut self, cx: &mut Context) {
-        let cancelled = std::mem::take(&mut self.cancelled);
+    pub fn drop_cancelled(&mut self, cx: &mut Context, cancelled: &BTreeSet<RequestId>) {
         if cancelled.is_empty() {
             return;
         }
@@ -641,8 +651,8 @@ impl Proposals {
         }
         let is_late = |key: &Key| {
             let pending = &self.requests[key];
-            pending.is_from_own_client()
-                && cx.now.monotonic_ms >= pending.since_ms + cx.refusal_ms()
+            let queued_ms = pending.since_ms.max(self.leader_changed_ms);
+            pending.is_from_own_client() && cx.now.monotonic_ms >= queued_ms + cx.refusal_ms()
         };
         let late = self.commands.backlog().filter(is_late).collect();
 

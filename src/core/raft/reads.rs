@@ -1,7 +1,7 @@
 //! Linearizable reads (ReadIndex). raft-rs confirms an index for each batch of reads, and the core
 //! serves the batch once that index is applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::ReadState;
 
@@ -156,26 +156,37 @@ impl Reads {
         self.queued.extend(lost.into_iter().flat_map(|batch| batch.reads));
     }
 
-    /// Fails reads that wait in vain; all reads if there can be no leader.
+    /// Fails reads that wait in vain, or that nobody waits for; all reads if there can be no leader.
     pub fn expire(
         &mut self,
         cx: &mut Context,
         progress: &Progress,
+        cancelled: &BTreeSet<RequestId>,
         lost_majority: Option<&Failure>,
     ) {
         let now_ms = if lost_majority.is_some() { u64::MAX } else { cx.now.monotonic_ms };
         let timeout_ms = cx.refusal_ms();
-        let is_late =
-            |read: &mut Read| now_ms >= progress.expected_ms(read.since_ms, 0) + timeout_ms;
-
-        let issued = self.issued.iter_mut().map(|batch| &mut batch.reads);
-        for reads in self.confirmed.values_mut().chain([&mut self.queued]).chain(issued) {
-            for read in reads.extract_if(.., is_late) {
+        let mut expire = |reads: &mut Vec<Read>, expected_ms: &dyn Fn(u64) -> u64| {
+            let is_over = |read: &mut Read| {
+                now_ms >= expected_ms(read.since_ms) + timeout_ms
+                    || cancelled.contains(&read.request_id)
+            };
+            for read in reads.extract_if(.., is_over) {
                 self.count -= 1;
                 let late = || unavailable("this node could not serve the read in time");
                 cx.answer(read.request_id, Err(lost_majority.cloned().unwrap_or_else(late)));
             }
+        };
+
+        let issued = self.issued.iter_mut().map(|batch| &mut batch.reads);
+        for reads in issued.chain([&mut self.queued]) {
+            expire(reads, &|since_ms| progress.expected_ms(since_ms, 0));
         }
+        // The quorum has answered, so only this node lags, and another one could serve the read.
+        for reads in self.confirmed.values_mut() {
+            expire(reads, &|since_ms| progress.idle_since_ms(since_ms));
+        }
+
         self.confirmed.retain(|_, reads| !reads.is_empty());
         self.issued.retain(|batch| !batch.reads.is_empty() || batch.probe_ends_ms > now_ms);
     }

@@ -119,6 +119,10 @@ fn a_large_retry_that_arrives_just_too_late_gets_the_result_without_an_entry() {
     assert_eq!((leader.answer(retry), leader.last_index()), (applied(index), index));
     let other_client = leader.request(put("b", 1, 100 * KIB));
     assert_eq!(leader.answer(other_client), applied(index + 1));
+
+    leader.ticks((11_000 / TICK_MS) as usize);
+    let late = leader.request(put("a", 1, 100 * KIB));
+    assert_eq!(leader.answer(late), applied(leader.last_index()), "the state decides");
 }
 
 #[test]
@@ -169,6 +173,45 @@ fn a_node_that_the_new_leader_does_not_hear_fails_its_requests() {
         node.ticks(1);
     }
     assert_eq!(node.refusal(write), Some(Code::OutcomeUnknown));
+}
+
+#[test]
+fn leaders_that_come_and_go_without_a_commit_do_not_keep_a_request_waiting() {
+    let (mut node, write, _) = Tester::with_broken_call();
+    let read = node.read();
+    for tick in 0..45_000 / TICK_MS {
+        let term = 3 + tick * TICK_MS / 2_000;
+        node.deliver(message(MessageType::MsgHeartbeat, 3, 2, term));
+        node.ticks(1);
+    }
+    assert_eq!(node.refusal(write), Some(Code::OutcomeUnknown));
+    assert_eq!(node.refusal(read), Some(Code::Unavailable));
+}
+
+#[test]
+fn a_confirmed_read_does_not_wait_for_a_node_whose_log_stands_still() {
+    let mut node = Tester::up_to_date();
+    let mut heartbeat = message(MessageType::MsgHeartbeat, 3, 2, 3);
+    heartbeat.commit = 6;
+    node.deliver(heartbeat.clone());
+    node.take_sent(MessageType::MsgReadIndex);
+
+    let [read, cancelled] = [(); 2].map(|()| node.read());
+    node.input(Input::Cancelled { request_id: cancelled });
+    node.ticks(1);
+    assert_eq!([read, cancelled].map(|id| node.refusal(id)), [None, Some(Code::Unavailable)]);
+
+    for _ in 0..6_000 / TICK_MS {
+        for request in node.take_sent(MessageType::MsgReadIndex) {
+            let mut response = message(MessageType::MsgReadIndexResp, 3, 2, 3);
+            response.index = 9;
+            response.entries = request.entries;
+            node.deliver(response);
+        }
+        node.deliver(heartbeat.clone());
+        node.ticks(1);
+    }
+    assert_eq!(node.refusal(read), Some(Code::Unavailable));
 }
 
 #[test]
