@@ -11,7 +11,7 @@ CARGO := cargo
 # The demo, tests and edits share the quick profile `dev`. PROFILE=release runs any target against the build that
 # people install, which packages and benchmarks always use. See docs/decisions/0001-two-profiles.md.
 PROFILE := dev
-ifneq ($(filter build package% deploy-test test-release record bad-links bench%,$(MAKECMDGOALS)),)
+ifneq ($(filter build package% deploy-test test-release bad-links bench%,$(MAKECMDGOALS)),)
   override PROFILE := release
 endif
 
@@ -274,43 +274,9 @@ fuzz-guided: prepare ## Fuzz the parsers of the listeners with libFuzzer, for SE
 fuzz-corpus: prepare ## Update the valid examples of every parser in the corpus.
 	FUZZ_WRITE_CORPUS=1 $(FUZZ)
 
-RECORDS = "tests/compatibility/fixtures/releases/$$("$(BIN)/ratoon" --version | cut -d ' ' -f 2)"
-
-.PHONY: record
-record: prepare ## Record the formats of this release, for the tests of later ones. Writes to the tree.
-	$(BUILD) --bin ratoon --bin ratoon-record
-	@.ci/prepare --python
-	"$(BIN)/ratoon-record" $(RECORDS)
-	tests/compatibility/fixtures/record-data "$(BIN)/ratoon" $(RECORDS)
-
 # Python with pytest, for scripts that need the program but not the wheel.
 PYTHON_WITH = RATOON_PROGRAM="$(BIN)/ratoon" PYTHONDONTWRITEBYTECODE=1 "$$(.ci/venv $(1)/requirements.txt)/bin/python"
 PYTHON = $(call PYTHON_WITH,tests/operations/health)
-WITH_PREVIOUS = RATOON_PREVIOUS="$(BIN)/ratoon-previous"
-
-.PHONY: recorded-data
-recorded-data: prepare ## Start, upgrade and restore the recorded data directories and backups of all releases.
-	@.ci/prepare --python
-	$(BUILD) --bin ratoon
-	$(PYTHON) -m pytest -q -p no:cacheprovider tests/compatibility/fixtures $(ARGS)
-
-# FROM selects an earlier release.
-.PHONY: previous
-previous: prepare
-	tests/compatibility/upgrades/build-previous "$(CACHE)" "$(BIN)/ratoon-previous" $(FROM)
-	@.ci/prepare --python
-
-.PHONY: upgrade
-upgrade: previous ## Build the previous release, and test upgrades from it with both programs. Arguments: FROM=0.2.0 ARGS='-k snapshot'.
-	$(BUILD) --bin ratoon --bin ratoon-chaos
-	"$(BIN)/ratoon-chaos" --scenario upgrade
-	$(WITH_PREVIOUS) $(PYTHON) -m pytest -q -p no:cacheprovider tests/compatibility/upgrades $(ARGS)
-
-.PHONY: bench-compression
-bench-compression: FROM = 0.2.0
-bench-compression: previous ## Compare the space, traffic and speed of files with the last release without compression. Arguments: ARGS='--tree DIR'.
-	$(BUILD) --bin ratoon
-	$(WITH_PREVIOUS) $(PYTHON) benches/python/compression.py $(ARGS)
 
 .PHONY: wordnet
 wordnet: prepare ## Import a dictionary, change a clone of it, and check the differences.

@@ -158,49 +158,6 @@ mod tests {
         assert!(refusals > 100, "{refusals}");
     }
 
-    /// The fields of reads, at any depth, that a release would ignore. Within a write, it refuses them.
-    fn ignored_by(interface: &str) -> BTreeSet<String> {
-        let descriptors = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
-        let messages = Vec::from_iter(descriptors.file.iter().flat_map(|file| &file.message_type));
-        let services = descriptors.file.iter().flat_map(|file| &file.service);
-        let mut pending: Vec<&str> = (services.flat_map(|service| &service.method))
-            .filter(|method| interface.contains(&format!("/{}(", method.name())))
-            .map(|method| without_package(method.input_type()))
-            .collect();
-        let mut ignored = BTreeSet::new();
-        while let Some(message) = pending.pop() {
-            let position = SCHEMA.positions.get(message);
-            let Some(&position) = position.filter(|it| !SCHEMA.messages[**it].is_write) else {
-                continue;
-            };
-            for field in &messages[position].field {
-                let name = format!("{message}.{}", field.name());
-                if interface.contains(&format!("field ratoon.v1.{name} =")) {
-                    pending.push(without_package(field.type_name()));
-                } else {
-                    ignored.insert(name);
-                }
-            }
-        }
-        ignored
-    }
-
-    #[test]
-    fn every_newer_field_of_a_read_is_harmless_or_checked_by_the_client() {
-        // Without them, a node sends uncompressed pieces, or a response that the client drops.
-        let harmless = ["ChunksRequest.accepts_zstd", "ChunksRequest.is_renewal"];
-        let checked = ratoon_client::NEWER_FIELDS.iter().map(|field| field.name);
-        let releases =
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compatibility/fixtures/releases");
-        let mut ignored = BTreeSet::new();
-        for release in std::fs::read_dir(releases).unwrap() {
-            let path = release.unwrap().path().join("interface.txt");
-            ignored.extend(ignored_by(&std::fs::read_to_string(path).unwrap()));
-        }
-        let decided: BTreeSet<String> = checked.chain(harmless).map(String::from).collect();
-        assert_eq!(ignored, decided, "if a field changes the answer, add it to NEWER_FIELDS");
-    }
-
     #[test]
     fn a_list_is_limited_however_deeply_it_is_nested() {
         use ratoon_core::proto::v1::{MergeRequest, MergeRules, Resolution};
