@@ -160,11 +160,16 @@ impl<'a> Setup<'a> {
         let scope = name.to_string();
         let source = name.to_string();
         let remote = remote.to_string();
-        far.start_replication(v1::StartLinkRequest { scope, source, remote, ..Default::default() })
-            .await?;
+        far.start_replication(v1::StartReplicationRequest {
+            scope,
+            source,
+            remote,
+            ..Default::default()
+        })
+        .await?;
         self.wait_for("the fetch", async || {
             let replication = far.replication(&(&name).into()).await.ok()?;
-            (replication.state() == v1::LinkState::Copied).then_some(())
+            (replication.state() == v1::ReplicationState::Copied).then_some(())
         })
         .await?;
         self.measured(began, bytes, None, Some(clients)).await

@@ -67,8 +67,8 @@ def read(main, records, stop, results):
     """Reads the first and the last merged key at one revision."""
     seen = []
     while not stop.is_set():
-        moment = main.at(main.put("reader", 0))
-        seen.append(tuple(moment[f"r/{key:09}"]["value"] for key in (0, records - 1)))
+        revision = main.at(main.put("reader", 0))
+        seen.append(tuple(revision[f"r/{key:09}"]["value"] for key in (0, records - 1)))
     results.put(seen)
 
 

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::{StreamExt, TryStreamExt};
-use ratoon_client::v1::{Link, LinkState};
+use ratoon_client::v1::{Replication, ReplicationState};
 use ratoon_client::{
-    Client, CloneCollection, CollectionName, LinkAction, OnConflict, Revision, ScanOptions,
+    Client, CloneCollection, CollectionName, OnConflict, ReplicationAction, Revision, ScanOptions,
     WatchOptions, Write,
 };
 use ratoon_harness::Pair;
@@ -70,7 +70,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         bench.merge(&name).await?;
         bench.disturb(&name).await?;
     }
-    bench.rows.report("links", &machine, &bench.flags.common)
+    bench.rows.report("replications", &machine, &bench.flags.common)
 }
 
 impl Bench {
@@ -124,7 +124,7 @@ impl Bench {
         self.pair.replication(1, name, true).await?;
         self.pair
             .wait_for(1, name, |it| {
-                it.state() == LinkState::Following
+                it.state() == ReplicationState::Following
                     && it.received.is_some_and(|it| it.wire_bytes > 0)
             })
             .await?;
@@ -159,7 +159,7 @@ impl Bench {
         let promotion =
             command(&self.pair.clusters[1], &["mirror", "promote", &name.to_string()]).await?;
         self.rows.add("planned promotion, ms", promotion, "round trip", round_trip);
-        source.change_replication(&name.into(), LinkAction::Drop).await?;
+        source.change_replication(&name.into(), ReplicationAction::Drop).await?;
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl Bench {
             self.pair.replication(1, &fetched, false).await?;
             // After a cut, the fetch needs some time to connect again.
             let paused = received().await?;
-            let moves = |it: &Link| it.received.is_some_and(|it| it.records > paused);
+            let moves = |it: &Replication| it.received.is_some_and(|it| it.records > paused);
             self.pair.wait_for(1, &fetched, moves).await?;
             let before = received().await?;
             busy.extend(latencies(&client, own).await?);
@@ -234,7 +234,7 @@ impl Bench {
         let first = self.rows.0[0].2.last().map_or(0.0, |run| run.0);
         self.rows.add("that fetch, records/s", rate, "first fetch", first);
         self.pair.cut(false);
-        client.change_replication(&(&fetched).into(), LinkAction::Drop).await?;
+        client.change_replication(&(&fetched).into(), ReplicationAction::Drop).await?;
         Ok(())
     }
 }

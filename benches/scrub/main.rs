@@ -149,7 +149,7 @@ async fn cycle(cluster: &Cluster, rows: &mut Comparisons) -> Result<(), Failed> 
         }
     };
     sample(&mut idle).await?;
-    if !cycle.is_conclusive() || !cycle.damaged_nodes.is_empty() {
+    if !cycle.is_conclusive() || !cycle.corrupt_nodes.is_empty() {
         return Err(cycle.outcome().into());
     }
     let rate =

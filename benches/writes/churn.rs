@@ -18,7 +18,7 @@ const ROUNDS: u64 = 20;
 /// Timeout until the disk space is free.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Lifetime of the retention hold of the crashed client, ms.
-const LEASE_MS: u64 = 120_000;
+const HOLD_MS: u64 = 120_000;
 
 pub const COLUMNS: &[&str] =
     &["what", "MiB live", "MiB after the writes", "MiB after GC", "seconds until 1.5x"];
@@ -33,7 +33,7 @@ pub async fn run(
     let records = (new_bytes / value_bytes as u64).max(1);
     let mut rows = Vec::new();
     for with_hold in [false, true] {
-        let name = if with_hold { "leased" } else { "free" };
+        let name = if with_hold { "held" } else { "free" };
         let collection = collection(name);
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
         cluster.client.create_collection_with(&collection, &settings).await?;
@@ -44,7 +44,7 @@ pub async fn run(
                 let bytes_max = 100 * churn_bytes;
                 let revision = Revision::Now;
                 let collection = collection.clone();
-                let hold = OpenHold { collection, revision, ttl_ms: LEASE_MS, bytes_max };
+                let hold = OpenHold { collection, revision, ttl_ms: HOLD_MS, bytes_max };
                 cluster.client.open_hold(&hold).await?;
             }
         }

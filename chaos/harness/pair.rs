@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use ratoon_client::v1::{self, LinkState};
+use ratoon_client::v1::{self, ReplicationState};
 use ratoon_client::{CollectionName, Name, Profile};
 
 use super::{Cluster, TcpProxy};
@@ -55,7 +55,7 @@ impl Pair {
     pub async fn replication(&self, to: usize, name: &CollectionName, mirror: bool) -> Result<()> {
         let scope = name.to_string();
         let remote = Pair::REMOTE.to_owned();
-        let request = v1::StartLinkRequest {
+        let request = v1::StartReplicationRequest {
             source: scope.clone(),
             scope,
             remote,
@@ -70,8 +70,8 @@ impl Pair {
         &self,
         at: usize,
         name: &CollectionName,
-        state: LinkState,
-    ) -> Result<v1::Link> {
+        state: ReplicationState,
+    ) -> Result<v1::Replication> {
         self.wait_for(at, name, |replication| replication.state() == state).await
     }
 
@@ -79,8 +79,8 @@ impl Pair {
         &self,
         at: usize,
         name: &CollectionName,
-        is_done: impl Fn(&v1::Link) -> bool,
-    ) -> Result<v1::Link> {
+        is_done: impl Fn(&v1::Replication) -> bool,
+    ) -> Result<v1::Replication> {
         let mut records = None;
         let mut since = Instant::now();
         loop {

@@ -54,7 +54,7 @@ groups:
       # The codes are those for which the cluster is responsible, and not its client.
       - alert: RatoonRequestsFailing
         expr: |
-          sum by (job) (rate(ratoon_requests_total{code=~"corrupt|disk_full|internal|local_fault|no_majority|not_ready|outcome_unknown|overloaded|shutting_down|store_failed|unavailable"}[5m]))
+          sum by (job) (rate(ratoon_requests_total{code=~"corrupt|disk_full|internal|local_fault|no_quorum|not_ready|outcome_unknown|overloaded|shutting_down|store_failed|unavailable"}[5m]))
             / sum by (job) (rate(ratoon_requests_total[5m])) > 0.05
         for: 10m
         labels: {severity: warning}
@@ -92,7 +92,7 @@ groups:
           runbook: docs/operating/alerts.md#ratoonnoderepaired
 
       - alert: RatoonMirrorRepaired
-        expr: max by (job) (ratoon_link_repaired_ranges) > max by (job) (max_over_time(ratoon_link_repaired_ranges[1h] offset 1h))
+        expr: max by (job) (ratoon_replication_repaired_ranges) > max by (job) (max_over_time(ratoon_replication_repaired_ranges[1h] offset 1h))
         labels: {severity: warning}
         annotations:
           summary: "A mirror in {{ $labels.job }} differed from its source, and was repaired"

@@ -137,7 +137,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'ratoon_repairs_total{job="ratoon", instance="a"}', values: 1x70 0 1x8 2x70}
-      - {series: 'ratoon_link_repaired_ranges{job="ratoon", instance="a"}', values: 1x70 0 1x8 4x70}
+      - {series: 'ratoon_replication_repaired_ranges{job="ratoon", instance="a"}', values: 1x70 0 1x8 4x70}
     alert_rule_test:
       - {alertname: RatoonNodeRepaired, eval_time: 75m, exp_alerts: []}
       - alertname: RatoonNodeRepaired

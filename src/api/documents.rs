@@ -51,7 +51,7 @@ fn newest(status: &v1::StatusResponse) -> Option<&v1::NodeStatus> {
 }
 
 /// The slots of mirrors in other clusters, most lagging first.
-pub fn followers(mut slots: Vec<v1::Slot>) -> Vec<v1::Slot> {
+pub fn remote_mirrors(mut slots: Vec<v1::Slot>) -> Vec<v1::Slot> {
     slots.retain(|slot| slot.mirror.is_some());
     slots.sort_by_key(|slot| {
         Reverse(slot.mirror.and_then(|mirror| mirror.lag_ms).unwrap_or(u64::MAX))

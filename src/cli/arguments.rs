@@ -175,7 +175,7 @@ pub enum Verb {
     #[command(subcommand)]
     Tag(tag::Verb),
     /// Manage retention holds, which keep a revision readable for a while.
-    #[command(subcommand, alias = "lease")]
+    #[command(subcommand)]
     Hold(hold::Verb),
     /// Manage slots, which retain unread changes for a watch or mirror.
     #[command(subcommand)]
@@ -429,9 +429,6 @@ mod tests {
         "profile list",
         "profile create --data d --profile alice",
         "completions bash",
-        // The names of release 0.3.0.
-        "lease list",
-        "file damaged",
     ];
 
     #[test]

@@ -97,7 +97,7 @@ pub fn details_document(
     whole["index"] = found.index.into();
     whole["lineage"] = json!(found.lineage);
     whole["tags"] = found.tags.into();
-    whole["leases"] = found.leases.into();
+    whole["holds"] = found.holds.into();
     whole["clones"] = json!(found.clones);
     if let Some(space) = space {
         whole["space"] = json!({
@@ -146,7 +146,7 @@ pub fn details_text(
         ("content type", settings.content_type.unwrap_or_default()),
         ("readable from", revision(collection.gc_horizon_index, collection.gc_horizon_unix_ms)),
         ("tags", found.tags.to_string()),
-        ("holds", found.leases.to_string()),
+        ("holds", found.holds.to_string()),
     ];
     lines.extend(found.lineage.iter().map(|from| {
         let revision = revision(from.index, from.unix_ms);

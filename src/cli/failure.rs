@@ -207,7 +207,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::TagNotFound
         | Code::SlotNotFound
         | Code::RemoteNotFound
-        | Code::LinkNotFound
+        | Code::ReplicationNotFound
         | Code::BackupNotFound
         | Code::MergeConflict
         | Code::ClientNotFound
@@ -234,11 +234,11 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::Cancelled
         | Code::DepthExceeded
         | Code::HasDependants
-        | Code::LinkRefused
+        | Code::ReplicationRefused
         | Code::Diverged
         | Code::ReadOnly
         | Code::ChunkMissing
-        | Code::LeaseExpired
+        | Code::HoldExpired
         | Code::LimitReached
         | Code::Incompatible
         | Code::QuotaExceeded
@@ -261,7 +261,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::MirrorBehind
         | Code::DiskFull
         | Code::Unavailable
-        | Code::NoMajority
+        | Code::NoQuorum
         | Code::Overloaded
         | Code::NotReady
         | Code::ShuttingDown => EXIT_UNAVAILABLE,

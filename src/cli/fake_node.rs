@@ -354,16 +354,16 @@ impl Collections for FakeNode {
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         list_tags: ListTagsRequest => ListTagsResponse;
-        open_lease: OpenLeaseRequest => OpenLeaseResponse;
-        renew_lease: RenewLeaseRequest => RenewLeaseResponse;
-        list_leases: ListLeasesRequest => ListLeasesResponse;
+        open_hold: OpenHoldRequest => OpenHoldResponse;
+        renew_hold: RenewHoldRequest => RenewHoldResponse;
+        list_holds: ListHoldsRequest => ListHoldsResponse;
     }
 
-    async fn close_lease(
+    async fn close_hold(
         &self,
-        _: Request<v1::CloseLeaseRequest>,
-    ) -> Result<Response<v1::CloseLeaseResponse>, Status> {
-        Err(refusal(Code::LeaseExpired))
+        _: Request<v1::CloseHoldRequest>,
+    ) -> Result<Response<v1::CloseHoldResponse>, Status> {
+        Err(refusal(Code::HoldExpired))
     }
 
     async fn create_namespace(

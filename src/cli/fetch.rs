@@ -13,8 +13,8 @@ use super::failure::CliError;
 use super::progress::Progress;
 use super::{parse, text};
 use ratoon_api::proto::failure_from_proto;
-use ratoon_api::types::{Code, Failure, LinkAction, Name, Retry, Scope};
-use ratoon_api::v1::{self, LinkState};
+use ratoon_api::types::{Code, Failure, Name, ReplicationAction, Retry, Scope};
+use ratoon_api::v1::{self, ReplicationState};
 use ratoon_client::{Client, Profile};
 
 const POLL_MIN: Duration = Duration::from_millis(20);
@@ -135,17 +135,17 @@ impl Arguments {
 
     /// Builds the request that starts the replication. `far` is whichever of source and target is
     /// in the other cluster.
-    pub fn request(&self, far: &Scoped) -> Result<v1::StartLinkRequest, CliError> {
+    pub fn request(&self, far: &Scoped) -> Result<v1::StartReplicationRequest, CliError> {
         let remote = far.prefix.clone().ok_or_else(|| {
             let hint =
                 format!("write REMOTE:{}; `ratoon remote list` shows the remotes", far.scope);
             CliError::usage(format!("{} names no remote", far.scope), hint)
         })?;
-        Ok(v1::StartLinkRequest {
+        Ok(v1::StartReplicationRequest {
             scope: self.target.scope.to_string(),
             remote,
             source: self.source.scope.to_string(),
-            moment: (&self.source.revision).into(),
+            revision: (&self.source.revision).into(),
             overwrite: self.overwrite.unwrap_or(0),
             rate: self.rate.unwrap_or(0),
             without_files: self.without_files,
@@ -221,7 +221,7 @@ struct Display<'a> {
 }
 
 impl Display<'_> {
-    fn show(&mut self, replication: &v1::Link) {
+    fn show(&mut self, replication: &v1::Replication) {
         let output = self.context.output;
         let code = replication.failure.as_ref().map(|failure| failure.code.clone());
         if code != self.waits_for
@@ -231,8 +231,10 @@ impl Display<'_> {
         }
         self.waits_for = code;
         let (arrived_bytes, total_bytes) = replication.copied_bytes();
-        if matches!(replication.state(), LinkState::Bootstrapping | LinkState::CatchingUp)
-            && total_bytes > 0
+        if matches!(
+            replication.state(),
+            ReplicationState::Bootstrapping | ReplicationState::CatchingUp
+        ) && total_bytes > 0
         {
             let bar = self.bar.get_or_insert_with(|| match replication.source_index {
                 0 => Progress::bytes(output, "copying", total_bytes),
@@ -250,17 +252,17 @@ pub async fn follow(
     context: &Context,
     client: &Client,
     scope: &Scope,
-    is_done: impl Fn(&v1::Link) -> bool,
-) -> Result<v1::Link, Failure> {
+    is_done: impl Fn(&v1::Replication) -> bool,
+) -> Result<v1::Replication, Failure> {
     let client = context.patient(client);
     follow_by(context, async || client.replication(scope).await, is_done).await
 }
 
 async fn follow_by(
     context: &Context,
-    read_replication: impl AsyncFn() -> Result<v1::Link, Failure>,
-    is_done: impl Fn(&v1::Link) -> bool,
-) -> Result<v1::Link, Failure> {
+    read_replication: impl AsyncFn() -> Result<v1::Replication, Failure>,
+    is_done: impl Fn(&v1::Replication) -> bool,
+) -> Result<v1::Replication, Failure> {
     let began = Instant::now();
     let mut display = Display { context, bar: None, waits_for: None };
     let mut progress = ((None, None), began);
@@ -294,17 +296,19 @@ async fn follow_by(
 pub async fn start(
     context: &Context,
     client: &Client,
-    request: v1::StartLinkRequest,
-    is_done: impl Fn(&v1::Link) -> bool,
-) -> Result<v1::Link, Failure> {
+    request: v1::StartReplicationRequest,
+    is_done: impl Fn(&v1::Replication) -> bool,
+) -> Result<v1::Replication, Failure> {
     let scope = request.scope.parse()?;
-    let is_new =
-        client.replication(&scope).await.is_err_and(|failure| failure.code == Code::LinkNotFound);
+    let is_new = client
+        .replication(&scope)
+        .await
+        .is_err_and(|failure| failure.code == Code::ReplicationNotFound);
     client.start_replication(request).await?;
     match follow(context, client, &scope, is_done).await {
         Err(failure) if is_new && failure.retry == Retry::Never => {
             // If this fails too, `mirror list` shows the replication with the first failure.
-            let _dropped = client.change_replication(&scope, LinkAction::Drop).await;
+            let _dropped = client.change_replication(&scope, ReplicationAction::Drop).await;
             Err(failure)
         }
         ended => ended,
@@ -315,14 +319,14 @@ pub async fn start(
 pub async fn start_pushing(
     context: &Context,
     client: &Client,
-    request: v1::StartLinkRequest,
+    request: v1::StartReplicationRequest,
     accept_loss: bool,
-    is_done: impl Fn(&v1::Link) -> bool,
-) -> Result<v1::Link, Failure> {
+    is_done: impl Fn(&v1::Replication) -> bool,
+) -> Result<v1::Replication, Failure> {
     let remote = request.remote.clone();
     let scope = request.scope.parse()?;
     let is_new = match find_push(client, &remote, &scope).await {
-        Err(failure) if failure.code == Code::LinkNotFound => true,
+        Err(failure) if failure.code == Code::ReplicationNotFound => true,
         found => found.map(|_| false)?,
     };
     // A --keep-deleted mirror may already hold the only copy of records that were deleted since its
@@ -330,7 +334,7 @@ pub async fn start_pushing(
     let holds_history = request.keep_deleted;
     let start = v1::StartPushRequest {
         remote: remote.clone(),
-        link: Some(request),
+        replication: Some(request),
         accept_loss,
         session: None,
     };
@@ -354,11 +358,18 @@ pub async fn start_pushing(
     }
 }
 
-pub async fn find_push(client: &Client, remote: &str, scope: &Scope) -> Result<v1::Link, Failure> {
+pub async fn find_push(
+    client: &Client,
+    remote: &str,
+    scope: &Scope,
+) -> Result<v1::Replication, Failure> {
     let scope = scope.to_string();
     let mut pushes = client.list_pushes().await?.into_iter();
     pushes.find(|push| push.remote == remote && push.scope == scope).ok_or_else(|| {
-        Failure::new(Code::LinkNotFound, format!("this cluster pushes nothing to {remote}:{scope}"))
+        Failure::new(
+            Code::ReplicationNotFound,
+            format!("this cluster pushes nothing to {remote}:{scope}"),
+        )
     })
 }
 
@@ -372,9 +383,10 @@ fn silence_of(remote: &str) -> String {
 pub async fn fetch(
     context: &Context,
     client: &Client,
-    request: v1::StartLinkRequest,
-) -> Result<v1::Link, Failure> {
-    start(context, client, request, |replication| replication.state() == LinkState::Copied).await
+    request: v1::StartReplicationRequest,
+) -> Result<v1::Replication, Failure> {
+    start(context, client, request, |replication| replication.state() == ReplicationState::Copied)
+        .await
 }
 
 pub async fn run_fetch(context: &Context, arguments: Arguments) -> Result<(), CliError> {
@@ -396,9 +408,9 @@ pub async fn run_push(context: &Context, arguments: Arguments) -> Result<(), Cli
     let client = context.client_of(arguments.source.prefix.as_deref())?;
     let remote = replication.remote.clone();
     let mut display = Display { context, bar: None, waits_for: None };
-    let request = v1::PushRequest { remote: remote.clone(), link: Some(replication) };
+    let request = v1::PushRequest { remote: remote.clone(), replication: Some(replication) };
     let client = context.patient(&client);
-    let (reports, reported) = watch::channel(v1::Link::default());
+    let (reports, reported) = watch::channel(v1::Replication::default());
     let pushing = client.push(request, move |replication| {
         display.show(replication);
         reports.send_replace(replication.clone());
@@ -417,7 +429,7 @@ pub async fn run_push(context: &Context, arguments: Arguments) -> Result<(), Cli
 /// Returns once the node has reported no progress of a push for the time `limit`. If the node
 /// itself does not respond, there are no reports, and the call fails with its address instead.
 async fn stall(
-    mut reported: watch::Receiver<v1::Link>,
+    mut reported: watch::Receiver<v1::Replication>,
     remote: &str,
     limit: Option<Duration>,
 ) -> Option<Failure> {
@@ -439,7 +451,7 @@ async fn stall(
     }
 }
 
-fn report(context: &Context, what: &str, replication: &v1::Link) -> Result<(), CliError> {
+fn report(context: &Context, what: &str, replication: &v1::Replication) -> Result<(), CliError> {
     let v1::Received { records, wire_bytes, .. } = replication.received.unwrap_or_default();
     let (bytes, _) = replication.copied_bytes();
     let records = text::counted(records, "record");

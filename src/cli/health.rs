@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn forty_sites_are_one_group_with_one_advice() {
-        let listed = list(&vec![condition(ConditionCode::FollowerBehind); 40]).unwrap();
+        let listed = list(&vec![condition(ConditionCode::MirrorBehind); 40]).unwrap();
         assert_eq!((listed.lines().count(), listed.matches("to do").count()), (13, 1));
         assert!(listed.contains("and 30 more"));
     }

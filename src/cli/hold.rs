@@ -69,23 +69,23 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Renew { hold, ttl } => {
             let index =
                 context.default_client()?.renew_hold(hold, parse::milliseconds(ttl)).await?;
-            let document = json!({"lease": hold, "index": index});
+            let document = json!({"hold": hold, "index": index});
             output.result(document, &format!("renewed hold {hold}"))
         }
         Verb::Close { hold } => {
             let (index, text) = match context.default_client()?.close_hold(hold).await {
                 Ok(index) => (Some(index), format!("closed hold {hold}")),
                 // Scripts close their holds at the end, even those that have expired.
-                Err(failure) if failure.code == Code::LeaseExpired => {
+                Err(failure) if failure.code == Code::HoldExpired => {
                     (None, format!("hold {hold} is not open any more"))
                 }
                 Err(failure) => return Err(failure.into()),
             };
-            output.result(json!({"lease": hold, "index": index}), &text)
+            output.result(json!({"hold": hold, "index": index}), &text)
         }
         Verb::List => {
             let holds = context.default_client()?.list_holds().await?;
-            context.list_result(holds.is_empty(), json!({"leases": holds}), &table(&holds)).await
+            context.list_result(holds.is_empty(), json!({"holds": holds}), &table(&holds)).await
         }
     }
 }
@@ -99,22 +99,22 @@ async fn open(context: &Context, arguments: OpenArguments) -> Result<(), CliErro
     let opened = client.open_hold(&request).await?;
     let name = request.collection.to_string();
     let document = json!({
-        "lease": opened.lease,
+        "hold": opened.hold,
         "collection": name,
-        "moment_index": opened.moment_index,
-        "moment_unix_ms": opened.moment_unix_ms,
+        "revision_index": opened.revision_index,
+        "revision_unix_ms": opened.revision_unix_ms,
         "index": opened.index,
     });
-    let kept = describe::revision(opened.moment_index, opened.moment_unix_ms);
-    context.output.result(document, &format!("hold {} keeps {name} at {kept}", opened.lease))
+    let kept = describe::revision(opened.revision_index, opened.revision_unix_ms);
+    context.output.result(document, &format!("hold {} keeps {name} at {kept}", opened.hold))
 }
 
-fn table(holds: &[v1::Lease]) -> String {
+fn table(holds: &[v1::Hold]) -> String {
     let rows = holds.iter().map(|hold| {
         vec![
             hold.id.to_string(),
             describe::full_name(hold.collection.as_ref()),
-            hold.moment_index.to_string(),
+            hold.revision_index.to_string(),
             text::time(hold.expires_unix_ms),
             text::size(hold.grown_bytes),
             text::size(hold.bytes_max),

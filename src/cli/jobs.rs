@@ -41,7 +41,7 @@ mod tests {
     fn the_table_has_a_row_for_each_job_of_each_node() {
         let idle = v1::Job { name: "packs".into(), state_ms: 5_000, ..Default::default() };
         let failing = v1::Job {
-            name: "link".into(),
+            name: "replication".into(),
             subject: "prod".into(),
             state: State::Failing.into(),
             state_ms: 2_000,
@@ -57,7 +57,12 @@ mod tests {
         let rows: Vec<String> = table.lines().skip(1).map(words).collect();
         assert_eq!(
             rows,
-            ["1 packs idle 5s", "1 link prod failing 2s refused", "2 packs idle 5s", "3 no answer"]
+            [
+                "1 packs idle 5s",
+                "1 replication prod failing 2s refused",
+                "2 packs idle 5s",
+                "3 no answer"
+            ]
         );
     }
 }

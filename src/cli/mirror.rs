@@ -9,9 +9,9 @@ use super::address::{self, Scoped};
 use super::context::Context;
 use super::failure::CliError;
 use super::{fetch, parse, text};
-use ratoon_api::documents::followers;
-use ratoon_api::types::LinkAction;
-use ratoon_api::v1::{self, LinkState};
+use ratoon_api::documents::remote_mirrors;
+use ratoon_api::types::ReplicationAction;
+use ratoon_api::v1::{self, ReplicationState};
 
 const CREATE_EXAMPLES: &str = "\
 The mirror always shows a state that its source had. The command waits for the initial sync; if you
@@ -120,8 +120,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             return drop_replication(context, &target.target, force).await;
         }
         Verb::Promote { target, force, cancel } => (target, promotion(force, cancel)),
-        Verb::Fence(target) => (target, LinkAction::Fence),
-        Verb::Verify(target) => (target, LinkAction::Verify),
+        Verb::Fence(target) => (target, ReplicationAction::Fence),
+        Verb::Verify(target) => (target, ReplicationAction::Verify),
     };
     let client = context.client_of(target.prefix.as_deref())?;
     let scope = &target.scope;
@@ -129,13 +129,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let before = client.replication(scope).await.unwrap_or_default();
     client.change_replication(scope, action).await?;
     let replication = match action {
-        LinkAction::Promote => {
+        ReplicationAction::Promote => {
             fetch::follow(context, &client, scope, |it| {
-                !it.fencing || it.state() == LinkState::Promoted
+                !it.fencing || it.state() == ReplicationState::Promoted
             })
             .await?
         }
-        LinkAction::Verify => {
+        ReplicationAction::Verify => {
             fetch::follow(context, &client, scope, |it| !it.verifying && it.lag_entries == 0)
                 .await?
         }
@@ -151,18 +151,20 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         "it can be reached and fenced"
     };
     let repaired =
-        |replication: &v1::Link| replication.received.unwrap_or_default().repaired_ranges;
+        |replication: &v1::Replication| replication.received.unwrap_or_default().repaired_ranges;
     let shown = match action {
-        LinkAction::Promote if replication.state() != LinkState::Promoted => {
+        ReplicationAction::Promote if replication.state() != ReplicationState::Promoted => {
             return Err(CliError::refused("cancelled", "the promotion was cancelled", "try again"));
         }
-        LinkAction::Promote | LinkAction::ForcePromote if before.state() == LinkState::Promoted => {
+        ReplicationAction::Promote | ReplicationAction::ForcePromote
+            if before.state() == ReplicationState::Promoted =>
+        {
             format!("{scope} was already promoted")
         }
-        LinkAction::Promote if !replication.was_forced => {
+        ReplicationAction::Promote if !replication.was_forced => {
             format!("promoted {scope}; {source} is fenced, and no write was lost")
         }
-        LinkAction::Promote => {
+        ReplicationAction::Promote => {
             let message = format!("{scope} was promoted by force meanwhile, so writes may be lost");
             return Err(CliError::refused(
                 "forced",
@@ -170,14 +172,14 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 "`ratoon mirror list` shows the state",
             ));
         }
-        LinkAction::ForcePromote => format!(
+        ReplicationAction::ForcePromote => format!(
             "promoted {scope}; it lacks the writes of {source} after index {} ({}), at most those of \
              the last {}\n{source} accepts writes until {fenced}",
             replication.source_index,
             text::time(replication.source_unix_ms),
             text::seconds(before.age_ms.next_multiple_of(1000)),
         ),
-        LinkAction::Verify => {
+        ReplicationAction::Verify => {
             let repaired =
                 text::counted(repaired(&replication).saturating_sub(repaired(&before)), "range");
             format!("{scope} equals {source}; {repaired} repaired")
@@ -187,11 +189,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     context.output.result(json!(replication), &shown)
 }
 
-pub fn promotion(force: bool, cancel: bool) -> LinkAction {
+pub fn promotion(force: bool, cancel: bool) -> ReplicationAction {
     match (force, cancel) {
-        (true, _) => LinkAction::ForcePromote,
-        (_, true) => LinkAction::CancelPromotion,
-        _ => LinkAction::Promote,
+        (true, _) => ReplicationAction::ForcePromote,
+        (_, true) => ReplicationAction::CancelPromotion,
+        _ => ReplicationAction::Promote,
     }
 }
 
@@ -199,10 +201,15 @@ fn creation(
     arguments: &fetch::Arguments,
     max_lag: Option<Duration>,
     keep_deleted: bool,
-) -> Result<v1::StartLinkRequest, CliError> {
+) -> Result<v1::StartReplicationRequest, CliError> {
     let far = if arguments.is_outgoing() { &arguments.target } else { &arguments.source };
     let lag_ms_max = max_lag.map_or(0, parse::milliseconds);
-    Ok(v1::StartLinkRequest { mirror: true, lag_ms_max, keep_deleted, ..arguments.request(far)? })
+    Ok(v1::StartReplicationRequest {
+        mirror: true,
+        lag_ms_max,
+        keep_deleted,
+        ..arguments.request(far)?
+    })
 }
 
 /// Fails if the mirror has a maximum lag. `mirror create` replaces all options, and a forgotten
@@ -210,7 +217,9 @@ fn creation(
 async fn require_no_lag_limit(context: &Context, target: &Scoped) -> Result<(), CliError> {
     let replication =
         match context.client_of(target.prefix.as_deref())?.replication(&target.scope).await {
-            Err(failure) if failure.code == ratoon_client::Code::LinkNotFound => return Ok(()),
+            Err(failure) if failure.code == ratoon_client::Code::ReplicationNotFound => {
+                return Ok(());
+            }
             found => found?,
         };
     if replication.lag_ms_max == 0 {
@@ -227,15 +236,15 @@ async fn require_no_lag_limit(context: &Context, target: &Scoped) -> Result<(), 
 async fn create(
     context: &Context,
     arguments: &fetch::Arguments,
-    request: v1::StartLinkRequest,
+    request: v1::StartReplicationRequest,
     accept_loss: bool,
     no_wait: bool,
 ) -> Result<(), CliError> {
-    let is_done = |replication: &v1::Link| {
+    let is_done = |replication: &v1::Replication| {
         let has_received = replication.received.is_some_and(|received| received.wire_bytes > 0);
-        no_wait || (replication.state() == LinkState::Following && has_received)
+        no_wait || (replication.state() == ReplicationState::Following && has_received)
     };
-    let v1::StartLinkRequest { remote, scope, source, .. } = request.clone();
+    let v1::StartReplicationRequest { remote, scope, source, .. } = request.clone();
     let (replication, what) = if arguments.is_outgoing() {
         let replication = fetch::start_pushing(
             context,
@@ -263,26 +272,33 @@ async fn list(context: &Context) -> Result<(), CliError> {
     let client = context.default_client()?;
     let (mut replications, pushes, slots) =
         futures::try_join!(client.list_replications(), client.list_pushes(), client.list_slots())?;
-    let followers = followers(slots);
-    let document = json!({"links": replications, "pushes": pushes, "followers": followers});
+    let remote_mirrors = remote_mirrors(slots);
+    let document =
+        json!({"replications": replications, "pushes": pushes, "remote_mirrors": remote_mirrors});
     // A push is shown like the replication at its receiver, with the receiver's name before the scope.
     for push in pushes {
         let scope = format!("{}:{}", push.remote, push.scope);
-        replications.push(v1::Link { scope, remote: String::new(), ..push });
+        replications.push(v1::Replication { scope, remote: String::new(), ..push });
     }
-    let tables = match (replications.is_empty(), followers.is_empty()) {
+    let tables = match (replications.is_empty(), remote_mirrors.is_empty()) {
         (_, true) => replications_table(&replications),
-        (true, false) => followers_table(&followers),
+        (true, false) => remote_mirrors_table(&remote_mirrors),
         (false, false) => {
-            format!("{}\n\n{}", replications_table(&replications), followers_table(&followers))
+            format!(
+                "{}\n\n{}",
+                replications_table(&replications),
+                remote_mirrors_table(&remote_mirrors)
+            )
         }
     };
-    context.list_result(replications.is_empty() && followers.is_empty(), document, &tables).await
+    context
+        .list_result(replications.is_empty() && remote_mirrors.is_empty(), document, &tables)
+        .await
 }
 
-fn followers_table(followers: &[v1::Slot]) -> String {
+fn remote_mirrors_table(remote_mirrors: &[v1::Slot]) -> String {
     let ago = |ms| format!("{} ago", text::seconds(ms));
-    let rows = followers.iter().map(|slot| {
+    let rows = remote_mirrors.iter().map(|slot| {
         let mirror = slot.mirror.unwrap_or_default();
         let lag = mirror.lag_ms.map_or("no content yet".to_owned(), lag_text);
         vec![
@@ -301,10 +317,10 @@ fn lag_text(lag_ms: u64) -> String {
     if lag_ms < 10_000 { format!("{lag_ms}ms") } else { text::seconds(lag_ms) }
 }
 
-fn replications_table(replications: &[v1::Link]) -> String {
+fn replications_table(replications: &[v1::Replication]) -> String {
     let rows = replications.iter().map(|replication| {
         let source = match (replication.state(), replication.remote.as_str()) {
-            (LinkState::Fenced, _) => "-".to_owned(),
+            (ReplicationState::Fenced, _) => "-".to_owned(),
             (_, "") => format!("pushed {}", replication.source),
             (_, remote) => format!("{remote}:{}", replication.source),
         };
@@ -321,7 +337,7 @@ fn replications_table(replications: &[v1::Link]) -> String {
     shown
 }
 
-fn notes(replication: &v1::Link) -> impl Iterator<Item = String> {
+fn notes(replication: &v1::Replication) -> impl Iterator<Item = String> {
     let state = replication.state();
     let received = replication.received.unwrap_or_default();
     let (copied, total) = replication.copied_bytes();
@@ -344,15 +360,15 @@ fn notes(replication: &v1::Link) -> impl Iterator<Item = String> {
             ),
         ),
         (
-            replication.fencing && state == LinkState::Promoted,
+            replication.fencing && state == ReplicationState::Promoted,
             "the former source is not fenced yet, and may accept writes".into(),
         ),
         (
-            replication.fencing && state != LinkState::Promoted,
+            replication.fencing && state != ReplicationState::Promoted,
             "a promotion waits for the source".into(),
         ),
         (!failure.message.is_empty(), failure.message),
-        (!failure.hint.is_empty() && state != LinkState::Disconnected, failure.hint),
+        (!failure.hint.is_empty() && state != ReplicationState::Disconnected, failure.hint),
         (
             !replication.lost.is_empty(),
             format!("the clone {} has the writes that the source has lost", replication.lost),
@@ -367,11 +383,14 @@ fn notes(replication: &v1::Link) -> impl Iterator<Item = String> {
 
 /// The push of this cluster that `REMOTE:SCOPE` names; `None` if there is no prefix, or if the
 /// prefix names a profile.
-pub async fn push_to(context: &Context, target: &Scoped) -> Result<Option<v1::Link>, CliError> {
+pub async fn push_to(
+    context: &Context,
+    target: &Scoped,
+) -> Result<Option<v1::Replication>, CliError> {
     let Some(prefix) = &target.prefix else { return Ok(None) };
     let finding =
         async { Ok(fetch::find_push(&context.default_client()?, prefix, &target.scope).await?) };
-    let found: Result<v1::Link, CliError> = finding.await;
+    let found: Result<v1::Replication, CliError> = finding.await;
     match found {
         // The cluster of that profile does not depend on this one, which may be down.
         Err(_) if context.client_of(Some(prefix)).is_ok() => Ok(None),
@@ -379,7 +398,7 @@ pub async fn push_to(context: &Context, target: &Scoped) -> Result<Option<v1::Li
     }
 }
 
-pub fn require_push_droppable(push: &v1::Link, force: bool) -> Result<(), CliError> {
+pub fn require_push_droppable(push: &v1::Replication, force: bool) -> Result<(), CliError> {
     if force || !push.is_mirror {
         return Ok(());
     }
@@ -392,9 +411,9 @@ pub fn require_push_droppable(push: &v1::Link, force: bool) -> Result<(), CliErr
     ))
 }
 
-async fn drop_push(context: &Context, push: &v1::Link, force: bool) -> Result<(), CliError> {
+async fn drop_push(context: &Context, push: &v1::Replication, force: bool) -> Result<(), CliError> {
     require_push_droppable(push, force)?;
-    let v1::Link { remote, scope, .. } = push;
+    let v1::Replication { remote, scope, .. } = push;
     let index = context.default_client()?.drop_push(remote, &scope.parse()?).await?;
     let shown = format!(
         "dropped the push to {remote}:{scope}; `ratoon mirror drop {scope}` there drops its other end"
@@ -410,18 +429,18 @@ async fn drop_replication(context: &Context, target: &Scoped, force: bool) -> Re
     let scope = &target.scope;
     let replication = client.replication(scope).await?;
     require_droppable(&replication, force)?;
-    let index = client.change_replication(scope, LinkAction::Drop).await?;
+    let index = client.change_replication(scope, ReplicationAction::Drop).await?;
     context.output.result(
         json!({"scope": replication.scope, "index": index}),
         &format!("dropped the replication of {scope}"),
     )
 }
 
-pub fn require_droppable(replication: &v1::Link, force: bool) -> Result<(), CliError> {
+pub fn require_droppable(replication: &v1::Replication, force: bool) -> Result<(), CliError> {
     let scope = &replication.scope;
     if !force
         && (replication.is_mirror
-            || matches!(replication.state(), LinkState::Fenced | LinkState::Promoted))
+            || matches!(replication.state(), ReplicationState::Fenced | ReplicationState::Promoted))
     {
         return Err(CliError::refused(
             "needs_force",

@@ -76,7 +76,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     }
     let collection = arguments.collection.map(|it| it.to_string()).unwrap_or_default();
     let scrub = await_end(context, &client, &collection, index).await?;
-    let status = await_repairs(context, &client, &scrub.damaged_nodes).await?;
+    let status = await_repairs(context, &client, &scrub.corrupt_nodes).await?;
     let mut repairs = status.scrub.clone().unwrap_or_default().repairs;
     repairs.retain(|it| it.event == REPAIR_COMPLETED && !before.contains(it));
     let mut lines =
@@ -96,7 +96,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             .hint("try again once `ratoon status` shows no store_unreachable")
             .into());
     }
-    let is_away = |it: &v1::NodeStatus| !it.reachable && scrub.damaged_nodes.contains(&it.id);
+    let is_away = |it: &v1::NodeStatus| !it.reachable && scrub.corrupt_nodes.contains(&it.id);
     if !scrub.missed_nodes.is_empty() || status.nodes.iter().any(is_away) {
         let failure = Failure::new(Code::Unavailable, "not every node could be compared");
         return Err(failure.hint("try again once `ratoon status` reaches all nodes").into());
@@ -139,13 +139,13 @@ async fn await_repairs(
         let findings = || status.nodes.iter().filter_map(|node| node.integrity.as_ref());
         progress.set(findings().map(|it| it.rebuilt_bytes).sum());
         let mut transfers = status.nodes.iter().flat_map(|node| &node.transfers);
-        if findings().any(|it| !it.damage.is_empty() && it.repair_failure.is_empty())
+        if findings().any(|it| !it.corruption.is_empty() && it.repair_failure.is_empty())
             || transfers.any(|it| it.finished_unix_ms == 0 && it.bytes_per_second > 0)
         {
             worked = Instant::now();
         }
         let is_back = |it: &v1::NodeStatus| it.data_age_ms.is_some_and(|age| age <= it.uptime_ms);
-        let is_done = findings().all(|it| it.damage.is_empty() && it.suspect_packs == 0)
+        let is_done = findings().all(|it| it.corruption.is_empty() && it.suspect_packs == 0)
             && status.nodes.iter().filter(|it| nodes.contains(&it.id)).all(is_back);
         if is_done || worked.elapsed() > STALL_MAX {
             return Ok(status);
@@ -173,11 +173,11 @@ fn repair_text(repair: &v1::Repair) -> String {
 fn corruption_text(node: &v1::NodeStatus) -> Option<String> {
     let id = node.id;
     let found = node.integrity.as_ref()?;
-    if !found.log_damage.is_empty() {
-        let advice = ratoon_api::types::ConditionCode::LogDamaged.advice();
-        return Some(format!("ALARM: node {id}: {}; {advice}", found.log_damage));
+    if !found.log_corruption.is_empty() {
+        let advice = ratoon_api::types::ConditionCode::LogCorrupt.advice();
+        return Some(format!("ALARM: node {id}: {}; {advice}", found.log_corruption));
     }
-    if found.damage.is_empty() {
+    if found.corruption.is_empty() {
         let packs = text::counted(found.suspect_packs, "corrupt pack");
         return (found.suspect_packs > 0).then(|| format!("node {id} has yet to replace {packs}"));
     }
@@ -187,7 +187,7 @@ fn corruption_text(node: &v1::NodeStatus) -> Option<String> {
         "" => format!("its repair has rebuilt {}", text::size(found.rebuilt_bytes)),
         failure => format!("ALARM: it cannot be repaired yet: {failure}"),
     };
-    Some(format!("node {id} is {state}: {}\n  {repair}", found.damage))
+    Some(format!("node {id} is {state}: {}\n  {repair}", found.corruption))
 }
 
 fn problems(status: &v1::StatusResponse) -> Vec<String> {

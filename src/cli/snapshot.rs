@@ -205,7 +205,7 @@ impl Verdict {
     fn judge(&self, id: SnapshotId) -> Result<(), CliError> {
         if self.is_corrupt() {
             return Err(CliError::negative(
-                "snapshot_damaged",
+                "snapshot_corrupt",
                 format!("snapshot {id} is corrupt"),
                 "check the disks of the nodes with a corrupt copy; `ratoon snapshot create` \
                  builds a new snapshot",

@@ -82,7 +82,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let Some(every) = arguments.watch else {
         let status = witness().await?.status(arguments.local).await?;
         let mut report = shown(&status);
-        let has_corruption = status.files.as_ref().is_some_and(|files| files.damaged_packs > 0);
+        let has_corruption = status.files.as_ref().is_some_and(|files| files.corrupt_packs > 0);
         if has_corruption && status.leader != 0 && !arguments.jobs {
             report += &super::file::corrupt::preview(&client).await;
         }

@@ -133,7 +133,7 @@ impl Troubles {
         let mut answers = self.answers().peekable();
         self.0.len() >= endpoints
             && match answers.peek() {
-                Some(_) => answers.all(|answer| answer.failure.code == Code::NoMajority),
+                Some(_) => answers.all(|answer| answer.failure.code == Code::NoQuorum),
                 None => self.are_refused(),
             }
     }
@@ -141,8 +141,7 @@ impl Troubles {
     /// The most informative failure: quorum loss, or else the last response of a node, or else what
     /// happened at each endpoint.
     fn explain(&self) -> Failure {
-        let weight =
-            |trouble: &&Trouble| (trouble.failure.code == Code::NoMajority, trouble.attempt);
+        let weight = |trouble: &&Trouble| (trouble.failure.code == Code::NoQuorum, trouble.attempt);
         if let Some(answer) = self.answers().max_by_key(weight) {
             return answer.failure.clone();
         }
@@ -547,7 +546,7 @@ fn classify(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
         Code::Overloaded => kind == Kind::Read,
         Code::Unavailable
         | Code::NotReady
-        | Code::NoMajority
+        | Code::NoQuorum
         | Code::ShuttingDown
         | Code::OutcomeUnknown => true,
         _ => false,
@@ -678,7 +677,7 @@ mod tests {
             source: Source::Node,
             ..lost(Failure::new(code, message), false, true)
         };
-        let no_majority = answer(Code::NoMajority, "no leader: 1 of 2 voters is reachable");
+        let no_quorum = answer(Code::NoQuorum, "no leader: 1 of 2 voters is reachable");
         let busy = answer(Code::Overloaded, "too many requests");
         let of = |source, message: &str| Attempt {
             source,
@@ -687,9 +686,9 @@ mod tests {
         let refused = of(Source::Refused, "nothing listens at b:1");
         let silent = of(Source::Timeout, "a:1 did not answer within 5.0s");
         for (first, second, code, is_outage) in [
-            (&no_majority, &silent, Code::NoMajority, true),
-            (&refused, &no_majority, Code::NoMajority, true),
-            (&no_majority, &busy, Code::NoMajority, false),
+            (&no_quorum, &silent, Code::NoQuorum, true),
+            (&refused, &no_quorum, Code::NoQuorum, true),
+            (&no_quorum, &busy, Code::NoQuorum, false),
             (&busy, &refused, Code::Overloaded, false),
             (&refused, &refused, Code::Unavailable, true),
             (&silent, &refused, Code::Unavailable, false),
@@ -701,8 +700,8 @@ mod tests {
         let message = troubles([&silent, &refused]).explain().message;
         let all = "no node answers: a:1 did not answer within 5.0s; nothing listens at b:1";
         assert_eq!(message, all);
-        let mut later = troubles([&busy, &no_majority]);
+        let mut later = troubles([&busy, &no_quorum]);
         later.add(1, 7, &silent);
-        assert_eq!(later.explain().code, Code::NoMajority, "an answer outweighs later silence");
+        assert_eq!(later.explain().code, Code::NoQuorum, "an answer outweighs later silence");
     }
 }

@@ -213,8 +213,7 @@ impl Client {
     ) -> Diff {
         let from = from.into().to_string();
         let from_revision = from_revision.into();
-        let request =
-            v1::DiffRequest { from, from_moment: from_revision, keys_only, ..Default::default() };
+        let request = v1::DiffRequest { from, from_revision, keys_only, ..Default::default() };
         self.begin_diff(&to.into(), to_revision, request)
     }
 
@@ -251,7 +250,7 @@ impl Client {
         let consistency = Some(self.consistency.into());
         let request = v1::DiffRequest {
             to: to.to_string(),
-            to_moment: revision.into(),
+            to_revision: revision.into(),
             consistency,
             ..request
         };
@@ -318,14 +317,8 @@ impl Client {
         let revision = revision.into();
         let note = Some(note);
         let KeyBounds { start, end } = bounds.clone();
-        let request = v1::ResetRangeRequest {
-            collection,
-            moment: revision,
-            start,
-            end,
-            note,
-            ..Default::default()
-        };
+        let request =
+            v1::ResetRangeRequest { collection, revision, start, end, note, ..Default::default() };
         let began = self.write_in_session(request, rpc::changes::reset_range).await?;
         self.await_merge(&name.namespace, began).await
     }

@@ -113,7 +113,7 @@ impl Client {
         let request = v1::CloneNamespaceRequest {
             source: source.to_string(),
             target: target.to_string(),
-            moment: revision.into(),
+            revision: revision.into(),
             ttl_ms: ttl_ms(ttl),
             grants: grants.to_vec(),
             session: None,
@@ -400,14 +400,8 @@ impl Client {
         let tag = tag.to_string();
         let revision = revision.into();
         let note = Some(note);
-        let request = v1::CreateTagRequest {
-            collection,
-            namespace,
-            tag,
-            moment: revision,
-            note,
-            session: None,
-        };
+        let request =
+            v1::CreateTagRequest { collection, namespace, tag, revision, note, session: None };
         let answer = self.write_in_session(request, rpc::collections::create_tag).await?;
         answer.tag.ok_or_else(|| missing("tag"))
     }
@@ -433,30 +427,30 @@ impl Client {
 
     /// Creates a retention hold, which keeps a revision of a collection readable until the hold
     /// expires.
-    pub async fn open_hold(&self, hold: &OpenHold) -> Result<v1::OpenLeaseResponse, Failure> {
-        let request = v1::OpenLeaseRequest::from(hold);
-        self.write_in_session(request, rpc::collections::open_lease).await
+    pub async fn open_hold(&self, hold: &OpenHold) -> Result<v1::OpenHoldResponse, Failure> {
+        let request = v1::OpenHoldRequest::from(hold);
+        self.write_in_session(request, rpc::collections::open_hold).await
     }
 
     /// Renews a retention hold: it expires in `ttl_ms` milliseconds. Returns the log index.
     ///
     /// # Errors
     ///
-    /// [`Code::LeaseExpired`](crate::Code::LeaseExpired) if it has expired.
+    /// [`Code::HoldExpired`](crate::Code::HoldExpired) if it has expired.
     pub async fn renew_hold(&self, hold: u64, ttl_ms: u64) -> Result<Index, Failure> {
-        let request = v1::RenewLeaseRequest { lease: hold, ttl_ms, session: None };
-        Ok(self.write_in_session(request, rpc::collections::renew_lease).await?.index)
+        let request = v1::RenewHoldRequest { hold, ttl_ms, session: None };
+        Ok(self.write_in_session(request, rpc::collections::renew_hold).await?.index)
     }
 
     /// Releases a retention hold. Returns the log index.
     pub async fn close_hold(&self, hold: u64) -> Result<Index, Failure> {
-        let request = v1::CloseLeaseRequest { lease: hold, session: None };
-        Ok(self.write_in_session(request, rpc::collections::close_lease).await?.index)
+        let request = v1::CloseHoldRequest { hold, session: None };
+        Ok(self.write_in_session(request, rpc::collections::close_hold).await?.index)
     }
 
     /// All retention holds of the cluster, oldest first.
-    pub async fn list_holds(&self) -> Result<Vec<v1::Lease>, Failure> {
-        let request = v1::ListLeasesRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::collections::list_leases).await?.leases)
+    pub async fn list_holds(&self) -> Result<Vec<v1::Hold>, Failure> {
+        let request = v1::ListHoldsRequest { consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, rpc::collections::list_holds).await?.holds)
     }
 }

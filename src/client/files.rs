@@ -87,7 +87,7 @@ fn get_request(collection: &CollectionName, key: Bytes, revision: &Revision) -> 
         collection: Some(collection.into()),
         key,
         consistency: None,
-        moment: revision.into(),
+        revision: revision.into(),
     }
 }
 
@@ -201,7 +201,7 @@ impl Client {
     pub async fn check_packs(&self) -> Result<(), Failure> {
         let mut cursor = Bytes::new();
         loop {
-            let request = v1::DamageRequest { cursor };
+            let request = v1::CorruptionRequest { cursor };
             cursor = self.call_long(Kind::Read, request, rpc::files::check_packs).await?.cursor;
             if cursor.is_empty() {
                 return Ok(());
@@ -213,14 +213,14 @@ impl Client {
     pub async fn corrupt_files(
         &self,
         cursor: Bytes,
-    ) -> Result<v1::ListDamagedFilesResponse, Failure> {
-        self.call_long(Kind::Read, v1::DamageRequest { cursor }, rpc::files::list_damaged_files)
+    ) -> Result<v1::ListCorruptFilesResponse, Failure> {
+        self.call_long(Kind::Read, v1::CorruptionRequest { cursor }, rpc::files::list_corrupt_files)
             .await
     }
 
     /// Like [`Client::corrupt_files`], for the lost chunks of all versions.
     pub async fn lost_chunks(&self, cursor: Bytes) -> Result<v1::ListLostChunksResponse, Failure> {
-        self.call(Kind::Read, v1::DamageRequest { cursor }, rpc::files::list_lost_chunks).await
+        self.call(Kind::Read, v1::CorruptionRequest { cursor }, rpc::files::list_lost_chunks).await
     }
 
     /// Stores the bytes of lost chunks again. Together they must be smaller than 4 MiB.

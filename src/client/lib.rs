@@ -278,10 +278,10 @@ pub use ratoon_api::files::{File, FileWriter, Upload};
 pub use ratoon_api::proto::Run;
 pub use ratoon_api::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
-    Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyBounds, KeyVersion, LinkAction,
+    Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyBounds, KeyVersion,
     MergeOptions, MergeRules, Name, NamespacePattern, NodeId, Note, OnConflict, OpenHold, Record,
-    Resolution, Retry, Revision, ScanOptions, ScanPage, ScanShow, Scope, SettingsChange,
-    SnapshotId, TokenId, Write, WriteBatch,
+    ReplicationAction, Resolution, Retry, Revision, ScanOptions, ScanPage, ScanShow, Scope,
+    SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };
 pub use ratoon_api::v1::{self, BatchResponse as Written};
 

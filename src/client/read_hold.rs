@@ -58,8 +58,8 @@ impl ReadHold {
     async fn request(client: Client, request: OpenHold) -> Result<ReadHold, Failure> {
         match client.open_hold(&request).await {
             Ok(opened) => {
-                let renewal = tokio::spawn(renew(client.clone(), opened.lease));
-                Ok(ReadHold(Some(Held { client, hold: opened.lease, renewal })))
+                let renewal = tokio::spawn(renew(client.clone(), opened.hold));
+                Ok(ReadHold(Some(Held { client, hold: opened.hold, renewal })))
             }
             Err(failure) if failure.code == Code::BelowGcHorizon => Err(failure),
             Err(_) => Ok(ReadHold(None)),
@@ -100,7 +100,7 @@ async fn renew(client: Client, hold: u64) {
     loop {
         tokio::time::sleep(RENEWAL).await;
         if let Err(failure) = client.renew_hold(hold, TTL_MS).await
-            && failure.code == Code::LeaseExpired
+            && failure.code == Code::HoldExpired
         {
             return;
         }

@@ -42,7 +42,7 @@ impl Client {
             collection: Some(collection.into()),
             key: key.into(),
             consistency: Some(self.consistency.into()),
-            moment: revision.into(),
+            revision: revision.into(),
         };
         let send = |choice, request| self.multiplex(choice, request).boxed();
         let answer =
@@ -303,7 +303,7 @@ impl MultiGet {
             collection: Some((&self.collection).into()),
             keys: keys.to_vec(),
             consistency: Some(self.client.consistency.into()),
-            moment: (&self.revision).into(),
+            revision: (&self.revision).into(),
             digests_only: self.digests_only,
         };
         let answer = self.client.call(Kind::Read, request, rpc::records::multi_get).await?;

@@ -1,6 +1,6 @@
 //! Remotes, and replication between clusters: fetch, push and mirrors.
 
-use ratoon_api::types::{Failure, Index, LinkAction, Name, Scope};
+use ratoon_api::types::{Failure, Index, Name, ReplicationAction, Scope};
 use ratoon_api::v1;
 
 use super::call::{Kind, missing};
@@ -60,14 +60,14 @@ impl Client {
             replace,
             ..Default::default()
         };
-        Ok(self.write_in_session(request, rpc::links::set_remote).await?.index)
+        Ok(self.write_in_session(request, rpc::replications::set_remote).await?.index)
     }
 
     /// Removes a remote that no running replication needs. Returns the log index.
     pub async fn drop_remote(&self, name: &Name) -> Result<Index, Failure> {
         let remote = Some(Profile::default().to_remote(name));
         let request = v1::SetRemoteRequest { remote, ..Default::default() };
-        Ok(self.write_in_session(request, rpc::links::set_remote).await?.index)
+        Ok(self.write_in_session(request, rpc::replications::set_remote).await?.index)
     }
 
     /// Lets a restored cluster call this remote again. Returns the log index.
@@ -78,19 +78,22 @@ impl Client {
     pub async fn resume_remote(&self, name: &Name) -> Result<Index, Failure> {
         let remote = Some(v1::Remote { name: name.to_string(), ..Default::default() });
         let request = v1::SetRemoteRequest { remote, resume: true, ..Default::default() };
-        Ok(self.write_in_session(request, rpc::links::set_remote).await?.index)
+        Ok(self.write_in_session(request, rpc::replications::set_remote).await?.index)
     }
 
     /// The remotes by name, without keys and certificates.
     pub async fn list_remotes(&self) -> Result<Vec<v1::Remote>, Failure> {
         let request = v1::ListRemotesRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::links::list_remotes).await?.remotes)
+        Ok(self.call(Kind::Read, request, rpc::replications::list_remotes).await?.remotes)
     }
 
     /// Starts a fetch or a mirror in the background, or changes the options of a running one. Returns the
     /// log index; [`replication`](Client::replication) shows the progress.
-    pub async fn start_replication(&self, request: v1::StartLinkRequest) -> Result<Index, Failure> {
-        Ok(self.write_in_session(request, rpc::links::start_link).await?.index)
+    pub async fn start_replication(
+        &self,
+        request: v1::StartReplicationRequest,
+    ) -> Result<Index, Failure> {
+        Ok(self.write_in_session(request, rpc::replications::start_replication).await?.index)
     }
 
     /// Promotes, fences, verifies or drops a replication. Returns the log index; a planned
@@ -98,40 +101,41 @@ impl Client {
     pub async fn change_replication(
         &self,
         scope: &Scope,
-        action: LinkAction,
+        action: ReplicationAction,
     ) -> Result<Index, Failure> {
-        let request = v1::ChangeLinkRequest {
+        let request = v1::ChangeReplicationRequest {
             scope: scope.to_string(),
             action: action.into(),
             session: None,
         };
-        Ok(self.write_in_session(request, rpc::links::change_link).await?.index)
+        Ok(self.write_in_session(request, rpc::replications::change_replication).await?.index)
     }
 
     /// The state of a mirror or copy.
     ///
     /// # Errors
     ///
-    /// [`Code::LinkNotFound`](crate::Code::LinkNotFound) if the collection or namespace is neither
+    /// [`Code::ReplicationNotFound`](crate::Code::ReplicationNotFound) if the collection or namespace is neither
     /// a mirror nor a copy.
-    pub async fn replication(&self, scope: &Scope) -> Result<v1::Link, Failure> {
-        self.find_replications(scope.to_string()).await?.pop().ok_or_else(|| missing("link"))
+    pub async fn replication(&self, scope: &Scope) -> Result<v1::Replication, Failure> {
+        self.find_replications(scope.to_string()).await?.pop().ok_or_else(|| missing("replication"))
     }
 
     /// The mirrors and copies in all namespaces that this client may read.
-    pub async fn list_replications(&self) -> Result<Vec<v1::Link>, Failure> {
+    pub async fn list_replications(&self) -> Result<Vec<v1::Replication>, Failure> {
         self.find_replications(String::new()).await
     }
 
-    async fn find_replications(&self, scope: String) -> Result<Vec<v1::Link>, Failure> {
-        let request = v1::ListLinksRequest { scope, consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::links::list_links).await?.links)
+    async fn find_replications(&self, scope: String) -> Result<Vec<v1::Replication>, Failure> {
+        let request =
+            v1::ListReplicationsRequest { scope, consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, rpc::replications::list_replications).await?.replications)
     }
 
     /// Starts a mirror in a remote to which this cluster pushes, or changes its options. Returns the log
     /// index; [`list_pushes`](Client::list_pushes) shows the progress.
     pub async fn start_push(&self, request: v1::StartPushRequest) -> Result<Index, Failure> {
-        Ok(self.write_in_session(request, rpc::links::start_push).await?.index)
+        Ok(self.write_in_session(request, rpc::replications::start_push).await?.index)
     }
 
     /// Stops pushing to the mirror `scope` of a remote, or dismisses a failed push. Returns the log index.
@@ -141,17 +145,17 @@ impl Client {
             scope: scope.to_string(),
             session: None,
         };
-        Ok(self.write_in_session(request, rpc::links::drop_push).await?.index)
+        Ok(self.write_in_session(request, rpc::replications::drop_push).await?.index)
     }
 
     /// The mirrors to which this cluster pushes, and its unfinished or failed pushes. The list is empty
     /// without the grant `operate`.
-    pub async fn list_pushes(&self) -> Result<Vec<v1::Link>, Failure> {
-        let request = v1::ListLinksRequest {
+    pub async fn list_pushes(&self) -> Result<Vec<v1::Replication>, Failure> {
+        let request = v1::ListReplicationsRequest {
             scope: String::new(),
             consistency: Some(self.consistency.into()),
         };
-        Ok(self.call(Kind::Read, request, rpc::links::list_links).await?.pushes)
+        Ok(self.call(Kind::Read, request, rpc::replications::list_replications).await?.pushes)
     }
 
     /// Sends a collection or namespace of this cluster to a remote, and waits until it is published
@@ -160,14 +164,15 @@ impl Client {
     pub async fn push(
         &self,
         mut request: v1::PushRequest,
-        mut progress: impl FnMut(&v1::Link),
-    ) -> Result<v1::Link, Failure> {
+        mut progress: impl FnMut(&v1::Replication),
+    ) -> Result<v1::Replication, Failure> {
         loop {
-            let mut stream = self.call_long(Kind::Read, request.clone(), rpc::links::push).await?;
+            let mut stream =
+                self.call_long(Kind::Read, request.clone(), rpc::replications::push).await?;
             // If only the last response is lost, another call must not replace newer writes.
-            request.link.get_or_insert_default().overwrite = 0;
+            request.replication.get_or_insert_default().overwrite = 0;
             while let Some(replication) = next_message(&mut stream).await? {
-                if replication.state() == v1::LinkState::Copied {
+                if replication.state() == v1::ReplicationState::Copied {
                     return Ok(replication);
                 }
                 progress(&replication);

@@ -302,12 +302,12 @@ impl Client {
 
     async fn fence(&self, doubtful: SessionSequence, deadline: Instant) -> Result<(), Failure> {
         let fence = SessionSequence { sequence: doubtful.sequence + 1, ..doubtful };
-        let request = v1::CloseLeaseRequest { lease: NO_LEASE, session: Some(fence) };
-        match self.call_before_write(request, rpc::collections::close_lease, deadline).await {
+        let request = v1::CloseHoldRequest { hold: NO_LEASE, session: Some(fence) };
+        match self.call_before_write(request, rpc::collections::close_hold, deadline).await {
             // Only these responses come from the session.
             Ok(_)
             | Err(Failure {
-                code: Code::LeaseExpired | Code::SequenceStale | Code::SessionExpired,
+                code: Code::HoldExpired | Code::SequenceStale | Code::SessionExpired,
                 ..
             }) => {
                 self.sessions.note_fenced(doubtful, fence);

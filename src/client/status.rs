@@ -97,7 +97,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         | Code::TagNotFound
         | Code::SlotNotFound
         | Code::RemoteNotFound
-        | Code::LinkNotFound
+        | Code::ReplicationNotFound
         | Code::BackupNotFound
         | Code::ClientNotFound
         | Code::NodeNotFound
@@ -111,12 +111,12 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         | Code::Cancelled
         | Code::DepthExceeded
         | Code::HasDependants
-        | Code::LinkRefused
+        | Code::ReplicationRefused
         | Code::Diverged
         | Code::ReadOnly
         | Code::ChunkMissing
         | Code::MergeConflict
-        | Code::LeaseExpired
+        | Code::HoldExpired
         | Code::BelowGcHorizon
         | Code::IndexLost
         | Code::SessionExpired
@@ -137,7 +137,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         Code::Corrupt => tonic::Code::DataLoss,
         Code::Unavailable
         | Code::StoreFailed
-        | Code::NoMajority
+        | Code::NoQuorum
         | Code::NotReady
         | Code::ShuttingDown => tonic::Code::Unavailable,
         // Not `Unavailable`, because generic clients retry that automatically.

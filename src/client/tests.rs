@@ -245,13 +245,13 @@ impl Records for Node {
 
 #[tonic::async_trait]
 impl Collections for Node {
-    async fn close_lease(
+    async fn close_hold(
         &self,
-        request: Request<v1::CloseLeaseRequest>,
-    ) -> Result<Response<v1::CloseLeaseResponse>, Status> {
+        request: Request<v1::CloseHoldRequest>,
+    ) -> Result<Response<v1::CloseHoldResponse>, Status> {
         let fence = request.into_inner().session.unwrap();
         self.0.lock().unwrap().sessions.insert(fence.session, (fence.sequence, 0));
-        Err(refusal(Code::LeaseExpired))
+        Err(refusal(Code::HoldExpired))
     }
 }
 

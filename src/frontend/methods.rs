@@ -177,10 +177,10 @@ const COLLECTIONS: &[Row] = &[
     ("CreateTag", Client, Administration),
     ("DropTag", Client, Administration),
     ("ListTags", Client, Nothing),
-    ("OpenLease", Client, Data),
-    ("RenewLease", Client, Data),
-    ("CloseLease", Client, Data),
-    ("ListLeases", Client, Nothing),
+    ("OpenHold", Client, Data),
+    ("RenewHold", Client, Data),
+    ("CloseHold", Client, Data),
+    ("ListHolds", Client, Nothing),
 ];
 
 const ENROLLMENT: &[Row] = &[
@@ -201,7 +201,7 @@ const FILES: &[Row] = &[
     ("DescribeFileStorage", Operator, Nothing),
     ("CreateS3Key", Administrator, Administration),
     ("CheckPacks", Administrator, Nothing),
-    ("ListDamagedFiles", Administrator, Nothing),
+    ("ListCorruptFiles", Administrator, Nothing),
     ("ListLostChunks", Administrator, Nothing),
     ("RepairChunks", Administrator, Data),
 ];
@@ -209,9 +209,9 @@ const FILES: &[Row] = &[
 const REPLICATIONS: &[Row] = &[
     ("SetRemote", Administrator, Administration),
     ("ListRemotes", Administrator, Nothing),
-    ("StartLink", Client, Administration),
-    ("ChangeLink", Client, Administration),
-    ("ListLinks", Client, Nothing),
+    ("StartReplication", Client, Administration),
+    ("ChangeReplication", Client, Administration),
+    ("ListReplications", Client, Nothing),
     ("Push", Administrator, Administration),
     ("StartPush", Administrator, Administration),
     ("DropPush", Administrator, Administration),
@@ -256,7 +256,7 @@ const SERVICES: [(&str, &[Row]); 14] = [
     ("ratoon.v1.Collections", COLLECTIONS),
     ("ratoon.v1.Enrollment", ENROLLMENT),
     ("ratoon.v1.Files", FILES),
-    ("ratoon.v1.Links", REPLICATIONS),
+    ("ratoon.v1.Replications", REPLICATIONS),
     // Each request on the stream follows the rules of its own method.
     ("ratoon.v1.Multiplexer", &[("Multiplex", Client, Nothing)]),
     ("ratoon.v1.Records", RECORDS),

@@ -26,7 +26,7 @@ impl Channels {
     /// Adds the blocked Raft channels to a failure that reports quorum loss. The Raft core cannot
     /// tell a voter that is down from a voter behind a blocked channel.
     pub fn explain(&self, mut failure: Failure) -> Failure {
-        if failure.code == Code::NoMajority {
+        if failure.code == Code::NoQuorum {
             for channel in self.status() {
                 if channel.kind() == Kind::Raft && channel.state() == State::Blocked {
                     failure.message = format!("{}; {}", failure.message, channel.failure_text());

@@ -8,7 +8,7 @@ use ratoon_client::{Client, PageReader, PageWriter, Profile, RemoteChunks};
 use ratoon_core::files::{ChunkSource, Meter, Upload};
 use ratoon_core::host::{PackedPages, PageStream, Remote, TransferOptions};
 use ratoon_core::proto::v1;
-use ratoon_core::types::{ClusterId, Failure, Index, LinkAction, Name, Scope};
+use ratoon_core::types::{ClusterId, Failure, Index, Name, ReplicationAction, Scope};
 use ratoon_net::certificate_pem;
 
 /// Timeout for short calls to a remote, and for a transfer in which no bytes move.
@@ -82,12 +82,12 @@ impl Remote for ClientRemote {
         self.client.with_outage_timeout(Duration::ZERO).drop_slot(namespace, slot).await.map(drop)
     }
 
-    async fn start_replication(&self, options: v1::StartLinkRequest) -> Result<(), Failure> {
+    async fn start_replication(&self, options: v1::StartReplicationRequest) -> Result<(), Failure> {
         self.client.start_replication(options).await.map(drop)
     }
 
     async fn drop_replication(&self, scope: &Scope) -> Result<(), Failure> {
-        self.client.change_replication(scope, LinkAction::Drop).await.map(drop)
+        self.client.change_replication(scope, ReplicationAction::Drop).await.map(drop)
     }
 
     async fn poll_push(

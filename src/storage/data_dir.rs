@@ -16,7 +16,7 @@
 //!   state/<generation>/  one state database each
 //!   state/CURRENT        the live generation
 //!   state/PLAN           an install in progress
-//!   state/<generation>/DAMAGED   what the node knows about corruption of this state
+//!   state/<generation>/CORRUPT   what the node knows about corruption of this state
 //!   state/rebuilt-<index>/       the copy of a state that has lost a file, until the next start
 //!   state/replaced/      the last state that a majority or an operator has overruled; may be deleted
 //!   state/rebuilding/    the state that a repair is staging
@@ -406,7 +406,7 @@ impl DataDir {
     /// generation.
     pub fn adopt_state(&self, from: &Path) -> Result<u64, StorageError> {
         let generation = self.next_generation()?;
-        durable_file::remove(&from.join("DAMAGED"))?;
+        durable_file::remove(&from.join("CORRUPT"))?;
         durable_file::rename(from, &self.generation(generation)).map(|()| generation)
     }
 
@@ -646,7 +646,7 @@ impl Generations for DataDir {
 
     fn save_corruption(&self, corruption: &Corruption) -> Result<(), StorageError> {
         durable_file::replace(
-            &self.live()?.join("DAMAGED"),
+            &self.live()?.join("CORRUPT"),
             &corruption.encode_to_vec(),
             Point::CorruptStaged,
         )
@@ -717,10 +717,10 @@ impl Generations for DataDir {
 }
 
 fn read_corruption(generation: &Path) -> Result<Option<Corruption>, StorageError> {
-    let bytes = durable_file::read(&generation.join("DAMAGED"), CORRUPT_BYTES_MAX)?;
+    let bytes = durable_file::read(&generation.join("CORRUPT"), CORRUPT_BYTES_MAX)?;
     let unknown = || Corruption {
         cause: Cause::Outvoted.into(),
-        reason: "the file DAMAGED exists".to_owned(),
+        reason: "the file CORRUPT exists".to_owned(),
         trusted: 0,
     };
     let decode =
@@ -748,7 +748,7 @@ mod tests {
     #[test]
     fn a_corrupt_note_of_the_level_does_not_prevent_a_start() {
         let root = tempfile::tempdir().unwrap();
-        fs::write(root.path().join("LEVEL"), "damaged").unwrap();
+        fs::write(root.path().join("LEVEL"), "corrupt").unwrap();
         assert_eq!(DataDir::open(root.path()).unwrap().feature_level().unwrap(), None);
     }
 

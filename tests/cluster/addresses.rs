@@ -73,7 +73,7 @@ fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
 
 #[test]
 #[ignore = "slow: make test-all"]
-fn a_majority_that_moved_is_found_through_the_node_that_stayed() {
+fn a_quorum_that_moved_is_found_through_the_node_that_stayed() {
     let mut cluster = Cluster::of_three(&[]);
     let stayed = cluster.leader();
     let moved: Vec<usize> = (1..=3).filter(|number| *number != stayed).collect();

@@ -193,15 +193,18 @@ fn holds_can_be_opened_renewed_listed_and_closed() {
         let request = OpenHold { collection, revision, ttl_ms: 60_000, bytes_max: 1 << 20 };
         let hold = follower.open_hold(&request).await.expect("it is opened");
         follower.put(&c, "a", "2").await.expect("it is written");
-        assert_eq!(records(&leader, "default/c", Revision::Index(hold.moment_index)).await, "a=1");
-        follower.renew_hold(hold.lease, 120_000).await.expect("it is renewed");
+        assert_eq!(
+            records(&leader, "default/c", Revision::Index(hold.revision_index)).await,
+            "a=1"
+        );
+        follower.renew_hold(hold.hold, 120_000).await.expect("it is renewed");
         let listed = leader.list_holds().await.expect("they are listed");
         assert_eq!(listed.len(), 1);
-        assert_eq!((listed[0].id, listed[0].grown_bytes), (hold.lease, 2));
-        assert!(listed[0].expires_unix_ms > hold.moment_unix_ms + 60_000);
-        follower.close_hold(hold.lease).await.expect("it is closed");
-        let refused = follower.renew_hold(hold.lease, 1_000).await.expect_err("it is closed");
-        assert_eq!(refused.code, Code::LeaseExpired);
+        assert_eq!((listed[0].id, listed[0].grown_bytes), (hold.hold, 2));
+        assert!(listed[0].expires_unix_ms > hold.revision_unix_ms + 60_000);
+        follower.close_hold(hold.hold).await.expect("it is closed");
+        let refused = follower.renew_hold(hold.hold, 1_000).await.expect_err("it is closed");
+        assert_eq!(refused.code, Code::HoldExpired);
 
         let create = CreateTag { collection: c.clone(), tag: tag("t"), revision: Revision::Now };
         follower.create_tag(&create).await.expect("it is created");

@@ -93,11 +93,12 @@ fn a_pulled_stream_carries_its_files_to_another_cluster() {
                 without_files,
                 ..Default::default()
             };
-            let stream = Api::new(&source, 1).links().pull_collection(request).await.unwrap();
+            let stream =
+                Api::new(&source, 1).replications().pull_collection(request).await.unwrap();
             stream.into_inner().try_collect().await.unwrap()
         };
         let push = async |chunks: Vec<CollectionChunk>| {
-            Api::new(&target, 1).links().push_collection(futures::stream::iter(chunks)).await
+            Api::new(&target, 1).replications().push_collection(futures::stream::iter(chunks)).await
         };
         let only_values = pull(true).await;
         assert_eq!(only_values.iter().map(|chunk| chunk.records.len()).collect::<Vec<_>>(), [0, 1]);

@@ -260,7 +260,7 @@ fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() 
 
 #[test]
 #[ignore = "slow: make test-all"]
-fn a_new_node_does_not_give_the_majority_to_a_wrong_row_that_it_has_copied() {
+fn a_new_node_does_not_give_the_quorum_to_a_wrong_row_that_it_has_copied() {
     let mut cluster = filled(Cluster::of_three(&[]));
     forge(&mut cluster, 1, b'x');
     cluster.ok(&["node", "transfer-leader", &cluster.node(1).id.to_string()]);
@@ -302,7 +302,7 @@ fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_disput
 
 #[test]
 #[ignore = "slow: make test-all"]
-fn two_nodes_without_a_readable_state_keep_the_majority_and_wait_for_an_operator() {
+fn two_nodes_without_a_readable_state_keep_the_quorum_and_wait_for_an_operator() {
     let mut cluster = filled(Cluster::of_three(&[]));
     for number in [1, 2] {
         cluster.stop(number);

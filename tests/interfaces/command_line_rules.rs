@@ -102,12 +102,12 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("collection materialize a/c", "would delete history of a/c"),
     ("collection drop a/b --cascade", "would drop collection a/c with 3 records"),
     ("tag drop a/b t", "would drop tag a/b@t"),
-    ("hold close $LEASE", "would drop lease"),
+    ("hold close $HOLD", "would drop hold"),
     ("slot drop a/s", "would drop slot a/s"),
     ("mirror create far:a/b a/copy", "would overwrite collection a/copy"),
     ("mirror create a/b far:a/pushed", "would overwrite collection far:a/pushed"),
     ("mirror promote a/mirror --force", "would drop writes of far:a/b"),
-    ("mirror drop a/mirror --force", "would drop link a/mirror"),
+    ("mirror drop a/mirror --force", "would drop replication a/mirror"),
 ];
 
 /// Its dry run needs a stopped node, and has its own test.
@@ -322,7 +322,7 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
                       for name in b c copy; do ratoon scan a/$name; done";
     let before = script(&cluster, everything);
     for (example, expected) in DESTRUCTIVE {
-        let command = format!("LEASE=$(cat hold) RESET=$(cat reset); ratoon {example} --dry-run");
+        let command = format!("HOLD=$(cat hold) RESET=$(cat reset); ratoon {example} --dry-run");
         let printed = cluster.script(&command);
         assert!(printed.stdout.contains(expected), "{example}: {printed:?}");
         assert_eq!(printed.code, Some(0), "{example}: {printed:?}");

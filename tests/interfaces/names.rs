@@ -76,8 +76,9 @@ fn every_command_takes_a_name_for_the_same_cluster_or_refuses_it_as_ambiguous() 
     far.kill(1);
     for command in &commands {
         // The node makes the calls of a replication, and reports a failure only after five seconds.
-        let is_link = ["fetch", "push", "mirror create"].iter().any(|verb| command.contains(verb));
-        if !is_link {
+        let is_replication =
+            ["fetch", "push", "mirror create"].iter().any(|verb| command.contains(verb));
+        if !is_replication {
             assert_fails(&near, &format!("{command} --timeout 2s"), &endpoint);
         }
     }

@@ -46,7 +46,7 @@ fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
     let mut cluster = led_by_first();
     cluster.kill(3);
     let at_risk = cluster.wait_for("a quorum at risk", |cluster| {
-        event(cluster, 1, "condition_began", "majority_at_risk")
+        event(cluster, 1, "condition_began", "quorum_at_risk")
     });
     cluster.kill(2);
     let lost = cluster.wait_for("quorum loss", |cluster| {
@@ -54,7 +54,7 @@ fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
     });
 
     assert_eq!([&at_risk["severity"], &lost["severity"]], ["warning", "critical"]);
-    assert_eq!(event(&cluster, 1, "condition_ended", "majority_at_risk"), None);
+    assert_eq!(event(&cluster, 1, "condition_ended", "quorum_at_risk"), None);
     assert!(event(&cluster, 1, "started", "node 2").is_some());
 
     cluster.kill(1);

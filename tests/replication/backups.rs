@@ -157,7 +157,7 @@ fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
         flip_bit(&files_ending(&packs.join("packs"), "")[0], 50_000).unwrap();
         run(&cluster, "fails corrupt file get default/c big out");
         cluster.wait_for("the report", |it| {
-            (it.ok(&["file", "storage"])["damaged_packs"] == 1).then_some(())
+            (it.ok(&["file", "storage"])["corrupt_packs"] == 1).then_some(())
         });
         assert_eq!(cluster.run(&["status", "--check"]).code, Some(1));
         run(&cluster, &format!("ratoon backup create $PWD/second --key-file key; ratoon backup restore {STORE} default/c default/d
@@ -190,7 +190,7 @@ fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
         );
         run(&cluster, &script);
         let expected = serde_json::json!([{"collection": "default/c", "key": "late"}]);
-        assert_eq!(cluster.ok(&["file", "damaged"])["files"], expected);
+        assert_eq!(cluster.ok(&["file", "corrupt"])["files"], expected);
     }
 }
 

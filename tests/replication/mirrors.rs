@@ -102,7 +102,7 @@ fn a_mirror_has_only_the_permissions_of_its_remote_and_survives_a_rotation() {
     near.ok(&["get", &format!("copy/c@source={version}"), "new"]);
     far.ok(&["client", "disable", "near"]);
     near.wait_for("a degraded mirror", |near| {
-        (near.ok(&["mirror", "list"])["links"][0]["state"] == "degraded").then_some(())
+        (near.ok(&["mirror", "list"])["replications"][0]["state"] == "degraded").then_some(())
     });
     fails(&near, "mirror drop copy", "needs_force");
 }
@@ -144,7 +144,7 @@ fn a_pushed_stream_creates_its_collection_only_if_it_is_complete() {
     let cluster = Cluster::of_one(&[]);
     script(&cluster, &format!("{FUNCTIONS} lines a 1 1 25000 >a; write c a"));
     runtime().block_on(async {
-        let replications = Api::new(&cluster, 1).links();
+        let replications = Api::new(&cluster, 1).replications();
         let pull = async |cursor| -> Vec<CollectionChunk> {
             let request = PullCollectionRequest {
                 collection: name("default", "c"),

@@ -149,7 +149,7 @@ fn a_snapshot_with_a_corrupt_part_is_replaced_and_never_served() {
     cluster.wait_until_equal();
     let stored = fs::read_dir(cluster.node(1).data.join("snapshots")).expect("it exists");
     let names = stored.map(|entry| entry.expect("it can be read").file_name());
-    assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("damaged-")).count(), 1);
+    assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("corrupt-")).count(), 1);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ratoon_client::v1::{self, LinkState};
+use ratoon_client::v1::{self, ReplicationState};
 use ratoon_client::{Client, CollectionName, Failure, Name, Profile, RemoteChunks};
 use ratoon_core::files::{Chunk, ChunkSink, ChunkSource, Meter, pieces};
 use ratoon_core::limits::{KIB, MIB, PIECE_BYTES};
@@ -81,13 +81,19 @@ impl Route {
         }
     }
 
-    fn replication(&self, mirror: bool) -> v1::StartLinkRequest {
+    fn replication(&self, mirror: bool) -> v1::StartReplicationRequest {
         let scope = self.name.to_string();
         let remote = self.remote.to_string();
-        v1::StartLinkRequest { source: scope.clone(), scope, remote, mirror, ..Default::default() }
+        v1::StartReplicationRequest {
+            source: scope.clone(),
+            scope,
+            remote,
+            mirror,
+            ..Default::default()
+        }
     }
 
-    async fn wait_for(&self, is_done: impl Fn(&v1::Link) -> bool) -> v1::Link {
+    async fn wait_for(&self, is_done: impl Fn(&v1::Replication) -> bool) -> v1::Replication {
         loop {
             match self.near.replication(&(&self.name).into()).await.unwrap() {
                 replication if is_done(&replication) => return replication,
@@ -117,7 +123,9 @@ impl Route {
                 Kind::Push => {
                     let remote = self.remote.to_string();
                     let replication = Some(self.replication(false));
-                    near.push(v1::PushRequest { remote, link: replication }, |_| {}).await.unwrap()
+                    near.push(v1::PushRequest { remote, replication: replication }, |_| {})
+                        .await
+                        .unwrap()
                 }
                 _ => {
                     near.start_replication(self.replication(matches!(kind, Kind::Mirror)))
@@ -173,7 +181,7 @@ fn a_cut_among_answers_that_were_sent_ahead_repeats_none_of_them() {
         }
         route.proxy.cut_each_after(9 * MIB as u64);
         route.near.start_replication(route.replication(false)).await.unwrap();
-        let copied = route.wait_for(|replication| replication.state() == LinkState::Copied);
+        let copied = route.wait_for(|replication| replication.state() == ReplicationState::Copied);
         let received = timeout(DEADLINE, copied).await.unwrap().received.unwrap();
         assert_eq!((received.records, received.repaired_ranges), (120, 0));
         assert!(route.proxy.bytes() < 31 * MIB as u64, "{}", route.proxy.bytes());
@@ -217,13 +225,15 @@ fn a_mirror_counts_the_content_of_files_and_says_what_it_waits_for() {
         route.proxy.limit(64_000);
         route.near.start_replication(route.replication(true)).await.unwrap();
         for (is_files, note) in [(false, "records: "), (true, "the content of files: ")] {
-            let is_awaited = |replication: &v1::Link| {
+            let is_awaited = |replication: &v1::Replication| {
                 replication.awaited.is_some_and(|awaited| awaited.is_files == is_files)
             };
             let replication = timeout(DEADLINE, route.wait_for(is_awaited)).await.unwrap();
             let (arrived, total) = replication.copied_bytes();
             assert!(
-                0 < arrived && arrived < total && replication.state() == LinkState::Bootstrapping
+                0 < arrived
+                    && arrived < total
+                    && replication.state() == ReplicationState::Bootstrapping
             );
             assert_eq!(arrived > 4 * MIB as u64, is_files, "the record has arrived first");
             let shown = near.script("ratoon mirror list").stdout;
@@ -250,8 +260,8 @@ fn both_ends_of_a_slow_push_see_its_progress() {
         put_file(&route.near, &route.name, &random(20 * MIB, 1)).await;
         route.proxy.limit(64_000);
         let request =
-            v1::PushRequest { remote: "c".to_owned(), link: Some(route.replication(false)) };
-        let (shown, mut seen) = tokio::sync::watch::channel(v1::Link::default());
+            v1::PushRequest { remote: "c".to_owned(), replication: Some(route.replication(false)) };
+        let (shown, mut seen) = tokio::sync::watch::channel(v1::Replication::default());
         let pushing =
             route.near.push(request, |replication| drop(shown.send_replace(replication.clone())));
         tokio::select! {

@@ -52,7 +52,7 @@ fn both_kinds_of_pull_end_in_the_snapshot_store() {
 
 #[test]
 #[ignore = "slow: make test-all"]
-fn the_leader_alone_serves_ranges_to_the_node_that_its_majority_needs() {
+fn the_leader_alone_serves_ranges_to_the_node_that_its_quorum_needs() {
     let mut cluster = with_absent_node();
     cluster.kill(2);
     cluster.start(3);

@@ -275,7 +275,7 @@ class Cluster:
         return store
 
     def wait_for_report_of_mirror(self) -> None:
-        wait_for("a mirror to report", lambda: "ratoon_follower_lag_seconds{" in self.nodes[0].call("GET /metrics"))
+        wait_for("a mirror to report", lambda: "ratoon_remote_mirror_lag_seconds{" in self.nodes[0].call("GET /metrics"))
 
     def connect_to(self, remote: Cluster) -> TcpRelay:
         """Adds a remote under its name. There, this cluster is a client under its own name."""

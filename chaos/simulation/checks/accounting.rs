@@ -289,7 +289,7 @@ impl Count<'_> {
                 return Ok(());
             }
             let (namespace, _) =
-                std::str::from_utf8(key)?.split_once('\0').context("a link has no scope")?;
+                std::str::from_utf8(key)?.split_once('\0').context("a replication has no scope")?;
             self.add(namespace, (replication.encoded_len() + METADATA_OVERHEAD_BYTES) as u64)
         })?;
         for_each_row(self.view, Family::Meta, &[LOCK], |key, _| {

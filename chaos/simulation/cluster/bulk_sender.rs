@@ -77,10 +77,7 @@ impl Cluster {
                     let is_corrupt = disk.flipped_bits.iter().any(|(corrupt, ..)| *corrupt == id);
                     let is_excused = is_corrupt || self.settings.disk.serving_errors > 0;
                     let is_there = disk.snapshots.contains_key(&id);
-                    anyhow::ensure!(
-                        is_excused || !is_there,
-                        "an undamaged snapshot is quarantined"
-                    );
+                    anyhow::ensure!(is_excused || !is_there, "an intact snapshot is quarantined");
                     self.figures.quarantined += u64::from(is_there);
                     self.set_aside(node, id);
                 }
@@ -130,7 +127,7 @@ impl Cluster {
         self.figures.lost_while_served += u64::from(self.is_served(node, id));
         let disk = &mut self.machine_mut(node).disk;
         // The snapshot may already be removed.
-        let _ = disk.store.set_aside(id, "damaged");
+        let _ = disk.store.set_aside(id, "corrupt");
         disk.forget_removed();
         self.report(node, raft::Input::SnapshotLost { id });
     }

@@ -20,15 +20,15 @@ use super::Cluster;
 const TRANSIENT: [ConditionCode; 13] = [
     ConditionCode::NodeUnreachable,
     ConditionCode::NoLeader,
-    ConditionCode::MajorityAtRisk,
+    ConditionCode::QuorumAtRisk,
     ConditionCode::DiskFull,
     ConditionCode::DiskFilling,
     ConditionCode::CommitsStalled,
     ConditionCode::DataOld,
     ConditionCode::TransferStalled,
     ConditionCode::ClockWrong,
-    ConditionCode::LogDamaged,
-    ConditionCode::StateDamaged,
+    ConditionCode::LogCorrupt,
+    ConditionCode::StateCorrupt,
     ConditionCode::StoreUnreachable,
     ConditionCode::RepairFailing,
 ];

@@ -325,15 +325,15 @@ impl Cluster {
             (!process.live.health.has_lost_log()).then_some((*node, process))
         });
         let processes: BTreeMap<_, _> = processes.collect();
-        let is_majority = |members: &ConfState| {
+        let is_quorum = |members: &ConfState| {
             let voters = members.voters.iter();
             let present = voters.filter(|voter| processes.contains_key(&NodeId(**voter)));
             2 * present.count() > members.voters.len()
         };
 
         let newest = processes.values().max_by_key(|process| process.core.commit_index());
-        newest.is_some_and(|process| is_majority(&process.core.status().conf_state))
-            && self.committed_members().is_some_and(|members| is_majority(&members))
+        newest.is_some_and(|process| is_quorum(&process.core.status().conf_state))
+            && self.committed_members().is_some_and(|members| is_quorum(&members))
     }
 
     /// Checks that no leader has appended a value twice, however often its writer has retried.

@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Stops all nodes. Each returns at some time, even the old directory of the survivor.
-    pub fn lose_majority(&mut self) -> Result<()> {
+    pub fn lose_quorum(&mut self) -> Result<()> {
         for node in self.machines.keys().copied().collect::<Vec<_>>() {
             self.crash(node)?;
             let absence_us = self.random.magnitude(1_000, ABSENCE_US_MAX);

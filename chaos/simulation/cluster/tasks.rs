@@ -94,7 +94,7 @@ impl Cluster {
         }
         let generation = match prepared {
             Ok(generation) => generation,
-            Err(error) => bail!("an undamaged snapshot could not be prepared: {error:?}"),
+            Err(error) => bail!("an intact snapshot could not be prepared: {error:?}"),
         };
         let db = directory.state(generation).context("it was just prepared")?;
         self.checks.opened(node, id, &state::content_digest(&*db.view())?)?;

@@ -100,7 +100,7 @@ impl Reference {
             Command::CloneNamespace(clone) => {
                 let source = name_of(&clone.source);
                 let target = name_of(&clone.target);
-                self.clone_namespace(client, &source, &target, &revision_in(&clone.moment))
+                self.clone_namespace(client, &source, &target, &revision_in(&clone.revision))
             }
             Command::DeleteRange(range) => self.delete_range(&valid(range.clone().try_into())),
             Command::CreateClient(_) | Command::UpdateClient(_) | Command::DropClient(_) => {
@@ -160,7 +160,7 @@ impl Reference {
             }
             Command::CloneCollection(clone) => self.clone_collection(&CloneCollection {
                 source: collection_in(&clone.source),
-                revision: revision_in(&clone.moment),
+                revision: revision_in(&clone.revision),
                 target: collection_in(&clone.target),
                 settings: settings_in(&clone.settings),
             }),
@@ -179,7 +179,7 @@ impl Reference {
             Command::CreateTag(create) => self.create_tag(&CreateTag {
                 collection: collection_in(&create.collection),
                 tag: name_of(&create.tag),
-                revision: revision_in(&create.moment),
+                revision: revision_in(&create.revision),
             }),
             Command::DropTag(drop) => {
                 self.drop_tag(&collection_in(&drop.collection), &name_of(&drop.tag))
@@ -187,20 +187,20 @@ impl Reference {
             Command::OpenHold(open) => {
                 let hold = OpenHold {
                     collection: collection_in(&open.collection),
-                    revision: revision_in(&open.moment),
+                    revision: revision_in(&open.revision),
                     ttl_ms: open.ttl_ms,
                     bytes_max: open.bytes_max,
                 };
                 self.open_hold(client, &hold)
             }
-            Command::RenewHold(renew) if self.owns(client, renew.lease) => {
-                self.renew_hold(renew.lease, renew.ttl_ms)
+            Command::RenewHold(renew) if self.owns(client, renew.hold) => {
+                self.renew_hold(renew.hold, renew.ttl_ms)
             }
-            Command::CloseHold(close) if self.owns(client, close.lease) => {
-                self.holds.remove(&close.lease);
+            Command::CloseHold(close) if self.owns(client, close.hold) => {
+                self.holds.remove(&close.hold);
                 Ok(Reply::Done)
             }
-            Command::RenewHold(_) | Command::CloseHold(_) => Err(Code::LeaseExpired),
+            Command::RenewHold(_) | Command::CloseHold(_) => Err(Code::HoldExpired),
             other => unreachable!("{other:?} is not about a tag or a hold"),
         }
     }
@@ -584,9 +584,9 @@ impl Reference {
         }
         let now = self.clock();
         match self.holds.get(&hold).filter(|row| now.end_of(row.expires).is_some()) {
-            None => Err(Code::LeaseExpired),
+            None => Err(Code::HoldExpired),
             Some(_) => {
-                let row = self.holds.get_mut(&hold).ok_or(Code::LeaseExpired)?;
+                let row = self.holds.get_mut(&hold).ok_or(Code::HoldExpired)?;
                 row.expires = sum(now.running, [ttl_ms; 2]);
                 Ok(Reply::Done)
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
 use ratoon_core::proto::internal::v1::{CreateAccessToken, TrimChanges, TrimTimes};
-use ratoon_core::proto::v1::{RenewLeaseRequest, RevokeAccessTokenRequest};
+use ratoon_core::proto::v1::{RenewHoldRequest, RevokeAccessTokenRequest};
 use ratoon_core::types::{
     Action, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag, DeleteRange,
     Dependants, Expiry, Grants, Index, Name, OpenHold, Permission, Principal, Purge, Revision,
@@ -129,7 +129,7 @@ impl<'a> Draw<'a> {
                 Command::open_hold(OpenHold { collection, revision, ttl_ms, bytes_max: u64::MAX })
             }
             _ if self.random.chance(500) => {
-                RenewLeaseRequest { lease: self.hold(), ttl_ms: 100, session: None }.into()
+                RenewHoldRequest { hold: self.hold(), ttl_ms: 100, session: None }.into()
             }
             _ => Command::close_hold(self.hold()),
         }

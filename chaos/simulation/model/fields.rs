@@ -26,6 +26,6 @@ pub fn collection_in(field: &Option<v1::CollectionName>) -> CollectionName {
     valid(collection_from(field.clone()))
 }
 
-pub fn revision_in(field: &Option<v1::Moment>) -> Revision {
+pub fn revision_in(field: &Option<v1::Revision>) -> Revision {
     valid(revision_from(field.clone()))
 }

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::kv::View;
-use ratoon_core::proto::v1::{self, LinkState};
+use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::{read, replication};
 use ratoon_core::types::{
-    Code, CollectionName, Command, DeleteRange, Expiry, Index, LinkAction, PUSHED_MIRRORS, Record,
-    ScanOptions, SettingsChange, Write,
+    Code, CollectionName, Command, DeleteRange, Expiry, Index, PUSHED_MIRRORS, Record,
+    ReplicationAction, ScanOptions, SettingsChange, Write,
 };
 use ratoon_history::random::Random;
 
@@ -60,12 +60,12 @@ fn lasting(view: &dyn View, name: &str) -> Values {
     lasting.map(|record| (record.key, record.value)).collect()
 }
 
-fn replication(view: &dyn View, name: &str) -> Result<v1::Link> {
+fn replication(view: &dyn View, name: &str) -> Result<v1::Replication> {
     let found = replication::next_request(view, &name.parse()?, read::time(view)?);
     Ok(found.map(|(replication, _)| replication).unwrap_or_default())
 }
 
-fn pushes(world: &World) -> Result<Vec<v1::Link>> {
+fn pushes(world: &World) -> Result<Vec<v1::Replication>> {
     let view = world.clusters[SITE].reference().newest();
     let mut pushes = replication::list_pushes(&*view, read::time(&*view)?)?;
     pushes.retain(|push| push.source == SOURCE);
@@ -73,7 +73,7 @@ fn pushes(world: &World) -> Result<Vec<v1::Link>> {
 }
 
 fn start(target: &str, overwrite: u64) -> v1::StartPushRequest {
-    let replication = v1::StartLinkRequest {
+    let replication = v1::StartReplicationRequest {
         scope: target.into(),
         source: SOURCE.into(),
         mirror: true,
@@ -83,7 +83,7 @@ fn start(target: &str, overwrite: u64) -> v1::StartPushRequest {
     };
     v1::StartPushRequest {
         remote: REMOTE.into(),
-        link: Some(replication),
+        replication: Some(replication),
         accept_loss: true,
         session: None,
     }
@@ -207,7 +207,7 @@ impl Workload for PushedMirrors {
             0 => (SITE, start(target, 0).into()),
             // A full resynchronisation.
             1 => (SITE, start(target, id).into()),
-            2 => (CENTRE, Command::change_replication(&target.parse()?, LinkAction::Verify)),
+            2 => (CENTRE, Command::change_replication(&target.parse()?, ReplicationAction::Verify)),
             3 => (CENTRE, some_write(target, &mut world.random)),
             _ => (SITE, some_write(SOURCE, &mut world.random)),
         };
@@ -220,8 +220,8 @@ impl Workload for PushedMirrors {
         if stage == Stage::Converge {
             accept_gap(world)?;
             let last_change = self.expected.keys().next_back().copied().unwrap_or(0);
-            let is_behind = |push: &&v1::Link| {
-                push.state() != LinkState::Following || push.source_index < last_change
+            let is_behind = |push: &&v1::Replication| {
+                push.state() != ReplicationState::Following || push.source_index < last_change
             };
             return Ok(pushes
                 .iter()
@@ -230,7 +230,7 @@ impl Workload for PushedMirrors {
         }
         let Expected { lasting, archived } = self.expected_at(Index::MAX);
         world.environment.lock().figures.kept_records = (archived.len() - lasting.len()) as u64;
-        let Some(v1::Link { remote, scope, .. }) = pushes.into_iter().next() else {
+        let Some(v1::Replication { remote, scope, .. }) = pushes.into_iter().next() else {
             return Ok(None);
         };
         world.clusters[SITE].propose(v1::DropPushRequest { remote, scope, session: None });

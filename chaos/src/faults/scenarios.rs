@@ -253,7 +253,7 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
     (
         CrashScenario::Repair,
         &[
-            "repair.damage.staged",
+            "repair.corrupt.staged",
             "repair.range.written:2",
             "repair.state.staged",
             "snapshot.checkpoint.made",

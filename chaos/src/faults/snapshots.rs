@@ -65,7 +65,7 @@ pub async fn quarantine(test: &mut TestCluster, failpoint: &str) -> Result<Strin
 /// The manifests of quarantined snapshots, and of the snapshots that are served.
 fn manifests(data: &Path) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let all = files_ending(&data.join("snapshots"), "manifest");
-    all.into_iter().partition(|path| path.to_string_lossy().contains("/damaged-"))
+    all.into_iter().partition(|path| path.to_string_lossy().contains("/corrupt-"))
 }
 
 /// Temporary directories of unfinished builds and removals.

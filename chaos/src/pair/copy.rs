@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ratoon_client::v1::LinkState;
+use ratoon_client::v1::ReplicationState;
 use ratoon_client::{Client, Code, CollectionName, Revision, Write};
 use ratoon_core::limits::{CLIENT_STREAM_WINDOW_BYTES, PAGES_BYTES_MAX};
 use ratoon_harness::Pair;
@@ -49,7 +49,8 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
             .await
             .is_err_and(|it| it.code == Code::CollectionNotFound);
         ensure!(
-            is_hidden || target.replication(&name.into()).await?.state() == LinkState::Copied,
+            is_hidden
+                || target.replication(&name.into()).await?.state() == ReplicationState::Copied,
             "a part is visible"
         );
         cuts += u64::from(is_hidden);
@@ -67,7 +68,7 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
             kills += 1;
         }
     }
-    let replication = pair.wait_for_state(1, name, LinkState::Copied).await?;
+    let replication = pair.wait_for_state(1, name, ReplicationState::Copied).await?;
     let written = writers.stop().await?.len();
     let received = replication.received.unwrap_or_default();
     ensure!(

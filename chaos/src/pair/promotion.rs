@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_client::v1::LinkState;
-use ratoon_client::{CollectionName, DeleteRange, LinkAction, Revision};
+use ratoon_client::v1::ReplicationState;
+use ratoon_client::{CollectionName, DeleteRange, ReplicationAction, Revision};
 use ratoon_harness::Pair;
 use tokio::time::sleep;
 
@@ -27,14 +27,14 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, rounds: usize) -> Resul
         let old_writers = start(old);
         let new_writers = start(new);
         sleep(WRITING).await;
-        pair.wait_for_state(new, name, LinkState::Following).await?;
+        pair.wait_for_state(new, name, ReplicationState::Following).await?;
         promote(pair, name, round).await?;
-        let cut = pair.wait_for_state(new, name, LinkState::Promoted).await?.source_index;
+        let cut = pair.wait_for_state(new, name, ReplicationState::Promoted).await?.source_index;
         sleep(WRITING).await;
         pair.cut(false);
-        pair.wait_for_state(old, name, LinkState::Fenced).await?;
+        pair.wait_for_state(old, name, ReplicationState::Fenced).await?;
         pair.replication(old, name, true).await?;
-        let lost = pair.wait_for_state(old, name, LinkState::Following).await?.lost;
+        let lost = pair.wait_for_state(old, name, ReplicationState::Following).await?.lost;
         let old_puts = old_writers.stop().await?;
         let new_puts = new_writers.stop().await?;
 
@@ -93,7 +93,8 @@ async fn promote(pair: &mut Pair, name: &CollectionName, round: usize) -> Result
             DeleteRange { collection: name.clone(), start: "000".into(), end: "001".into() };
         clients[old].delete_range(&range).await?;
     }
-    let action = if is_forced { LinkAction::ForcePromote } else { LinkAction::Promote };
+    let action =
+        if is_forced { ReplicationAction::ForcePromote } else { ReplicationAction::Promote };
     clients[new].change_replication(&name.into(), action).await?;
     if round % 3 == 1 {
         sleep(Duration::from_millis(round as u64 * 2)).await;

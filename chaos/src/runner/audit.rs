@@ -14,7 +14,7 @@ use super::checks::{self, Finding, Minimum, Observations, check_all};
 use super::clones::CloneClient;
 use super::cluster::{ChaosCluster, RECOVERY_TIMEOUT};
 use super::course::{Course, latencies_over_time};
-use super::kind::Majority;
+use super::kind::Quorum;
 use super::load::{COLLECTION, Load, NAMESPACE};
 use super::monitor::{Peak, Transfer};
 use super::report::{Report, Totals, Unchecked, latencies, recoveries};
@@ -120,7 +120,7 @@ impl Audit {
         if let Some(stopped_us) = stopped_us {
             let unobserved =
                 observations.faults.iter_mut().filter(|fault| fault.ended_us > Some(stopped_us));
-            unobserved.for_each(|fault| fault.majority = Majority::Unknown);
+            unobserved.for_each(|fault| fault.quorum = Quorum::Unknown);
             let why =
                 format!("the test clients stopped after {:.0} s", seconds(stopped_us - began_us));
             scope.unchecked.push(Unchecked::new("reads and writes during later faults", why));

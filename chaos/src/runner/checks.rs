@@ -14,7 +14,7 @@ use ratoon_harness::measure::shown;
 use serde::{Deserialize, Serialize};
 
 use super::clones::CloneRounds;
-use super::kind::{self, Kind, Majority, MustHit};
+use super::kind::{self, Kind, MustHit, Quorum};
 use super::load::{FinalValues, LoadResult};
 use super::monitor::{Peak, Transfer};
 use super::net::NodeNumber;
@@ -41,7 +41,7 @@ const PROGRESS_FAULT_US_MIN: u64 = 8_000_000;
 /// have started before it.
 const PROGRESS_DELAY_US: u64 = 3_000_000;
 /// If there is no quorum for this long, clients with short timeouts get writes of unknown outcome.
-const MAJORITY_LOST_US_MIN: u64 = 4_000_000;
+const QUORUM_LOST_US_MIN: u64 = 4_000_000;
 /// Maximum share of keys whose histories are too complex to check, in percent.
 const UNDECIDED_PERCENT_MAX: u64 = 2;
 
@@ -519,7 +519,7 @@ fn check_progress(history: &History, faults: &[Fault]) -> Finding {
     let acknowledged = acknowledgements(history);
     let mut checked = 0;
     let mut wrong = Vec::new();
-    for fault in faults.iter().filter(|fault| fault.majority == Majority::Kept) {
+    for fault in faults.iter().filter(|fault| fault.quorum == Quorum::Kept) {
         let ended_us = fault.ended_us.unwrap_or(fault.began_us);
         if ended_us - fault.began_us < PROGRESS_FAULT_US_MIN {
             continue;
@@ -596,9 +596,9 @@ fn check_faults_hit(faults: &[Fault]) -> Finding {
 fn check_unknown_outcomes(history: &History, faults: &[Fault]) -> Option<Finding> {
     let lost: Vec<(u64, u64)> = faults
         .iter()
-        .filter(|fault| fault.majority == Majority::Lost)
+        .filter(|fault| fault.quorum == Quorum::Lost)
         .map(|fault| (fault.began_us, fault.ended_us.unwrap_or(fault.began_us)))
-        .filter(|(from, to)| to - from >= MAJORITY_LOST_US_MIN)
+        .filter(|(from, to)| to - from >= QUORUM_LOST_US_MIN)
         .collect();
     let is_unknown = |operation: &&ratoon_history::Operation| {
         matches!(operation.effect, Effect::Write(_))

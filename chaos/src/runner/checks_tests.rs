@@ -314,7 +314,7 @@ fn fault(kind: Kind, seconds: u64) -> Fault {
         began_us: 1_000_000,
         ended_us: Some(1_000_000 + seconds * 1_000_000),
         recovered_us: None,
-        majority: kind.majority,
+        quorum: kind.quorum,
         must_hit: kind.must_hit,
         dropped_datagrams: 1,
         stopped: 1,
@@ -322,7 +322,7 @@ fn fault(kind: Kind, seconds: u64) -> Fault {
 }
 
 #[test]
-fn a_fault_that_leaves_a_majority_and_stops_all_writes_is_found() {
+fn a_fault_that_leaves_a_quorum_and_stops_all_writes_is_found() {
     let rule = "writes continue while a quorum is connected";
     let add_fault =
         |fault: Fault| move |observations: &mut Observations| observations.faults.push(fault);
@@ -359,9 +359,9 @@ fn a_fault_that_hits_nothing_is_found() {
 }
 
 #[test]
-fn a_lost_majority_without_an_unknown_outcome_is_found() {
+fn a_lost_quorum_without_an_unknown_outcome_is_found() {
     let lose =
-        |observations: &mut Observations| observations.faults.push(fault(kind::PAUSE_MAJORITY, 5));
+        |observations: &mut Observations| observations.faults.push(fault(kind::PAUSE_QUORUM, 5));
     breaks(lose, &["quorum loss causes unknown outcomes"]);
     breaks(
         |observations| {

@@ -18,7 +18,7 @@ use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use super::cluster::{ChaosCluster, NODES_MAX, Node};
-use super::kind::{self, Kind, Majority};
+use super::kind::{self, Kind, Quorum};
 use super::net::{Channel, NodeNumber};
 use super::timeline::FaultId;
 
@@ -573,10 +573,10 @@ impl State<'_> {
             && self.active.is_empty()
             && others.len() >= 2
             && !others.iter().any(|voter| self.links.contains_key(voter));
-        self.cluster.timeline.doubt_majority();
-        let majority = if has_quorum { Majority::Kept } else { Majority::Unknown };
+        self.cluster.timeline.doubt_quorum();
+        let quorum = if has_quorum { Quorum::Kept } else { Quorum::Unknown };
         let detail = format!("{}{}", self.name(node), due.progress());
-        self.cluster.begin_fault(Kind { majority, ..kind }, &[node], detail)
+        self.cluster.begin_fault(Kind { quorum, ..kind }, &[node], detail)
     }
 
     fn restart(&mut self, node: NodeNumber, due: &Due) -> Result<Done, StepError> {
@@ -606,7 +606,7 @@ impl State<'_> {
             self.done(node, "has fast links again")
         } else {
             self.links.insert(node, link);
-            self.cluster.timeline.doubt_majority();
+            self.cluster.timeline.doubt_quorum();
             let detail = format!("{}{link}{}", self.name(node), due.progress());
             let id = self.cluster.begin_fault(kind::BAD_LINK, &[node], detail);
             self.active.push(Active { id, node, effect: Effect::Slowed });

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Whether a fault leaves a quorum of the voters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Majority {
+pub enum Quorum {
     /// A quorum is running and connected: writes must continue.
     Kept,
     /// There is no quorum: no write can be acknowledged.
@@ -32,7 +32,7 @@ pub enum MustHit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Kind {
     pub name: &'static str,
-    pub majority: Majority,
+    pub quorum: Quorum,
     pub must_hit: MustHit,
 }
 
@@ -44,15 +44,15 @@ impl Kind {
             MustHit::Processes => MustHit::Processes,
             MustHit::Datagrams | MustHit::Nothing => MustHit::Nothing,
         };
-        Kind { majority: Majority::Unknown, must_hit, ..self }
+        Kind { quorum: Quorum::Unknown, must_hit, ..self }
     }
 }
 
 macro_rules! kinds {
-    ($($id:ident = $name:literal, $majority:ident, $must_hit:ident;)*) => {
+    ($($id:ident = $name:literal, $quorum:ident, $must_hit:ident;)*) => {
         $(
             pub const $id: Kind =
-                Kind { name: $name, majority: Majority::$majority, must_hit: MustHit::$must_hit };
+                Kind { name: $name, quorum: Quorum::$quorum, must_hit: MustHit::$must_hit };
         )*
         #[cfg(test)]
         const KINDS: &[Kind] = &[$($id),*];
@@ -80,11 +80,11 @@ kinds! {
     POWER_OF_ALL = "power loss of all nodes", Lost, Processes;
     KILL_ONE = "kill", Kept, Processes;
     KILL_LEADER = "kill leader", Kept, Processes;
-    KILL_MAJORITY = "kill majority", Lost, Processes;
+    KILL_QUORUM = "kill quorum", Lost, Processes;
     KILL_ALL = "kill all", Lost, Processes;
     PAUSE_ONE = "pause", Kept, Processes;
     PAUSE_LEADER = "pause leader", Kept, Processes;
-    PAUSE_MAJORITY = "pause majority", Lost, Processes;
+    PAUSE_QUORUM = "pause quorum", Lost, Processes;
     PARTITION_ONE = "partition one", Kept, Datagrams;
     PARTITION_LEADER = "partition leader", Kept, Datagrams;
     PARTITION_ALL = "partition all", Lost, Datagrams;
@@ -119,9 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn with_another_fault_the_majority_is_unknown_and_only_processes_must_be_hit() {
+    fn with_another_fault_the_quorum_is_unknown_and_only_processes_must_be_hit() {
         let cut = CUT.with_another_fault();
-        assert_eq!((cut.majority, cut.must_hit), (Majority::Unknown, MustHit::Nothing));
+        assert_eq!((cut.quorum, cut.must_hit), (Quorum::Unknown, MustHit::Nothing));
         assert_eq!(KILL_ONE.with_another_fault().must_hit, MustHit::Processes);
     }
 }

@@ -397,7 +397,7 @@ mod tests {
             began_us,
             ended_us: Some(ended_us),
             recovered_us: Some(recovered_us),
-            majority: Default::default(),
+            quorum: Default::default(),
             must_hit: Default::default(),
             dropped_datagrams: 0,
             stopped: 0,

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
-use super::kind::{Kind, Majority, MustHit};
+use super::kind::{Kind, MustHit, Quorum};
 use super::net::NetTotals;
 
 /// Called with each line of progress.
@@ -33,7 +33,7 @@ pub struct Fault {
     /// not wait for the recovery.
     pub recovered_us: Option<u64>,
     #[serde(default)]
-    pub majority: Majority,
+    pub quorum: Quorum,
     #[serde(default)]
     pub must_hit: MustHit,
     /// Datagrams that the proxies dropped on purpose while the fault was active.
@@ -108,7 +108,7 @@ impl Timeline {
             began_us,
             ended_us: None,
             recovered_us: None,
-            majority: kind.majority,
+            quorum: kind.quorum,
             must_hit: kind.must_hit,
             dropped_datagrams: 0,
             stopped: 0,
@@ -139,9 +139,9 @@ impl Timeline {
 
     /// Records that another fault joins the active faults, so that together they may leave no
     /// quorum.
-    pub fn doubt_majority(&self) {
+    pub fn doubt_quorum(&self) {
         for fault in lock(&self.faults).iter_mut().filter(|fault| fault.ended_us.is_none()) {
-            fault.majority = Majority::Unknown;
+            fault.quorum = Quorum::Unknown;
         }
     }
 

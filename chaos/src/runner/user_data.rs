@@ -59,7 +59,7 @@ pub async fn check_copies(cluster: &mut ChaosCluster) -> Finding {
         wait_for_packs(cluster).await?;
         let scrub = &run(cluster, &["scrub", "--now"].map(OsStr::new)).await?["scrub"];
         let is_intact =
-            scrub["damaged_packs"] == 0 && scrub["damaged_nodes"] == Value::Array(Vec::new());
+            scrub["corrupt_packs"] == 0 && scrub["corrupt_nodes"] == Value::Array(Vec::new());
         ensure!(is_intact, "a scrub has found and repaired corruption: {scrub}");
         let bytes = scrub["bytes"].as_u64().unwrap_or(0);
         Ok((bytes, format!("each node has read {}", shown(bytes))))

@@ -252,7 +252,7 @@ points! {
     /// An entry writes a record. With an error, it writes a wrong value, as a defect would.
     RecordApplied = "repair.record.applied", can_fail: true;
     /// The note that the state is corrupt is written under a temporary name.
-    CorruptStaged = "repair.damage.staged", can_fail: true;
+    CorruptStaged = "repair.corrupt.staged", can_fail: true;
     /// A part of the new state is written, and not flushed.
     RepairRangeWritten = "repair.range.written", can_fail: false;
     /// The new state is durable, and the Raft core does not know of it yet.

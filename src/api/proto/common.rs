@@ -58,31 +58,31 @@ impl From<Consistency> for v1::Consistency {
 }
 
 /// Converts a revision. A missing message means now.
-pub fn revision_from(message: Option<v1::Moment>) -> Result<Revision, DecodeError> {
+pub fn revision_from(message: Option<v1::Revision>) -> Result<Revision, DecodeError> {
     let Some(message) = message else { return Ok(Revision::Now) };
     match message.kind.ok_or_else(|| DecodeError::unknown("a revision", "of this kind"))? {
-        v1::moment::Kind::Index(0) => Err(invalid("a log index is never 0").into()),
-        v1::moment::Kind::Index(index) => Ok(Revision::Index(index)),
-        v1::moment::Kind::UnixMs(time) => Ok(Revision::Time(time)),
-        v1::moment::Kind::AgoMs(ms) => Ok(Revision::Ago(ms)),
-        v1::moment::Kind::SourceIndex(index) => Ok(Revision::SourceIndex(index)),
-        v1::moment::Kind::WithinMs(ms) => Ok(Revision::Within(ms)),
-        v1::moment::Kind::Tag(tag) => Ok(Revision::Tag(Name::parse("tag", &tag)?)),
+        v1::revision::Kind::Index(0) => Err(invalid("a log index is never 0").into()),
+        v1::revision::Kind::Index(index) => Ok(Revision::Index(index)),
+        v1::revision::Kind::UnixMs(time) => Ok(Revision::Time(time)),
+        v1::revision::Kind::AgoMs(ms) => Ok(Revision::Ago(ms)),
+        v1::revision::Kind::SourceIndex(index) => Ok(Revision::SourceIndex(index)),
+        v1::revision::Kind::WithinMs(ms) => Ok(Revision::Within(ms)),
+        v1::revision::Kind::Tag(tag) => Ok(Revision::Tag(Name::parse("tag", &tag)?)),
     }
 }
 
-impl From<&Revision> for Option<v1::Moment> {
+impl From<&Revision> for Option<v1::Revision> {
     fn from(revision: &Revision) -> Self {
         let kind = match revision {
             Revision::Now => return None,
-            Revision::Index(index) => v1::moment::Kind::Index(*index),
-            Revision::Time(time) => v1::moment::Kind::UnixMs(*time),
-            Revision::Ago(ms) => v1::moment::Kind::AgoMs(*ms),
-            Revision::SourceIndex(index) => v1::moment::Kind::SourceIndex(*index),
-            Revision::Within(ms) => v1::moment::Kind::WithinMs(*ms),
-            Revision::Tag(tag) => v1::moment::Kind::Tag(tag.to_string()),
+            Revision::Index(index) => v1::revision::Kind::Index(*index),
+            Revision::Time(time) => v1::revision::Kind::UnixMs(*time),
+            Revision::Ago(ms) => v1::revision::Kind::AgoMs(*ms),
+            Revision::SourceIndex(index) => v1::revision::Kind::SourceIndex(*index),
+            Revision::Within(ms) => v1::revision::Kind::WithinMs(*ms),
+            Revision::Tag(tag) => v1::revision::Kind::Tag(tag.to_string()),
         };
-        Some(v1::Moment { kind: Some(kind) })
+        Some(v1::Revision { kind: Some(kind) })
     }
 }
 

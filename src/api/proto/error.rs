@@ -10,7 +10,7 @@ use crate::types::{Code, Failure};
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
 pub enum DecodeError {
     /// Reject: the bytes are not a valid encoding, for any release.
-    #[error("damaged {what}: {problem}")]
+    #[error("corrupt {what}: {problem}")]
     Malformed {
         /// What the bytes should have been.
         what: &'static str,

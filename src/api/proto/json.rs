@@ -56,8 +56,8 @@ impl Severity {
     }
 }
 
-pub fn link_state<S: Serializer>(state: &i32, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&v1::LinkState::try_from(*state).unwrap_or_default().name())
+pub fn replication_state<S: Serializer>(state: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&v1::ReplicationState::try_from(*state).unwrap_or_default().name())
 }
 
 pub fn log_kind<S: Serializer>(kind: &i32, serializer: S) -> Result<S::Ok, S::Error> {
@@ -71,10 +71,10 @@ impl v1::log_entry::Kind {
     }
 }
 
-impl v1::LinkState {
+impl v1::ReplicationState {
     /// The name of the state in lower case.
     pub fn name(self) -> String {
-        self.as_str_name().trim_start_matches("LINK_STATE_").to_lowercase()
+        self.as_str_name().trim_start_matches("REPLICATION_STATE_").to_lowercase()
     }
 }
 

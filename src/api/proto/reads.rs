@@ -33,7 +33,7 @@ impl TryFrom<v1::ScanRequest> for ScanOptions {
                 (false, true) => ScanShow::Keys,
                 (false, false) => ScanShow::Records,
             },
-            revision: revision_from(request.moment)?,
+            revision: revision_from(request.revision)?,
             reverse: request.reverse,
         })
     }
@@ -57,7 +57,7 @@ impl ScanOptions {
             consistency: Some(consistency.into()),
             reverse: self.reverse,
             count_only: self.show == ScanShow::Count,
-            moment: (&self.revision).into(),
+            revision: (&self.revision).into(),
         }
     }
 }
@@ -72,7 +72,7 @@ impl TryFrom<v1::HistoryRequest> for HistoryOptions {
             limit: request.limit,
             cursor: cursor_from(request.cursor)?,
             keys_only: request.keys_only,
-            revision: revision_from(request.moment)?,
+            revision: revision_from(request.revision)?,
         })
     }
 }
@@ -91,7 +91,7 @@ impl HistoryOptions {
             cursor: self.cursor.clone(),
             keys_only: self.keys_only,
             consistency: Some(consistency.into()),
-            moment: (&self.revision).into(),
+            revision: (&self.revision).into(),
         }
     }
 }

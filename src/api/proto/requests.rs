@@ -44,7 +44,7 @@ impl From<&CloneCollection> for v1::CloneCollectionRequest {
     fn from(clone: &CloneCollection) -> Self {
         v1::CloneCollectionRequest {
             source: Some((&clone.source).into()),
-            moment: (&clone.revision).into(),
+            revision: (&clone.revision).into(),
             target: Some((&clone.target).into()),
             settings: Some(clone.settings.clone()),
             ttl_ms: 0,
@@ -58,17 +58,17 @@ impl From<&CreateTag> for v1::CreateTagRequest {
         v1::CreateTagRequest {
             collection: Some((&tag.collection).into()),
             tag: tag.tag.to_string(),
-            moment: (&tag.revision).into(),
+            revision: (&tag.revision).into(),
             ..Default::default()
         }
     }
 }
 
-impl From<&OpenHold> for v1::OpenLeaseRequest {
+impl From<&OpenHold> for v1::OpenHoldRequest {
     fn from(hold: &OpenHold) -> Self {
-        v1::OpenLeaseRequest {
+        v1::OpenHoldRequest {
             collection: Some((&hold.collection).into()),
-            moment: (&hold.revision).into(),
+            revision: (&hold.revision).into(),
             ttl_ms: hold.ttl_ms,
             bytes_max: hold.bytes_max,
             session: None,
@@ -82,7 +82,7 @@ impl MergeOptions {
         v1::MergeRequest {
             clone: clone.to_string(),
             rules: Some(self.rules.clone()),
-            moment: (&self.revision).into(),
+            revision: (&self.revision).into(),
             update: self.update,
             target: self.target.as_ref().map(Scope::to_string).unwrap_or_default(),
             if_unchanged_since: self.if_unchanged_since.as_ref().and_then(

@@ -6,8 +6,8 @@ use super::{CollectionName, Name, Revision, Scope};
 
 // Plain data without invariants, so the protobuf messages are used directly.
 pub use crate::v1::{
-    CollectionSettings as SettingsChange, Dependants, LinkAction, MergeRules, Note, OnConflict,
-    Resolution,
+    CollectionSettings as SettingsChange, Dependants, MergeRules, Note, OnConflict,
+    ReplicationAction, Resolution,
 };
 
 /// Creates a collection with the records that another had at a revision, without copying them.

@@ -51,7 +51,7 @@ conditions! {
     NoLeader = "no_leader", Critical, after 5 s,
         "start the other voters, or repair the network to them; only if a quorum is lost for good, not just cut off: `ratoon recover`";
     /// The loss of one more voter would cause quorum loss.
-    MajorityAtRisk = "majority_at_risk", Warning, after 5 s,
+    QuorumAtRisk = "quorum_at_risk", Warning, after 5 s,
         "bring back or replace the missing voters, and stop no other one until then";
     /// The cluster has fewer than three voters, so it would not survive the loss of one.
     TooFewVoters = "too_few_voters", Notice, after 0 s,
@@ -114,10 +114,10 @@ conditions! {
     RivalTakeOver = "rival_take_over", Critical, after 0 s,
         "choose one side: stop the nodes of both, and run `ratoon recover --take-over` on the one to keep; see docs/operating/disaster_recovery.md";
     /// The Raft log of a node is unreadable, or may be incomplete.
-    LogDamaged = "log_damaged", Critical, after 0 s,
+    LogCorrupt = "log_corrupt", Critical, after 0 s,
         "start all other nodes, then restart this one if that lasts; if they are lost: ratoon recover";
     /// A node has found corruption in its data, and is repairing it.
-    StateDamaged = "state_damaged", Warning, after 0 s,
+    StateCorrupt = "state_corrupt", Warning, after 0 s,
         "it repairs itself from the other nodes; check its disk";
     /// A node with corrupt data cannot repair itself.
     RepairFailing = "repair_failing", Critical, after 0 s,
@@ -126,7 +126,7 @@ conditions! {
     StoreUnreachable = "store_unreachable", Critical, after 10 s,
         "check the store, its credentials or its mount; nothing is deleted meanwhile";
     /// Content of files has no intact copy.
-    PacksDamaged = "packs_damaged", Critical, after 0 s,
+    PacksCorrupt = "packs_corrupt", Critical, after 0 s,
         "`ratoon file corrupt` lists the files; run `ratoon backup repair`, or upload them again";
     /// A node lacks content of files, and is not receiving any.
     PacksMissing = "packs_missing", Warning, after 30 s,
@@ -168,7 +168,7 @@ conditions! {
     SourceFenced = "source_fenced", Notice, after 0 s,
         "`ratoon mirror create` makes it follow the new source";
     /// A mirror in another cluster is more than a minute behind this one, or beyond its maximum lag.
-    FollowerBehind = "follower_behind", Warning, after 0 s,
+    MirrorBehind = "mirror_behind", Warning, after 0 s,
         "run `ratoon status` in that cluster; if it is permanently gone: `ratoon slot drop`";
     /// A slot no longer has the changes that its reader needs.
     SlotLost = "slot_lost", Warning, after 0 s,

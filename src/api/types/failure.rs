@@ -70,7 +70,7 @@ codes! {
     HasDependants = "has_dependants", Never;
     /// The retention hold has expired, was released or never existed; or the cluster has aborted an
     /// atomic import, for example after its idle timeout.
-    LeaseExpired = "lease_expired", Never;
+    HoldExpired = "hold_expired", Never;
     /// The precondition of a write is not met. Nothing was written.
     ConditionFailed = "condition_failed", Never;
     /// A replacing import would remove more records than its limit permits.
@@ -119,9 +119,9 @@ codes! {
     /// No such remote.
     RemoteNotFound = "remote_not_found", Never;
     /// The collection or namespace is not part of a mirror, a fetch or a push.
-    LinkNotFound = "link_not_found", Never;
+    ReplicationNotFound = "replication_not_found", Never;
     /// The mirror, fetch or push is in a state that does not permit this request.
-    LinkRefused = "link_refused", Never;
+    ReplicationRefused = "replication_refused", Never;
     /// The history of the source has diverged from the content of its mirror or copy.
     Diverged = "diverged", Never;
     /// The collection is a mirror, is fenced, is being fetched, or is in a protected namespace.
@@ -155,7 +155,7 @@ codes! {
     /// No leader is known, or it cannot be reached.
     Unavailable = "unavailable", Later;
     /// Quorum loss: a majority of the voters is unreachable, so there is no leader. Stale reads still work.
-    NoMajority = "no_majority", Later;
+    NoQuorum = "no_quorum", Later;
     /// Too many requests are in flight.
     Overloaded = "overloaded", Later;
     /// The maximum number of objects of this kind exists already; drop one first.
@@ -217,7 +217,7 @@ impl Code {
             Code::HasDependants => {
                 "`ratoon collection drop --detach` keeps the clones, --materialize also copies the records into them in the background, --cascade drops them too"
             }
-            Code::LeaseExpired => "open a new hold; the revision may no longer be readable",
+            Code::HoldExpired => "open a new hold; the revision may no longer be readable",
             Code::ConditionFailed => "read the record again, and retry with its new version",
             Code::TooManyRemoved => "check that the input is complete, or raise the limit",
             Code::EmptyInput => {
@@ -252,8 +252,8 @@ impl Code {
             Code::RemoteNotFound => {
                 "`ratoon remote list` shows the remotes, `ratoon remote add` adds one"
             }
-            Code::LinkNotFound => "`ratoon mirror list` shows mirrors and copies",
-            Code::LinkRefused => "`ratoon mirror list` shows its state",
+            Code::ReplicationNotFound => "`ratoon mirror list` shows mirrors and copies",
+            Code::ReplicationRefused => "`ratoon mirror list` shows its state",
             Code::Diverged => "check the source; --overwrite replaces the content of the target",
             Code::ReadOnly => {
                 "write to the cluster that accepts writes; `ratoon mirror list` shows the state here"
@@ -281,7 +281,7 @@ impl Code {
             }
             Code::Corrupt => "`ratoon scrub --now` repairs what the other nodes have intact",
             Code::Unavailable => "check that a majority of nodes runs, then try again",
-            Code::NoMajority => {
+            Code::NoQuorum => {
                 "`--stale` reads still work; start the other nodes, `ratoon status` shows which are \
                  unreachable; if they are lost for good, use `ratoon recover`"
             }

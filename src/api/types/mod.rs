@@ -29,8 +29,8 @@ mod fuzz;
 pub use crate::v1::SessionSequence;
 pub use bearer::BearerToken;
 pub use collection::{
-    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, LinkAction, MergeOptions,
-    MergeRules, Note, OnConflict, OpenHold, Resolution, SettingsChange,
+    CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, MergeOptions, MergeRules, Note,
+    OnConflict, OpenHold, ReplicationAction, Resolution, SettingsChange,
 };
 pub use condition_code::{ConditionCode, Severity};
 pub use escape::{escape, printable, unescape};

@@ -20,20 +20,11 @@ impl Scrub {
     }
 
     pub fn outcome(&self) -> String {
-        self.outcome_in_words("corrupt", "corruption")
-    }
-
-    /// The outcome for the audit log. Apply writes this text, so it keeps the wording of release 0.2.0.
-    pub fn audited_outcome(&self) -> String {
-        self.outcome_in_words("damaged", "damage")
-    }
-
-    fn outcome_in_words(&self, adjective: &str, noun: &str) -> String {
-        let corrupt = self.damaged_nodes.iter().map(|node| format!("node {node} was {adjective}"));
+        let corrupt = self.corrupt_nodes.iter().map(|node| format!("node {node} was corrupt"));
         let mut findings: Vec<_> = corrupt.collect();
         findings.extend(
-            (self.damaged_packs > 0)
-                .then(|| format!("{adjective} copies of packs: {}", self.damaged_packs)),
+            (self.corrupt_packs > 0)
+                .then(|| format!("corrupt copies of packs: {}", self.corrupt_packs)),
         );
         findings.extend(
             self.missed_nodes.iter().map(|node| format!("node {node} was not fully compared")),
@@ -43,11 +34,11 @@ impl Scrub {
                 .push(format!("packs that an object store did not deliver: {}", self.unread_packs));
         }
         findings.extend((!self.disputed.is_empty()).then(|| self.disputed.clone()));
-        if findings.is_empty() { format!("no {noun}") } else { findings.join("; ") }
+        if findings.is_empty() { "no corruption".to_owned() } else { findings.join("; ") }
     }
 }
 
-impl v1::Link {
+impl v1::Replication {
     /// The bytes of records and files that have arrived, and the estimated total.
     pub fn copied_bytes(&self) -> (u64, u64) {
         let received = self.received.unwrap_or_default();

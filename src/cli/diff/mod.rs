@@ -18,7 +18,7 @@ use super::fetch;
 use super::range_flags::RangeFlags;
 use ratoon_api::limits::TEMPORARY_HISTORY_MS;
 use ratoon_api::types::{
-    CloneCollection, CollectionName, Failure, LinkAction, MergeOptions, Name, Revision,
+    CloneCollection, CollectionName, Failure, MergeOptions, Name, ReplicationAction, Revision,
     SettingsChange,
 };
 use ratoon_api::v1;
@@ -164,11 +164,11 @@ async fn with_copy(
     client.create_namespace(&target.namespace).await?;
     let work = async {
         let overwrite = temporary_clone(&client, local, &target).await?;
-        let request = v1::StartLinkRequest {
+        let request = v1::StartReplicationRequest {
             scope: target.to_string(),
             remote: remote.profile.clone().unwrap_or_default(),
             source: remote.collection.to_string(),
-            moment: (&remote.revision).into(),
+            revision: (&remote.revision).into(),
             overwrite,
             ..Default::default()
         };
@@ -181,7 +181,7 @@ async fn with_copy(
         error = interrupted("run the same command again") => Err(error),
     };
     // The replication and the clone may not exist. If left behind, they block dropping the namespace.
-    let _unlinked = client.change_replication(&(&target).into(), LinkAction::Drop).await;
+    let _unlinked = client.change_replication(&(&target).into(), ReplicationAction::Drop).await;
     let _dropped = client.drop_collection(&target).await;
     if let Err(failure) = client.drop_namespace(&target.namespace).await {
         context.output.note(&format!("the temporary clone {target} remains: {}", failure.message));

@@ -11,7 +11,7 @@ use crate::failure::CliError;
 use crate::node_commands::RestoreArguments;
 use crate::{describe, fetch, mirror, parse, text};
 use ratoon_api::limits::BACKUP_KEEP_MS_DEFAULT;
-use ratoon_api::types::{Code, Failure, LinkAction, NodeId, Scope};
+use ratoon_api::types::{Code, Failure, NodeId, ReplicationAction, Scope};
 use ratoon_api::v1::{self, BackupAction};
 use ratoon_client::Client;
 
@@ -21,15 +21,15 @@ pub async fn receive(
     arguments: &fetch::Arguments,
     mirror: bool,
 ) -> Result<Preview, CliError> {
-    let request = v1::StartLinkRequest { mirror, ..arguments.request(&arguments.source)? };
+    let request = v1::StartReplicationRequest { mirror, ..arguments.request(&arguments.source)? };
     let client = context.client_of(arguments.target.prefix.as_deref())?;
     let source = format!("{}:{}", request.remote, request.source);
     let losses = replaced(&client, &arguments.target.scope, &source).await?;
-    Preview::of(&client, Rehearsed::StartLink(request), losses).await
+    Preview::of(&client, Rehearsed::StartReplication(request), losses).await
 }
 
 pub async fn push(context: &Context, arguments: &fetch::Arguments) -> Result<Preview, CliError> {
-    let v1::StartLinkRequest { remote, scope, source, .. } =
+    let v1::StartReplicationRequest { remote, scope, source, .. } =
         arguments.request(&arguments.target)?;
     let client = context.client_of(arguments.source.prefix.as_deref())?;
     if client.list_remotes().await?.iter().all(|known| known.name != remote) {
@@ -55,13 +55,13 @@ pub async fn restore(context: &Context, arguments: RestoreArguments) -> Result<P
     if losses.is_empty() || (overwrite.is_none() && target.scope.name.is_none()) {
         return Ok(Preview::default());
     }
-    let request = v1::StartLinkRequest {
+    let request = v1::StartReplicationRequest {
         scope: target.scope.to_string(),
         source: source.to_string(),
         overwrite: overwrite.unwrap_or_default(),
         ..Default::default()
     };
-    Preview::of(&client, Rehearsed::StartLink(request), losses).await
+    Preview::of(&client, Rehearsed::StartReplication(request), losses).await
 }
 
 /// The collections that may be overwritten when a collection or namespace is made equal to
@@ -80,12 +80,12 @@ async fn replaced(client: &Client, scope: &Scope, source: &str) -> Result<Vec<Lo
 pub async fn promote(
     context: &Context,
     target: &Scoped,
-    action: LinkAction,
+    action: ReplicationAction,
 ) -> Result<Preview, CliError> {
     let client = context.client_of(target.prefix.as_deref())?;
     let replication = client.replication(&target.scope).await?;
-    let is_lossy =
-        action == LinkAction::ForcePromote && replication.state() != v1::LinkState::Promoted;
+    let is_lossy = action == ReplicationAction::ForcePromote
+        && replication.state() != v1::ReplicationState::Promoted;
     let loss = is_lossy.then(|| {
         let received = describe::revision(replication.source_index, replication.source_unix_ms);
         Loss::new("drop", "writes", format!("{}:{}", replication.remote, replication.source))
@@ -101,7 +101,7 @@ pub async fn drop_replication(
     force: bool,
 ) -> Result<Preview, CliError> {
     if let Some(push) = mirror::push_to(context, target).await? {
-        let loss = Loss::new("drop", "link", format!("{}:{}", push.remote, push.scope))
+        let loss = Loss::new("drop", "replication", format!("{}:{}", push.remote, push.scope))
             .note(format!("it is {}; what it lacks would not be sent", push.state().name()));
         return Ok(Preview {
             losses: vec![loss],
@@ -110,21 +110,23 @@ pub async fn drop_replication(
     }
     let client = context.client_of(target.prefix.as_deref())?;
     let replication = client.replication(&target.scope).await?;
-    let loss = Loss::new("drop", "link", &replication.scope).note(format!(
+    let loss = Loss::new("drop", "replication", &replication.scope).note(format!(
         "it is {}; the visible records stay and accept writes, and what is not visible yet is discarded",
         replication.state().name()
     ));
     let refusal = match mirror::require_droppable(&replication, force) {
-        Ok(()) => refusal_of(&client, change_replication(&target.scope, LinkAction::Drop)).await?,
+        Ok(()) => {
+            refusal_of(&client, change_replication(&target.scope, ReplicationAction::Drop)).await?
+        }
         Err(refusal) => Some(refusal),
     };
     Ok(Preview { losses: vec![loss], refusal })
 }
 
-fn change_replication(scope: &Scope, action: LinkAction) -> Rehearsed {
+fn change_replication(scope: &Scope, action: ReplicationAction) -> Rehearsed {
     let scope = scope.to_string();
     let action = action.into();
-    Rehearsed::ChangeLink(v1::ChangeLinkRequest { scope, action, session: None })
+    Rehearsed::ChangeReplication(v1::ChangeReplicationRequest { scope, action, session: None })
 }
 
 /// Previews `backup create`, `schedule` or `prune`. Restore points are deleted by `prune` or by a

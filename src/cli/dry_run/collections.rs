@@ -170,7 +170,7 @@ pub async fn drop_namespace(
     for replication in
         client.list_replications().await?.iter().filter(|replication| is_inside(&replication.scope))
     {
-        losses.push(Loss::new("drop", "link", &replication.scope));
+        losses.push(Loss::new("drop", "replication", &replication.scope));
     }
     let request =
         v1::DropNamespaceRequest { name: name.to_string(), recursive, purge, session: None };
@@ -196,17 +196,17 @@ pub async fn drop_tag(
 
 pub async fn close_hold(context: &Context, hold: u64) -> Result<Preview, CliError> {
     let client = context.default_client()?;
-    let request = v1::CloseLeaseRequest { lease: hold, session: None };
-    let refusal = refusal_of(&client, Rehearsed::CloseLease(request)).await?;
-    if refusal.as_ref().is_some_and(|refusal| refusal.code == Code::LeaseExpired.as_str()) {
+    let request = v1::CloseHoldRequest { hold, session: None };
+    let refusal = refusal_of(&client, Rehearsed::CloseHold(request)).await?;
+    if refusal.as_ref().is_some_and(|refusal| refusal.code == Code::HoldExpired.as_str()) {
         // `hold close` succeeds in this case.
         return Ok(Preview::default());
     }
     let holds = client.list_holds().await?;
     let loss = holds.iter().find(|found| found.id == hold).map(|found| {
         let name = describe::full_name(found.collection.as_ref());
-        let note = format!("it keeps {name} readable at index {}", found.moment_index);
-        Loss::new("drop", "lease", hold).note(note)
+        let note = format!("it keeps {name} readable at index {}", found.revision_index);
+        Loss::new("drop", "hold", hold).note(note)
     });
     Ok(Preview { losses: loss.into_iter().collect(), refusal })
 }

@@ -123,8 +123,7 @@ pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<Previ
     let collection = Some(name.into());
     let revision = (&target.revision).into();
     let KeyBounds { start, end } = bounds;
-    let request =
-        v1::ResetRangeRequest { collection, moment: revision, start, end, ..Default::default() };
+    let request = v1::ResetRangeRequest { collection, revision, start, end, ..Default::default() };
     Preview::of(&client, Rehearsed::ResetRange(request), replacement.into_losses()).await
 }
 

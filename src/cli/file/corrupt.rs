@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ratoon_api::documents::set_key;
-use ratoon_api::v1::DamagedFile;
+use ratoon_api::v1::CorruptFile;
 use ratoon_client::Client;
 use serde_json::{Value, json};
 
@@ -38,14 +38,14 @@ pub async fn preview(client: &Client) -> String {
     if page.files.len() > PREVIEW_FILES_MAX || !page.cursor.is_empty() {
         lines.push("... `ratoon file corrupt` lists all".to_owned());
     }
-    format!("\n\ndamaged files\n  {}", lines.join("\n  "))
+    format!("\n\ncorrupt files\n  {}", lines.join("\n  "))
 }
 
-fn line(file: &DamagedFile) -> String {
+fn line(file: &CorruptFile) -> String {
     format!("{}\t{}", file.collection, text::escape(&file.key))
 }
 
-fn document(file: &DamagedFile) -> Value {
+fn document(file: &CorruptFile) -> Value {
     let mut document = json!({"collection": file.collection});
     set_key(&mut document, "key", &file.key);
     document

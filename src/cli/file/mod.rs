@@ -78,7 +78,6 @@ pub enum Verb {
     /// Show how much space files take, and where.
     Storage,
     /// List the files whose content is known to be lost.
-    #[command(alias = "damaged")]
     Corrupt,
     /// Store the new files of a namespace in an object store.
     #[command(after_help = STORE_EXAMPLES)]
@@ -235,7 +234,7 @@ fn missing_packs(storage: &FileStorage) -> Vec<String> {
 }
 
 pub fn corruption(storage: &FileStorage) -> Option<String> {
-    let count = storage.damaged_packs;
+    let count = storage.corrupt_packs;
     (count > 0).then(|| format!("{count} packs have no intact copy, and backups may lack them: `ratoon file corrupt` lists their files"))
 }
 

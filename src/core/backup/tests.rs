@@ -238,7 +238,7 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     cluster.connect("source", &source);
     let scope = "default/m".to_owned();
     let remote = "source".to_owned();
-    let mirror = crate::proto::v1::StartLinkRequest {
+    let mirror = crate::proto::v1::StartReplicationRequest {
         source: scope.clone(),
         scope,
         remote,
@@ -257,7 +257,7 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     let drill = cluster.resumed(cluster.machine.resume(db)).with_jobs();
     drill.machine.pass(60_000);
     assert_eq!(traces(), (before.0 + 1, before.1));
-    assert!(drill.jobs("link")[0].failure.as_ref().unwrap().message.contains("suspended"));
+    assert!(drill.jobs("replication")[0].failure.as_ref().unwrap().message.contains("suspended"));
     drill.run(Command::resume_remote(name("source"))).unwrap();
     drill.until(|| shown_in(&*drill.view(), "m") == Ok("k=new".to_owned()));
     assert_eq!(drill.nodes[0].nodes().len(), 1);

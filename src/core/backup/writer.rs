@@ -475,7 +475,7 @@ impl Writer {
             fingerprint: backups::fingerprint(&*view)?,
             feature_level: read::feature_level(&*view)?,
             version: self.host.live().release().version.to_owned(),
-            corrupt_packs: files::storage(&*view)?.damaged_packs,
+            corrupt_packs: files::storage(&*view)?.corrupt_packs,
             ..BackupPoint::default()
         };
         self.add_point(summary).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Finding, Observation, advice, node_name, seconds};
 use crate::kv::View;
-use crate::proto::v1::{self, LinkState};
+use crate::proto::v1::{self, ReplicationState};
 use crate::state::{StateError, backups, files, read, replication, scrub};
 use crate::types::{ConditionCode as Code, Node, NodeId, ShownSize, ShownTime};
 
@@ -95,13 +95,13 @@ fn packs(
     corrupt_files: Option<&BTreeMap<String, u64>>,
 ) -> Vec<Finding> {
     let mut found = Vec::new();
-    if let count @ 1.. = storage.damaged_packs {
+    if let count @ 1.. = storage.corrupt_packs {
         let files = corrupt_files.map(affected).unwrap_or_default();
         let message =
             format!("{count} packs have no intact copy, and backups may lack them{files}");
-        found.push(Finding::new(Code::PacksDamaged, "", message));
+        found.push(Finding::new(Code::PacksCorrupt, "", message));
     }
-    if let lacking @ 1.. = storage.lacking(own).saturating_sub(storage.damaged_packs) {
+    if let lacking @ 1.. = storage.lacking(own).saturating_sub(storage.corrupt_packs) {
         let message = format!("node {own} lacks {lacking} of {} packs of files", storage.packs);
         let held = storage.held_packs.get(&own.0).copied().unwrap_or(0);
         found.push(
@@ -173,7 +173,7 @@ fn lost_points(backup: &v1::Backup) -> Option<Finding> {
 }
 
 /// The sender of a push evaluates the receiver's replication by the same rules as the receiver.
-fn push(mut push: v1::Link) -> Option<Finding> {
+fn push(mut push: v1::Replication) -> Option<Finding> {
     push.scope = format!("{}:{}", push.remote, push.scope);
     let silence = if push.is_mirror { "nothing reaches it" } else { "its push has stopped" };
     push.failure
@@ -181,7 +181,7 @@ fn push(mut push: v1::Link) -> Option<Finding> {
     replication(&push)
 }
 
-fn replication(replication: &v1::Link) -> Option<Finding> {
+fn replication(replication: &v1::Replication) -> Option<Finding> {
     let kind = if replication.is_mirror { "mirror" } else { "copy into" };
     let failure =
         replication.failure.as_ref().map_or("its source is silent", |failure| &failure.message);
@@ -190,36 +190,42 @@ fn replication(replication: &v1::Link) -> Option<Finding> {
     };
     let lag_ms = replication.lag_ms.unwrap_or(0);
     Some(match replication.state() {
-        LinkState::Diverged => found(Code::MirrorDiverged, format!("has diverged: {failure}")),
-        LinkState::Failed => found(Code::CopyFailed, format!("has failed: {failure}")),
-        LinkState::Degraded => found(Code::MirrorFailing, format!("is degraded: {failure}")),
-        LinkState::Disconnected if replication.is_mirror && replication.lag_ms.is_none() => found(
-            Code::MirrorEmpty,
-            format!("has no content of its source yet, and is disconnected: {failure}"),
-        ),
+        ReplicationState::Diverged => {
+            found(Code::MirrorDiverged, format!("has diverged: {failure}"))
+        }
+        ReplicationState::Failed => found(Code::CopyFailed, format!("has failed: {failure}")),
+        ReplicationState::Degraded => found(Code::MirrorFailing, format!("is degraded: {failure}")),
+        ReplicationState::Disconnected if replication.is_mirror && replication.lag_ms.is_none() => {
+            found(
+                Code::MirrorEmpty,
+                format!("has no content of its source yet, and is disconnected: {failure}"),
+            )
+        }
         // A push or a restore has no remote: its sender drives it, and this cluster cannot resume it.
-        LinkState::Disconnected if replication.remote.is_empty() && !replication.is_mirror => {
+        ReplicationState::Disconnected
+            if replication.remote.is_empty() && !replication.is_mirror =>
+        {
             let rest = "is disconnected: its push or restore has stopped, and it refuses writes";
             found(Code::MirrorDisconnected, rest.to_owned()).aged(lag_ms)
         }
-        LinkState::Disconnected => {
+        ReplicationState::Disconnected => {
             found(Code::MirrorDisconnected, format!("is disconnected: {failure}")).aged(lag_ms)
         }
-        LinkState::Bootstrapping if replication.is_mirror => {
+        ReplicationState::Bootstrapping if replication.is_mirror => {
             found(Code::MirrorEmpty, "has no content of its source yet".to_owned())
         }
-        LinkState::CatchingUp | LinkState::Following if lag_ms > LAG_MS_MAX => {
+        ReplicationState::CatchingUp | ReplicationState::Following if lag_ms > LAG_MS_MAX => {
             found(Code::MirrorLagging, format!("is {} behind its source", seconds(lag_ms)))
                 .aged(lag_ms - LAG_MS_MAX)
         }
-        LinkState::Promoted if replication.fencing => {
+        ReplicationState::Promoted if replication.fencing => {
             let message = format!(
                 "{} was promoted, but {}:{} may still accept writes",
                 replication.scope, replication.remote, replication.source
             );
             Finding::new(Code::SourceUnfenced, &replication.scope, message)
         }
-        LinkState::Fenced => Finding::new(
+        ReplicationState::Fenced => Finding::new(
             Code::SourceFenced,
             &replication.scope,
             format!("{} is fenced, and refuses writes", replication.scope),
@@ -230,7 +236,7 @@ fn replication(replication: &v1::Link) -> Option<Finding> {
 
 fn slot(slot: &v1::Slot) -> Option<Finding> {
     let name = format!("{}/{}", slot.scope.split('/').next().unwrap_or_default(), slot.name);
-    let behind = slot.mirror.and_then(|mirror| follower_behind(slot, &name, mirror));
+    let behind = slot.mirror.and_then(|mirror| mirror_behind(slot, &name, mirror));
     let lost = || match &*slot.client {
         "" => format!("the slot {name} has lost changes of {}", slot.scope),
         client => {
@@ -240,7 +246,7 @@ fn slot(slot: &v1::Slot) -> Option<Finding> {
     behind.or_else(|| slot.lost.then(|| Finding::new(Code::SlotLost, &name, lost())))
 }
 
-fn follower_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Option<Finding> {
+fn mirror_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Option<Finding> {
     let behind_ms = mirror.lag_ms.unwrap_or(mirror.progress_age_ms);
     let stops_writes = mirror.lag_ms.is_some()
         && (1..behind_ms.max(mirror.report_age_ms)).contains(&slot.lag_ms_max);
@@ -258,10 +264,7 @@ fn follower_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Optio
     let message = format!(
         "the mirror of {scope} at the client {client} {state}{effect}; it last reported {reported} ago, through the slot {name}"
     );
-    Some(
-        Finding::new(Code::FollowerBehind, name, message)
-            .aged(behind_ms.saturating_sub(LAG_MS_MAX)),
-    )
+    Some(Finding::new(Code::MirrorBehind, name, message).aged(behind_ms.saturating_sub(LAG_MS_MAX)))
 }
 
 #[cfg(test)]
@@ -270,22 +273,33 @@ mod tests {
 
     #[test]
     fn no_broken_mirror_looks_healthy_and_a_running_fetch_is_no_problem() {
-        let code = |state: LinkState, is_mirror, lag_ms| {
-            replication(&v1::Link { state: state.into(), is_mirror, lag_ms, ..Default::default() })
-                .map(|finding| finding.code)
+        let code = |state: ReplicationState, is_mirror, lag_ms| {
+            replication(&v1::Replication {
+                state: state.into(),
+                is_mirror,
+                lag_ms,
+                ..Default::default()
+            })
+            .map(|finding| finding.code)
         };
-        assert_eq!(code(LinkState::Following, true, Some(900)), None);
-        assert_eq!(code(LinkState::Bootstrapping, false, None), None);
-        assert_eq!(code(LinkState::Bootstrapping, true, None), Some(Code::MirrorEmpty));
-        assert_eq!(code(LinkState::Disconnected, true, None), Some(Code::MirrorEmpty));
-        assert_eq!(code(LinkState::Disconnected, true, Some(0)), Some(Code::MirrorDisconnected));
-        assert_eq!(code(LinkState::Degraded, true, Some(0)), Some(Code::MirrorFailing));
-        assert_eq!(code(LinkState::Diverged, true, Some(0)), Some(Code::MirrorDiverged));
-        assert_eq!(code(LinkState::CatchingUp, true, Some(61_000)), Some(Code::MirrorLagging));
+        assert_eq!(code(ReplicationState::Following, true, Some(900)), None);
+        assert_eq!(code(ReplicationState::Bootstrapping, false, None), None);
+        assert_eq!(code(ReplicationState::Bootstrapping, true, None), Some(Code::MirrorEmpty));
+        assert_eq!(code(ReplicationState::Disconnected, true, None), Some(Code::MirrorEmpty));
+        assert_eq!(
+            code(ReplicationState::Disconnected, true, Some(0)),
+            Some(Code::MirrorDisconnected)
+        );
+        assert_eq!(code(ReplicationState::Degraded, true, Some(0)), Some(Code::MirrorFailing));
+        assert_eq!(code(ReplicationState::Diverged, true, Some(0)), Some(Code::MirrorDiverged));
+        assert_eq!(
+            code(ReplicationState::CatchingUp, true, Some(61_000)),
+            Some(Code::MirrorLagging)
+        );
     }
 
     #[test]
-    fn a_follower_is_behind_after_a_minute_or_beyond_its_maximum_lag() {
+    fn a_mirror_is_behind_after_a_minute_or_beyond_its_maximum_lag() {
         let message = |lag_ms, age_ms, lag_ms_max| {
             let mirror =
                 Some(v1::SlotMirror { lag_ms, progress_age_ms: age_ms, report_age_ms: age_ms });
@@ -304,7 +318,7 @@ mod tests {
     fn a_pack_that_no_node_has_is_one_problem() {
         let storage = v1::FileStorage {
             packs: 2,
-            damaged_packs: 1,
+            corrupt_packs: 1,
             held_packs: [(1, 1)].into(),
             ..Default::default()
         };
@@ -314,7 +328,7 @@ mod tests {
                 .map(|finding| finding.code)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(codes(1), [Code::PacksDamaged]);
-        assert_eq!(codes(2), [Code::PacksDamaged, Code::PacksMissing]);
+        assert_eq!(codes(1), [Code::PacksCorrupt]);
+        assert_eq!(codes(2), [Code::PacksCorrupt, Code::PacksMissing]);
     }
 }

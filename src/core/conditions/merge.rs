@@ -126,10 +126,10 @@ mod tests {
 
     #[test]
     fn what_a_node_sees_now_counts_more_than_what_another_last_knew() {
-        let mut former_leader = node(2, &[(ConditionCode::MajorityAtRisk, "", 9)]);
+        let mut former_leader = node(2, &[(ConditionCode::QuorumAtRisk, "", 9)]);
         former_leader.conditions[0].advice = advice::UNDECIDED.to_owned();
-        let leader = node(1, &[(ConditionCode::MajorityAtRisk, "", 5)]);
-        assert_eq!(merged(vec![leader, former_leader]), ["majority_at_risk  5"]);
+        let leader = node(1, &[(ConditionCode::QuorumAtRisk, "", 5)]);
+        assert_eq!(merged(vec![leader, former_leader]), ["quorum_at_risk  5"]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
 const SLOW_COMMIT_MS: u64 = 250;
 /// The jobs whose failures other rules already report. They are skipped here, because one cause
 /// must not raise two alerts.
-const JOBS_WITH_CONDITIONS: [&str; 3] = ["link", "backup", "repair"];
+const JOBS_WITH_CONDITIONS: [&str; 3] = ["replication", "backup", "repair"];
 
 pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     let mut node = Node { status, name: node_name(status.id), found: Vec::new() };
@@ -69,7 +69,7 @@ pub(super) fn is_undecided(status: &NodeStatus, earlier: &Finding) -> bool {
         Code::NodeUnreachable => down.any(|channel| {
             channel.kind() == Kind::Raft && node_name(channel.peer) == earlier.subject
         }),
-        Code::MajorityAtRisk => {
+        Code::QuorumAtRisk => {
             !leads && (!has_leader || is_at_risk(connected_voters(status), status.voters.len()))
         }
         Code::ChannelBlocked => down.any(is_subject),
@@ -160,7 +160,7 @@ impl Node<'_> {
                 "that is no quorum"
             };
             let message = format!("only {heard} of {all} voters are reachable: {consequence}");
-            self.found.push(Finding::new(Code::MajorityAtRisk, "", message));
+            self.found.push(Finding::new(Code::QuorumAtRisk, "", message));
         }
     }
 
@@ -299,7 +299,8 @@ impl Node<'_> {
             self.found.push(old.aged(age_ms).advising(advice::data_old(status)));
         }
         // A corrupt node gets its state from a repair.
-        let is_corrupt = status.integrity.as_ref().is_some_and(|found| !found.damage.is_empty());
+        let is_corrupt =
+            status.integrity.as_ref().is_some_and(|found| !found.corruption.is_empty());
         let mut running = status.transfers.iter().filter(|transfer| transfer.finished_unix_ms == 0);
         // An attempt that fails before its first byte must not clear the alert.
         match running.find(|transfer| transfer.done_bytes > 0 || !transfer.stall_reason.is_empty())
@@ -376,19 +377,19 @@ impl Node<'_> {
                 format!("disagrees with other nodes: {}", found.alarm),
             );
         }
-        if !found.log_damage.is_empty() {
-            self.add(Code::LogDamaged, format!("has a corrupt Raft log: {}", found.log_damage));
+        if !found.log_corruption.is_empty() {
+            self.add(Code::LogCorrupt, format!("has a corrupt Raft log: {}", found.log_corruption));
         }
         let state =
             if found.quarantined { "quarantined" } else { "corrupt, and serves what it can read" };
-        match (&*found.damage, &*found.repair_failure, found.suspect_packs) {
+        match (&*found.corruption, &*found.repair_failure, found.suspect_packs) {
             ("", _, 0) => {}
             ("", _, packs) => self.add(
-                Code::StateDamaged,
+                Code::StateCorrupt,
                 format!("has yet to replace corrupt packs of files: {packs}"),
             ),
             (corruption, "", _) => self.add(
-                Code::StateDamaged,
+                Code::StateCorrupt,
                 format!(
                     "is {state}: {corruption}; its repair has rebuilt {}",
                     ShownSize(found.rebuilt_bytes)
@@ -503,7 +504,7 @@ mod tests {
             status.voters.pop();
             status.channels.retain(|channel| channel.peer != 3);
         });
-        assert_eq!(returned, [Code::NodeUnreachable, Code::MajorityAtRisk]);
+        assert_eq!(returned, [Code::NodeUnreachable, Code::QuorumAtRisk]);
         assert_eq!(removed, returned);
     }
 
@@ -543,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_is_at_risk_when_no_further_voter_may_be_lost() {
+    fn the_quorum_is_at_risk_when_no_further_voter_may_be_lost() {
         assert_eq!(codes(|_| {}), []);
         let without = |voters: u64, silent: &[u64]| {
             codes(|status| {
@@ -551,7 +552,7 @@ mod tests {
                 status.silent_members = silent.to_vec();
             })
         };
-        assert_eq!(without(3, &[3]), [Code::NodeUnreachable, Code::MajorityAtRisk]);
+        assert_eq!(without(3, &[3]), [Code::NodeUnreachable, Code::QuorumAtRisk]);
         assert_eq!(without(5, &[3]), [Code::NodeUnreachable]);
         assert_eq!(without(3, &[4]), [Code::NodeUnreachable], "a learner");
         assert_eq!(without(2, &[]), [Code::TooFewVoters]);

@@ -87,7 +87,7 @@ fn intact_source(cluster: &Cluster) -> Cluster {
 }
 
 fn corrupt_packs(cluster: &Cluster) -> usize {
-    files::storage(&*cluster.view()).unwrap().damaged_packs as usize
+    files::storage(&*cluster.view()).unwrap().corrupt_packs as usize
 }
 
 fn condition(cluster: &Cluster, code: &str) -> Option<String> {
@@ -199,7 +199,7 @@ fn one_loss_reveals_the_others_and_the_alarm_ends_when_the_objects_return() {
     cluster.write_file("intact", &noise(3, 600));
     assert_refused(cluster.read_file("h"), Code::Corrupt);
     assert!(cluster.until(|| corrupt_packs(&cluster) == objects.len()) < 5_000);
-    let alarm = || condition(&cluster, "packs_damaged");
+    let alarm = || condition(&cluster, "packs_corrupt");
     cluster.until(|| alarm().unwrap().ends_with("files: 2 in default/c, 2 in default/twin"));
     cluster.machine.pass(2 * INVENTORY_MS);
     bucket.content().extend(objects);
@@ -213,7 +213,7 @@ fn a_scrub_reads_object_stores_and_says_if_it_could_not() {
         let (cluster, bucket) = with_bucket(&noise(1, 600));
         assert_eq!(scrub_now(&cluster, collection).outcome(), "no corruption");
         Loss::Flipped.strike(&bucket);
-        assert_eq!(scrub_now(&cluster, collection).damaged_packs, 1);
+        assert_eq!(scrub_now(&cluster, collection).corrupt_packs, 1);
         assert_eq!(corrupt_packs(&cluster), 1);
         *bucket.outage.lock() = Some(Outage::Hung);
         assert!(scrub_now(&cluster, collection).unread_packs > 0);

@@ -24,9 +24,9 @@ use crate::types::{Code, Failure, NodeId};
 /// more than bandwidth.
 const PIPELINE_CHUNKS_MIN: usize = 4;
 
-/// How long a writer waits for the other nodes, once a quorum has stored its pack in `majority_ms`.
-fn linger_ms(majority_ms: u64) -> u64 {
-    majority_ms + 20
+/// How long a writer waits for the other nodes, once a quorum has stored its pack in `quorum_ms`.
+fn linger_ms(quorum_ms: u64) -> u64 {
+    quorum_ms + 20
 }
 
 impl Packs {
@@ -101,7 +101,7 @@ impl Packs {
         let mut puts: FuturesUnordered<_> = voters.iter().copied().map(put).collect();
         let mut holders = Vec::new();
         let mut failure = Failure::new(Code::Unavailable, "there are no voters");
-        while !files::is_majority(voters, &holders) {
+        while !files::is_quorum(voters, &holders) {
             match puts.next().await {
                 Some(Ok(node)) => holders.push(node),
                 Some(Err(last)) => failure = last,
@@ -111,8 +111,8 @@ impl Packs {
                 }
             }
         }
-        let majority_ms = self.host.elapsed_ms() - began_ms;
-        let mut late_puts = puts.take_until(self.host.sleep(wait_ms(majority_ms)));
+        let quorum_ms = self.host.elapsed_ms() - began_ms;
+        let mut late_puts = puts.take_until(self.host.sleep(wait_ms(quorum_ms)));
         while let Some(result) = late_puts.next().await {
             // A failure does not matter any more, because a quorum has the pack.
             if let Ok(node) = result {

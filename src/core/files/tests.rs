@@ -34,7 +34,7 @@ pub(super) fn use_bucket(cluster: &Cluster) -> std::sync::Arc<MemoryObjects> {
 }
 
 #[test]
-fn content_is_acknowledged_by_a_majority_and_the_other_node_fetches_it_later() {
+fn content_is_acknowledged_by_a_quorum_and_the_other_node_fetches_it_later() {
     let cluster = Cluster::of(3);
     cluster.cut_off(2, true);
     cluster.write_file("a", &noise(1, 600));
@@ -153,7 +153,7 @@ fn a_loss_is_reported_only_if_all_nodes_have_answered_and_an_upload_mends_it() {
     cluster.cut_off(2, false);
     assert_refused(cluster.read_file("a"), Code::Corrupt);
     let cluster = cluster.with_jobs();
-    let corrupt_packs = || files::storage(&*cluster.view()).unwrap().damaged_packs;
+    let corrupt_packs = || files::storage(&*cluster.view()).unwrap().corrupt_packs;
     cluster.until(|| corrupt_packs() == 1);
     cluster.upload(&noise(1, 600)).unwrap();
     assert_eq!(cluster.read_file("a"), Ok(noise(1, 600)));

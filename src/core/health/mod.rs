@@ -245,13 +245,13 @@ impl Health {
     pub fn status(&self) -> v1::Integrity {
         let findings = self.lock();
         v1::Integrity {
-            damage: findings.corruption.iter().map(|it| &*it.reason).collect(),
+            corruption: findings.corruption.iter().map(|it| &*it.reason).collect(),
             quarantined: findings.condition() >= Condition::Quarantined,
             alarm: findings.alarm.clone(),
             rebuilt_bytes: findings.rebuilt_bytes,
             repair_failure: findings.repair_failure.clone(),
             suspect_packs: 0,
-            log_damage: match &findings.log_loss {
+            log_corruption: match &findings.log_loss {
                 Some(loss) => format!(
                     "{loss}; it does not vote until a majority of the others has refilled it"
                 ),

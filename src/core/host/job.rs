@@ -121,9 +121,9 @@ impl JobId {
             JobId::TakeOver => ("take-over", String::new()),
             JobId::Rivals => ("rivals", String::new()),
             JobId::Backup { url } => ("backup", url.clone()),
-            JobId::Replication(scope) => ("link", scope.to_string()),
+            JobId::Replication(scope) => ("replication", scope.to_string()),
             JobId::Push { target } => ("push", target.clone()),
-            JobId::PushedMirror { target, .. } => ("link", target.to_string()),
+            JobId::PushedMirror { target, .. } => ("replication", target.to_string()),
         }
     }
 

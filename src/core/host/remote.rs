@@ -29,7 +29,7 @@ pub trait Remote: Send + Sync {
     async fn drop_slot(&self, namespace: &Name, slot: &Name) -> Result<(), Failure>;
 
     // The calls for which the other cluster is the receiver.
-    async fn start_replication(&self, options: v1::StartLinkRequest) -> Result<(), Failure>;
+    async fn start_replication(&self, options: v1::StartReplicationRequest) -> Result<(), Failure>;
     async fn drop_replication(&self, scope: &Scope) -> Result<(), Failure>;
     /// Records the progress, and returns the replication with its next request. It does not queue
     /// behind content.

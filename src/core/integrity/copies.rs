@@ -326,9 +326,9 @@ impl Quorum {
         let can_read = |node: &&NodeId| sums.get(node).is_none_or(RowSum::is_whole);
         let is_counted = |node: &&NodeId| self.is_forked || !self.stale.contains(node);
         let able = self.voters.iter().filter(is_counted).filter(can_read).count();
-        let majority = able / 2 + 1;
+        let quorum = able / 2 + 1;
         let copies_min = if self.voters.len() >= 3 { 2 } else { 1 };
-        majority.max(copies_min)
+        quorum.max(copies_min)
     }
 
     /// The only current sum that reaches `needed` votes with the help of stale voters.
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_fork_a_verdict_needs_a_majority_of_all_voters() {
+    fn after_a_fork_a_verdict_needs_a_quorum_of_all_voters() {
         let verdict = |votes| verdict_of(Quorum { is_forked: true, ..Quorum::default() }, votes);
         assert_eq!(["AAabb", "AAbaa", "Abaa", "B?b", "BB?bb"].map(verdict), [None; 5]);
         assert_eq!(["baa", "Baa", "BBaaa", "Abaaa", "AA!aa"].map(verdict), [Some('a'); 5]);

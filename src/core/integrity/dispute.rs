@@ -55,7 +55,7 @@ fn nodes_to_inform(status: &StatusResponse, trusted: NodeId) -> Result<Vec<u64>,
         let message = format!("node {trusted} lacks acknowledged writes");
         return refuse(message, "trust a node that is up to date");
     }
-    if !integrity.damage.is_empty() {
+    if !integrity.corruption.is_empty() {
         // The trusted node is corrupt, and its own repair needs the rows of the other nodes. So
         // they must not replace their rows yet.
         return Ok(vec![trusted.0]);
@@ -100,7 +100,7 @@ mod tests {
     fn the_others_replace_their_state_unless_the_trusted_node_is_corrupt_itself() {
         assert_eq!(informed(|_| {}), Ok(vec![2, 3]));
         assert_eq!(informed(|nodes| nodes[1].last_index = 0), Ok(vec![3]));
-        assert_eq!(informed(|nodes| integrity(&mut nodes[0]).damage.push('x')), Ok(vec![1]));
+        assert_eq!(informed(|nodes| integrity(&mut nodes[0]).corruption.push('x')), Ok(vec![1]));
     }
 
     #[test]

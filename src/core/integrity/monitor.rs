@@ -196,8 +196,8 @@ impl ChainVote {
                 Some(_) => self.dissenters.insert(node),
                 None => self.dissenters.remove(&node),
             };
-            let is_majority = 2 * group.len() > voters.len();
-            if !is_majority {
+            let is_quorum = 2 * group.len() > voters.len();
+            if !is_quorum {
                 earliest_difference = earliest_difference.or(difference);
                 continue;
             }

@@ -252,7 +252,7 @@ impl Running {
         }
         let rebuilt = rebuilt?;
         self.await_log(&copies.opened).await?;
-        let reason = health.status().damage;
+        let reason = health.status().corruption;
         self.install(copies.opened.index, rebuilt).await.map(|()| reason)
     }
 

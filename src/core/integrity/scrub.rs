@@ -251,7 +251,7 @@ impl Scrubber {
                 Some(range) => Some(compare(copies, &range, scrub).await),
                 None => self.verify_next_pack(copies, &*view, &position, scrub).await?,
             };
-            add_nodes(&mut scrub.damaged_nodes, copies.tally().corrupt.iter().map(|node| node.0));
+            add_nodes(&mut scrub.corrupt_nodes, copies.tally().corrupt.iter().map(|node| node.0));
             let absent = absent_nodes(copies);
             let work_ms = std::mem::take(&mut copies.tally().work_ms);
             let absent_at_first = *absent_after_first_read.get_or_insert(absent.len());
@@ -262,7 +262,7 @@ impl Scrubber {
                 return Ok(Some(position));
             }
             // A corrupt node does not count as missed, because its repair compares all its rows.
-            let missed = absent.into_iter().filter(|node| !scrub.damaged_nodes.contains(node));
+            let missed = absent.into_iter().filter(|node| !scrub.corrupt_nodes.contains(node));
             add_nodes(&mut scrub.missed_nodes, missed);
             if !scrub.now {
                 pace(&self.host, scrub.bytes - bytes_before, work_ms).await;
@@ -302,14 +302,14 @@ impl Scrubber {
             let mut nodes = copies.nodes.clone();
             nodes.retain(|node| *node == self.host.id() || !copies.tally().corrupt.contains(node));
             let answers = copies.ask(&nodes, CallKind::VerifyPack(id.to_bytes())).await;
-            scrub.damaged_packs +=
+            scrub.corrupt_packs +=
                 answers.values().filter(|answer| answer.is_pack_corrupt).count() as u64;
             scrub.bytes += row.bytes;
             return Ok(Some(next));
         }
         match Packs::new(self.host.clone()).verify_in_store(id).await {
             Ok(true) => scrub.bytes += row.bytes,
-            Ok(false) => scrub.damaged_packs += 1,
+            Ok(false) => scrub.corrupt_packs += 1,
             // The health condition `store_unreachable` has the reason.
             Err(_) if read::feature_level(view)? >= UNREAD_PACKS => scrub.unread_packs += 1,
             Err(_) => add_nodes(&mut scrub.missed_nodes, [self.host.id().0].into_iter()),

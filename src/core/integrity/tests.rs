@@ -69,11 +69,11 @@ fn a_scrub_of_equal_nodes_reads_everything_and_blames_none() {
 }
 
 #[test]
-fn each_kind_of_corruption_is_found_and_repaired_from_the_majority() {
+fn each_kind_of_corruption_is_found_and_repaired_from_the_quorum() {
     for flip in [Flip::Unreadable, Flip::Value(0), Flip::Key(7), Flip::Lost] {
         let cluster = filled();
         cluster.corruption(2, 31, flip);
-        assert_eq!(cluster.scrub().damaged_nodes, [3], "{flip:?}");
+        assert_eq!(cluster.scrub().corrupt_nodes, [3], "{flip:?}");
         assert_eq!(cluster.repaired(2), cluster.shown(), "{flip:?}");
         let quarantine = |input: &Input| {
             matches!(input, Input::Health { condition: Condition::Quarantined, .. })
@@ -88,7 +88,7 @@ fn each_kind_of_corruption_is_found_and_repaired_from_the_majority() {
 fn a_node_that_another_release_has_outvoted_waits_for_the_operator() {
     let cluster = filled_with_third(OTHER_RELEASE);
     cluster.corruption(2, 31, Flip::Value(0));
-    assert_eq!(cluster.scrub().damaged_nodes, [3]);
+    assert_eq!(cluster.scrub().corrupt_nodes, [3]);
     cluster.machine.pass(120_000);
     assert!(repair_failure(&cluster.nodes[2]).contains("until all run one release"));
     assert!(cluster.nodes[2].live().transfer().repaired().is_none());
@@ -122,7 +122,7 @@ fn nodes_that_are_corrupt_at_different_rows_repair_each_other() {
 }
 
 #[test]
-fn without_a_majority_a_scrub_raises_an_alarm_and_a_trusted_node_ends_it() {
+fn without_a_quorum_a_scrub_raises_an_alarm_and_a_trusted_node_ends_it() {
     let cluster = filled();
     let intact = cluster.shown();
     cluster.corruption(1, 5, Flip::Value(0));
@@ -153,7 +153,7 @@ fn a_scrub_names_the_node_that_it_has_missed_and_a_corrupt_pack() {
     cluster.cut_off(2, true);
     cluster.nodes[1].packs.content().values_mut().for_each(|pack| pack.truncate(pack.len() - 1));
     let scrub = cluster.scrub();
-    assert_eq!((&scrub.missed_nodes[..], scrub.damaged_packs), (&[3][..], 1));
+    assert_eq!((&scrub.missed_nodes[..], scrub.corrupt_packs), (&[3][..], 1));
     assert!(!scrub.is_conclusive());
 }
 
@@ -217,7 +217,7 @@ fn vote(cluster: &Cluster) {
 }
 
 #[test]
-fn a_node_whose_chain_differs_from_the_majority_quarantines_itself() {
+fn a_node_whose_chain_differs_from_the_quorum_quarantines_itself() {
     let cluster = Cluster::of(3);
     fork(&cluster, &[7, 8, 7]);
     vote(&cluster);
@@ -226,7 +226,12 @@ fn a_node_whose_chain_differs_from_the_majority_quarantines_itself() {
         [Condition::Intact, Condition::Quarantined, Condition::Intact]
     );
     assert!(
-        cluster.nodes[1].live().health().status().damage.contains("differently than nodes 1, 3")
+        cluster.nodes[1]
+            .live()
+            .health()
+            .status()
+            .corruption
+            .contains("differently than nodes 1, 3")
     );
 }
 

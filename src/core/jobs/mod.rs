@@ -11,7 +11,7 @@
 //! | scrub | the leader | `integrity` |
 //! | take-over, rivals | the leader, after a takeover | `recovery` |
 //! | backup | the leader, for each destination | `backup` |
-//! | link | the leader, for each fetch and mirror, and each mirror that it pushes | `replication` |
+//! | replication | the leader, for each fetch and mirror, and each mirror that it pushes | `replication` |
 //! | push | the node that a client has asked, while that client waits | `replication` |
 
 mod collector;

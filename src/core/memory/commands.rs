@@ -36,7 +36,7 @@ impl Command {
         v1::CloneNamespaceRequest {
             source,
             target,
-            moment: (&revision).into(),
+            revision: (&revision).into(),
             ..Default::default()
         }
         .into()
@@ -101,7 +101,7 @@ impl Command {
     }
 
     pub fn close_hold(hold: u64) -> Command {
-        v1::CloseLeaseRequest { lease: hold, session: None }.into()
+        v1::CloseHoldRequest { hold, session: None }.into()
     }
 
     pub fn merge_clone(clone: CollectionName, on_conflict: OnConflict, step_rows: u32) -> Command {
@@ -115,7 +115,7 @@ impl Command {
     pub fn reset(collection: CollectionName, revision: Revision, step_rows: u32) -> Command {
         let collection = field(collection);
         let revision = (&revision).into();
-        v1::ResetRequest { collection, moment: revision, step_rows, ..Default::default() }.into()
+        v1::ResetRequest { collection, revision, step_rows, ..Default::default() }.into()
     }
 
     pub fn resume_remote(name: Name) -> Command {

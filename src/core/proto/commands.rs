@@ -7,8 +7,8 @@ use super::keyring::encode_keyring;
 use super::{failure_to_proto, v1};
 use crate::types::{
     Addresses, BackupCommand, BearerToken, CollectionName, Command, Failure, FileCommand, Grants,
-    Index, JoinKeys, Keyring, LayerId, LinkAction, Name, NodeId, Scope, ScrubCommand, SetSlot,
-    SettingsChange, SnapshotId, TokenId, WriteBatch,
+    Index, JoinKeys, Keyring, LayerId, Name, NodeId, ReplicationAction, Scope, ScrubCommand,
+    SetSlot, SettingsChange, SnapshotId, TokenId, WriteBatch,
 };
 
 impl Command {
@@ -62,10 +62,10 @@ impl Command {
         Command::SetRemote(v1::SetRemoteRequest { remote, replace, ..Default::default() })
     }
 
-    pub fn change_replication(scope: &Scope, action: LinkAction) -> Command {
+    pub fn change_replication(scope: &Scope, action: ReplicationAction) -> Command {
         let scope = scope.to_string();
         let action = action.into();
-        Command::ChangeReplication(v1::ChangeLinkRequest { scope, action, session: None })
+        Command::ChangeReplication(v1::ChangeReplicationRequest { scope, action, session: None })
     }
 
     pub fn report_replication_failure(scope: &Scope, step: Index, failure: &Failure) -> Command {

@@ -58,7 +58,7 @@ fn unknown_kinds_are_not_treated_as_unset() {
         let error = Write::try_from(write).unwrap_err();
         assert!(matches!(error, DecodeError::Unknown { .. }), "{error}");
     }
-    let error = revision_from(Some(v1::Moment { kind: None })).unwrap_err();
+    let error = revision_from(Some(v1::Revision { kind: None })).unwrap_err();
     assert!(matches!(error, DecodeError::Unknown { .. }), "{error}");
     let drop =
         v1::DropCollectionRequest { collection: users(), dependants: 99, ..Default::default() };
@@ -148,14 +148,14 @@ fn settings_above_their_limits_are_refused() {
 fn the_limits_of_holds_are_checked() {
     let hold = |ttl_ms, bytes_max| {
         let collection = users();
-        let request = v1::OpenLeaseRequest { collection, ttl_ms, bytes_max, ..Default::default() };
+        let request = v1::OpenHoldRequest { collection, ttl_ms, bytes_max, ..Default::default() };
         Plan::of(request.into())
     };
     assert!(hold(limits::HOLD_TTL_MS_MAX, 1).is_ok());
     for (ttl_ms, bytes_max) in [(0, 1), (limits::HOLD_TTL_MS_MAX + 1, 1), (1, 0)] {
         assert_eq!(code(hold(ttl_ms, bytes_max)), Code::InvalidArgument);
     }
-    let close = v1::CloseLeaseRequest { lease: 0, session: None };
+    let close = v1::CloseHoldRequest { hold: 0, session: None };
     assert_eq!(code(Plan::of(close.into())), Code::InvalidArgument);
 }
 

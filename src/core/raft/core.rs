@@ -374,9 +374,9 @@ impl Core {
         self.watch_progress();
         let cx = &mut self.cx;
         self.membership.count_tick(cx);
-        let lost_majority = self.membership.lost_majority(cx);
-        self.proposals.tick(cx, &self.log_progress, lost_majority.as_ref());
-        self.reads.expire(cx, &self.log_progress, lost_majority.as_ref());
+        let lost_quorum = self.membership.lost_quorum(cx);
+        self.proposals.tick(cx, &self.log_progress, lost_quorum.as_ref());
+        self.reads.expire(cx, &self.log_progress, lost_quorum.as_ref());
         self.membership.expire(cx);
         if !self.is_raft_running() {
             return;
@@ -391,7 +391,7 @@ impl Core {
         let is_hanging = self.writes.is_hanging(cx)
             || (cx.condition == Condition::Frozen && cx.raw.raft.lead_transferee.is_none())
             || self.applying.is_hanging(cx);
-        if cx.leads() && is_hanging && self.membership.has_other_majority(cx) {
+        if cx.leads() && is_hanging && self.membership.has_other_quorum(cx) {
             // The node still replicates, but applies nothing and serves no client.
             slog::error!(cx.logger, "the disk does not respond: another node should lead");
             cx.step_down();

@@ -169,7 +169,7 @@ impl Membership {
 
     /// The error for quorum loss: there is no leader, and will be none until other nodes are back.
     /// None while there is a leader, or while one may still be elected.
-    pub fn lost_majority(&self, cx: &Context) -> Option<Failure> {
+    pub fn lost_quorum(&self, cx: &Context) -> Option<Failure> {
         let voters = self.conf_state.voters.len();
         let ticks = ELECTION_TIMEOUTS_MAX * cx.config.election_ticks as u64;
         if voters == 0 || self.led_at + ticks >= self.ticks {
@@ -180,7 +180,7 @@ impl Membership {
         (2 * reachable <= voters).then(|| {
             let are = if reachable == 1 { "is" } else { "are" };
             let message = format!("no leader: {reachable} of {voters} voters {are} reachable");
-            Failure::new(Code::NoMajority, message)
+            Failure::new(Code::NoQuorum, message)
         })
     }
 
@@ -238,7 +238,7 @@ impl Membership {
     }
 
     /// Whether this node can reach a quorum of the voters without counting itself.
-    pub fn has_other_majority(&self, cx: &Context) -> bool {
+    pub fn has_other_quorum(&self, cx: &Context) -> bool {
         let voters = &self.conf_state.voters;
         2 * voters.iter().filter(|voter| self.is_reachable(cx, NodeId(**voter))).count()
             > voters.len()

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn no_request_waits_for_a_distant_majority_or_for_a_stalled_round() {
+    fn no_request_waits_for_a_distant_quorum_or_for_a_stalled_round() {
         assert!(!after_round_of(NEAR_MS + 1).holds(1_000, 1, ten_since(1_000)));
         assert!(!after_round_of(1).holds(1_000 + ROUND_MS_MAX, 1, ten_since(1_000)));
     }

@@ -557,14 +557,14 @@ impl Proposals {
 // Timeouts.
 impl Proposals {
     /// Fails the requests that wait in vain; all requests if there can be no leader.
-    pub fn tick(&mut self, cx: &mut Context, progress: &Progress, lost_majority: Option<&Failure>) {
+    pub fn tick(&mut self, cx: &mut Context, progress: &Progress, lost_quorum: Option<&Failure>) {
         let now_ms = cx.now.monotonic_ms;
         self.is_paused = false;
         self.drop_cancelled(cx);
 
         let timeout_ms = cx.config.request_timeout_ms;
         let is_stalled = |pending: &Pending, bytes: u64| {
-            lost_majority.is_some()
+            lost_quorum.is_some()
                 || now_ms >= progress.expected_ms(pending.since_ms, bytes) + timeout_ms
         };
 
@@ -573,7 +573,7 @@ impl Proposals {
         let is_with_leader = |attempt: &Attempt| {
             attempt.path == Path::Forwarded
                 && Some(attempt.term) == current_term
-                && lost_majority.is_none()
+                && lost_quorum.is_none()
         };
         // A leader that has died would have been missed by now. So the call may never have arrived,
         // and only a client's session makes it safe to repeat in this term.
@@ -592,7 +592,7 @@ impl Proposals {
         if !self.attempts.values().any(is_with_leader) {
             let late = || unavailable("no leader was ready in time");
             let stalled = self.unsent_where(|pending| is_stalled(pending, 0));
-            self.refuse(cx, stalled, &lost_majority.cloned().unwrap_or_else(late));
+            self.refuse(cx, stalled, &lost_quorum.cloned().unwrap_or_else(late));
         }
         self.shed_load(cx);
     }

@@ -157,13 +157,8 @@ impl Reads {
     }
 
     /// Fails reads that wait in vain; all reads if there can be no leader.
-    pub fn expire(
-        &mut self,
-        cx: &mut Context,
-        progress: &Progress,
-        lost_majority: Option<&Failure>,
-    ) {
-        let now_ms = if lost_majority.is_some() { u64::MAX } else { cx.now.monotonic_ms };
+    pub fn expire(&mut self, cx: &mut Context, progress: &Progress, lost_quorum: Option<&Failure>) {
+        let now_ms = if lost_quorum.is_some() { u64::MAX } else { cx.now.monotonic_ms };
         let timeout_ms = cx.refusal_ms();
         let is_late =
             |read: &mut Read| now_ms >= progress.expected_ms(read.since_ms, 0) + timeout_ms;
@@ -173,7 +168,7 @@ impl Reads {
             for read in reads.extract_if(.., is_late) {
                 self.count -= 1;
                 let late = || unavailable("this node could not serve the read in time");
-                cx.answer(read.request_id, Err(lost_majority.cloned().unwrap_or_else(late)));
+                cx.answer(read.request_id, Err(lost_quorum.cloned().unwrap_or_else(late)));
             }
         }
         self.confirmed.retain(|_, reads| !reads.is_empty());

@@ -4,7 +4,7 @@ use super::notice::accept_notice;
 use super::*;
 use crate::codec::{encode_entry, encode_request};
 use crate::memory::testing::{Cluster, noise, shown_in};
-use crate::proto::v1::{StartLinkRequest, StartPushRequest};
+use crate::proto::v1::{StartPushRequest, StartReplicationRequest};
 use crate::proto::{loaded_to, v1};
 use crate::raft::{HardState, LogStart, LogWrite, normal_entry};
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch};
@@ -164,8 +164,14 @@ fn a_mirror_follows_the_new_source_and_keeps_what_that_has_lost_in_a_clone() {
         let scope = "default/c".to_owned();
         let remote = "centre".to_owned();
         let source = scope.clone();
-        site.run(StartLinkRequest { source, scope, remote, mirror: true, ..Default::default() })
-            .unwrap();
+        site.run(StartReplicationRequest {
+            source,
+            scope,
+            remote,
+            mirror: true,
+            ..Default::default()
+        })
+        .unwrap();
         site.until(|| site.shown() == "a=1 b=1");
         let disk = Disk::of(&old, &[]);
         if loses_writes {
@@ -192,7 +198,7 @@ fn a_pushed_mirror_follows_the_new_source_and_keeps_what_that_has_lost() {
         let centre = old.neighbour();
         old.connect("centre", &centre);
         let scope = "default/c".to_owned();
-        let replication = StartLinkRequest {
+        let replication = StartReplicationRequest {
             source: scope.clone(),
             scope,
             mirror: true,
@@ -201,7 +207,7 @@ fn a_pushed_mirror_follows_the_new_source_and_keeps_what_that_has_lost() {
         };
         old.run(StartPushRequest {
             remote: "centre".into(),
-            link: Some(replication),
+            replication: Some(replication),
             ..Default::default()
         })
         .unwrap();
@@ -232,7 +238,8 @@ fn a_mirror_also_keeps_a_clone_if_its_source_has_lost_only_a_change_of_collectio
     let source = "default".to_owned();
     let scope = "copy".to_owned();
     let remote = "centre".to_owned();
-    let start = StartLinkRequest { source, scope, remote, mirror: true, ..Default::default() };
+    let start =
+        StartReplicationRequest { source, scope, remote, mirror: true, ..Default::default() };
     site.run(start).unwrap();
     site.until(|| has(&site, "copy", "c"));
     let disk = Disk::of(&old, &[]);

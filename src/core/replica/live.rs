@@ -92,7 +92,7 @@ impl<S: StateStorage> Live<S> {
         let scrubbed = self.current().map(|(_, db)| {
             scrub::status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
         });
-        [own.damage, own.alarm].into_iter().chain(scrubbed).find(|it| !it.is_empty())
+        [own.corruption, own.alarm].into_iter().chain(scrubbed).find(|it| !it.is_empty())
     }
 
     /// The generation from which a snapshot may be built. The error says why there is none.

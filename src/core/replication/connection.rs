@@ -81,7 +81,10 @@ pub(super) fn as_job_failure(failure: Failure) -> Failure {
 
 /// Removes the *slot* of a dropped replication: the marker that makes the source cluster retain its
 /// changes for this replication. If that fails, the slot stops retaining changes after 30 days.
-pub async fn drop_remote_slot(host: &Arc<dyn Host>, replication: &v1::Link) -> Result<(), Failure> {
+pub async fn drop_remote_slot(
+    host: &Arc<dyn Host>,
+    replication: &v1::Replication,
+) -> Result<(), Failure> {
     let source: Scope = replication.source.parse()?;
     let slot = Name::parse("slot", &replication.slot)?;
     let remote = Connection::default().remote(host, &replication.remote).await?;

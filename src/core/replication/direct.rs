@@ -29,7 +29,8 @@ use crate::proto::internal::v1::PageRequest;
 use crate::proto::{decode_bounded, v1};
 use crate::state::{admit, replication};
 use crate::types::{
-    Code, Command, Consistency, Failure, Index, LinkAction, Name, RegisteredClient, Request, Scope,
+    Code, Command, Consistency, Failure, Index, Name, RegisteredClient, ReplicationAction, Request,
+    Scope,
 };
 
 /// How often an idle source polls for changes until its heartbeat is due.
@@ -163,8 +164,8 @@ impl Remote for Direct {
         self.execute(Command::drop_slot(namespace, name)).await
     }
 
-    async fn start_replication(&self, options: v1::StartLinkRequest) -> Result<(), Failure> {
-        let options = v1::StartLinkRequest { session: None, ..options };
+    async fn start_replication(&self, options: v1::StartReplicationRequest) -> Result<(), Failure> {
+        let options = v1::StartReplicationRequest { session: None, ..options };
         let command = admit(options.clone().into(), &administrator())?;
         let request = Request { session: None, client: Some(administrator().principal()), command };
         let starting = self.call(move |host| async move {
@@ -179,7 +180,7 @@ impl Remote for Direct {
     }
 
     async fn drop_replication(&self, scope: &Scope) -> Result<(), Failure> {
-        self.execute(Command::change_replication(scope, LinkAction::Drop)).await
+        self.execute(Command::change_replication(scope, ReplicationAction::Drop)).await
     }
 
     async fn poll_push(

@@ -90,7 +90,7 @@ impl Job for Fetch {
                 Ok((replication, Some(request))) => (replication, request),
                 // The replication has finished, and the supervisor stops this job soon. Until then the
                 // job stays idle, so that a new fetch can reuse its connection.
-                Ok((_, None)) | Err(Failure { code: Code::LinkNotFound, .. }) => {
+                Ok((_, None)) | Err(Failure { code: Code::ReplicationNotFound, .. }) => {
                     return Ok(JobStep::Idle { pause_ms: REPLICATION_HEARTBEAT_MS });
                 }
                 Err(failure) => return Err(failure),
@@ -155,7 +155,7 @@ impl Fetch {
     /// Returns the answer to a request once its files are stored here, and sends the next request.
     async fn receive(
         &mut self,
-        replication: &v1::Link,
+        replication: &v1::Replication,
         request: PageRequest,
     ) -> Result<Arrived, Failure> {
         let remote = self.connection.remote(&self.host, &replication.remote).await?;
@@ -187,7 +187,7 @@ impl Fetch {
     async fn complete(
         &self,
         exchange: &mut Exchange,
-        replication: &v1::Link,
+        replication: &v1::Replication,
     ) -> Result<Arrived, Failure> {
         let replication_index = exchange.request.step;
         let report = |progress| self.report(replication_index, progress);
@@ -207,7 +207,7 @@ impl Fetch {
     }
 
     /// Starts a task that sends the request of the exchange, and receives the answer.
-    fn ask(&self, exchange: &Exchange, replication: &v1::Link) -> Task<Arrived> {
+    fn ask(&self, exchange: &Exchange, replication: &v1::Replication) -> Task<Arrived> {
         // During a long copy, the source can predict the next requests, and answer them in the same
         // call.
         let looks_ahead = replication.rate == 0 && replication::may_answer_ahead(&exchange.request);
@@ -264,7 +264,7 @@ impl Fetch {
     /// Commits the pages of an answer, and lets the pacer choose the pause before the next round.
     async fn apply(
         &mut self,
-        replication: &v1::Link,
+        replication: &v1::Replication,
         mut replication_index: Index,
         arrived: Arrived,
         began_ms: u64,
@@ -346,7 +346,7 @@ impl Fetch {
 impl Exchange {
     fn new(
         remote: Arc<dyn Remote>,
-        replication: &v1::Link,
+        replication: &v1::Replication,
         request: PageRequest,
         meter: &Meter,
     ) -> Result<Exchange, Failure> {

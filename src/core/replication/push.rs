@@ -74,7 +74,7 @@ pub trait PushSource: Send + Sync {
 
 pub struct Push<S> {
     source: S,
-    options: v1::StartLinkRequest,
+    options: v1::StartReplicationRequest,
     /// The name that the data gets at the receiver.
     scope: Scope,
     pacer: ReplicationPacer,
@@ -95,7 +95,7 @@ pub(super) struct PushStatus {
     pub is_accepted: bool,
     /// The status of the receiver's replication when it last received something, and the time of
     /// that. A poll does not count, because it also succeeds while all pages are refused.
-    pub replication: Option<v1::Link>,
+    pub replication: Option<v1::Replication>,
     pub contact_ms: u64,
     /// The last failure since the last delivered answer.
     pub failure: Option<Failure>,
@@ -104,7 +104,7 @@ pub(super) struct PushStatus {
 }
 
 enum Next {
-    Start(Box<v1::StartLinkRequest>),
+    Start(Box<v1::StartReplicationRequest>),
     /// Ask the receiver for its request.
     Poll,
     Answer(Box<PageRequest>),
@@ -164,14 +164,14 @@ impl<S: PushSource> Job for Push<S> {
 
 impl<S: PushSource> Push<S> {
     /// Starts or resumes the replication at the receiver.
-    pub async fn start(source: S, options: v1::StartLinkRequest) -> Result<Self, Failure> {
+    pub async fn start(source: S, options: v1::StartReplicationRequest) -> Result<Self, Failure> {
         let mut push = Push::new(source, options)?;
         push.round().await?;
         Ok(push)
     }
 
     /// Creates a push whose first step starts the replication at the receiver.
-    pub(super) fn new(source: S, options: v1::StartLinkRequest) -> Result<Self, Failure> {
+    pub(super) fn new(source: S, options: v1::StartReplicationRequest) -> Result<Self, Failure> {
         Ok(Push {
             source,
             scope: options.scope.parse()?,
@@ -193,7 +193,7 @@ impl<S: PushSource> Push<S> {
     /// Pins the revision: a relative one such as "ten minutes ago" must not move while the push
     /// runs.
     pub(super) fn pin_revision(&mut self, revision: &Revision) {
-        self.options.moment = revision.into();
+        self.options.revision = revision.into();
     }
 
     pub(super) fn status(&self) -> Arc<Mutex<PushStatus>> {
@@ -267,7 +267,7 @@ impl<S: PushSource> Push<S> {
     async fn start_replication(
         &mut self,
         receiver: &dyn Remote,
-        options: Box<v1::StartLinkRequest>,
+        options: Box<v1::StartReplicationRequest>,
     ) -> Result<JobStep, Failure> {
         let Err(mut failure) = receiver.start_replication((*options).clone()).await else {
             self.status.lock().is_accepted = true;
@@ -292,7 +292,7 @@ impl<S: PushSource> Push<S> {
         sent: Option<&Outgoing>,
         began_ms: u64,
     ) -> Result<JobStep, Failure> {
-        let replication = state.link.unwrap_or_default();
+        let replication = state.replication.unwrap_or_default();
         if !self.is_own(&replication) {
             return Err(self.replaced());
         }
@@ -317,13 +317,13 @@ impl<S: PushSource> Push<S> {
         Ok(JobStep::Worked { pause_ms })
     }
 
-    fn finish(&self, replication: v1::Link) -> Result<JobStep, Failure> {
+    fn finish(&self, replication: v1::Replication) -> Result<JobStep, Failure> {
         match replication.failure {
             Some(failure) => {
                 let failure = Failure { retry: Retry::Never, ..failure_from_proto(failure) };
                 Err(self.source.of_receiver(failure))
             }
-            None if replication.state() == v1::LinkState::Copied && !self.options.mirror => {
+            None if replication.state() == v1::ReplicationState::Copied && !self.options.mirror => {
                 self.note_delivery(replication);
                 Ok(JobStep::Finished)
             }
@@ -332,7 +332,7 @@ impl<S: PushSource> Push<S> {
     }
 
     /// Whether a replication of the receiver is of the kind that this push has started.
-    fn is_own(&self, replication: &v1::Link) -> bool {
+    fn is_own(&self, replication: &v1::Replication) -> bool {
         replication.remote.is_empty()
             && replication.source == self.options.source
             && replication.is_mirror == self.options.mirror
@@ -349,10 +349,10 @@ impl<S: PushSource> Push<S> {
         let message =
             format!("{} was promoted, or another replication has replaced the push", self.scope);
         let hint = "`ratoon mirror list` in that cluster shows its state";
-        self.source.of_receiver(Failure::new(Code::LinkRefused, message).hint(hint))
+        self.source.of_receiver(Failure::new(Code::ReplicationRefused, message).hint(hint))
     }
 
-    fn note_contact(&self, replication: v1::Link) {
+    fn note_contact(&self, replication: v1::Replication) {
         let mut status = self.status.lock();
         status.replication = Some(storable_replication(replication));
         status.contact_ms = self.elapsed_ms();
@@ -361,7 +361,7 @@ impl<S: PushSource> Push<S> {
         status.failure = status.failure.take().filter(replication::needs_operator);
     }
 
-    fn note_delivery(&self, replication: v1::Link) {
+    fn note_delivery(&self, replication: v1::Replication) {
         self.note_contact(replication);
         self.status.lock().failure = None;
     }
@@ -373,7 +373,7 @@ impl<S: PushSource> Push<S> {
         }
         let receiver = self.source.receiver().await?;
         let state = receiver.poll_push(&self.scope, None).await?;
-        let replication = state.link.unwrap_or_default();
+        let replication = state.replication.unwrap_or_default();
         let is_known =
             replication.failure.as_ref().is_some_and(|known| known.code == failure.code.as_str());
         let request = decode_bounded("request", state.request)?;
@@ -466,7 +466,7 @@ impl<S: PushSource> Push<S> {
         };
         // A failure can be ignored, because the transfer itself runs into the same failure.
         if let Ok(state) = receiver.poll_push(&self.scope, Some(progress)).await {
-            self.note_contact(state.link.unwrap_or_default());
+            self.note_contact(state.replication.unwrap_or_default());
         }
     }
 
@@ -487,15 +487,15 @@ impl<S: PushSource> Push<S> {
 }
 
 impl PushStatus {
-    pub fn shown(&self) -> v1::Link {
+    pub fn shown(&self) -> v1::Replication {
         let replication = self.replication.clone().unwrap_or_default();
-        v1::Link { failure: self.failure.as_ref().map(failure_to_proto), ..replication }
+        v1::Replication { failure: self.failure.as_ref().map(failure_to_proto), ..replication }
     }
 
     /// Whether the two statuses differ only in their progress.
     pub fn has_state_of(&self, other: &PushStatus) -> bool {
         let summary = |status: &PushStatus| {
-            let state = status.replication.as_ref().map(v1::Link::state);
+            let state = status.replication.as_ref().map(v1::Replication::state);
             let code = status.failure.as_ref().map(|failure| failure.code);
             (status.is_accepted, state, code)
         };
@@ -505,7 +505,7 @@ impl PushStatus {
 
 /// Bounds the strings in the receiver's status, because that status goes into the sender's Raft
 /// log.
-fn storable_replication(mut replication: v1::Link) -> v1::Link {
+fn storable_replication(mut replication: v1::Replication) -> v1::Replication {
     for text in [
         &mut replication.scope,
         &mut replication.remote,

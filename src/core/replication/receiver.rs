@@ -34,7 +34,7 @@ pub async fn replication_request(
     host: &Arc<dyn Host>,
     scope: &Scope,
     consistency: Consistency,
-) -> Result<(v1::Link, Option<PageRequest>), Failure> {
+) -> Result<(v1::Replication, Option<PageRequest>), Failure> {
     let state = host.view(consistency).await?;
     let (replication, request) = replication::next_request(&*state.view, scope, state.now)?;
     let options = host.options().replications;
@@ -103,7 +103,12 @@ pub async fn push_state(
     let (replication, request) = replication_request(host, scope, consistency).await?;
     let request = request.unwrap_or_default();
     let encoded = request.encode_to_vec().into();
-    Ok(v1::PushState { link: Some(replication), request: encoded, step: request.step, offset: 0 })
+    Ok(v1::PushState {
+        replication: Some(replication),
+        request: encoded,
+        step: request.step,
+        offset: 0,
+    })
 }
 
 /// Commits how much the sender of a push has transferred, or why it is stuck, for the status of the
@@ -137,7 +142,7 @@ pub async fn note_push_progress(
 /// other nodes.
 pub async fn require_known_options(
     host: &Arc<dyn Host>,
-    options: &v1::StartLinkRequest,
+    options: &v1::StartReplicationRequest,
 ) -> Result<(), Failure> {
     if !options.without_files {
         return Ok(());
@@ -156,7 +161,7 @@ pub async fn require_known_options(
 /// a timer.
 pub async fn note_refused_start(
     host: &Arc<dyn Host>,
-    options: &v1::StartLinkRequest,
+    options: &v1::StartReplicationRequest,
     failure: &Failure,
 ) {
     if failure.code != Code::Diverged || options.mirror {

@@ -83,8 +83,10 @@ impl SinglePush {
         client: RegisteredClient,
         request: v1::PushRequest,
     ) -> Result<Self, Failure> {
-        let options =
-            v1::StartLinkRequest { remote: String::new(), ..request.link.unwrap_or_default() };
+        let options = v1::StartReplicationRequest {
+            remote: String::new(),
+            ..request.replication.unwrap_or_default()
+        };
         if options.mirror {
             let message = "Push makes one copy; StartPush starts a mirror";
             return Err(Failure::new(Code::InvalidArgument, message));
@@ -96,7 +98,7 @@ impl SinglePush {
         // read-only.
         let probe = PageRequest {
             scope: options.source.clone(),
-            revision: options.moment.clone(),
+            revision: options.revision.clone(),
             ..PageRequest::default()
         };
         let state = host.view(Consistency::Linearizable).await?;
@@ -108,14 +110,14 @@ impl SinglePush {
         let principal = client.principal();
         let source = NodeSource::new(&host, Driver::Client(Box::new(client)), scope_id, &target);
         let mut push = Push::new(source, options.clone())?;
-        if options.moment.is_some() {
+        if options.revision.is_some() {
             push.pin_revision(&Revision::Index(index));
         }
         let mut reporter = None;
         if has_row {
             let start = v1::StartPushRequest {
                 remote: request.remote,
-                link: Some(options),
+                replication: Some(options),
                 ..Default::default()
             };
             let request = Request { session: None, client: Some(principal), command: start.into() };
@@ -127,7 +129,7 @@ impl SinglePush {
 
     /// Returns a function that shows the status of the receiver's replication with the last
     /// failure, even while the push runs.
-    pub fn observer(&self) -> impl Fn() -> v1::Link + Send + Sync + use<> {
+    pub fn observer(&self) -> impl Fn() -> v1::Replication + Send + Sync + use<> {
         let status = self.push.status();
         move || status.lock().shown()
     }

@@ -136,8 +136,8 @@ pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
 /// change. But after a staged version, `trimmed_to` is the index that has published that version,
 /// and changes between these two indexes may be left.
 pub fn version_floor(layer: &Layer) -> Index {
-    let ChangeLog { trimmed_to, first_cut, last_window_end, .. } = layer.changes;
-    let may_follow_staged = first_cut > 0 || trimmed_to <= last_window_end;
+    let ChangeLog { trimmed_to, first_watermark, last_window_end, .. } = layer.changes;
+    let may_follow_staged = first_watermark > 0 || trimmed_to <= last_window_end;
     if may_follow_staged || trimmed_to == Index::MAX { 0 } else { trimmed_to }
 }
 

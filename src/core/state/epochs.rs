@@ -307,7 +307,7 @@ impl Execution<'_> {
             let layers = entry.below.iter().map(|below| below.layer).chain([entry.layer]);
             let keys: BTreeSet<&Bytes> =
                 layers.filter_map(|layer| tail.keys.get(&layer)).flatten().collect();
-            if keys.is_empty() || entry.cut.is_some() {
+            if keys.is_empty() || entry.watermark.is_some() {
                 continue;
             }
             let mut layer = self.layer(entry.layer)?;

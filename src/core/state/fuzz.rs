@@ -194,7 +194,7 @@ fn corrupt_rows() {
             examples.push((&*name.leak(), row(family, &key, &value)));
         }
     }
-    Target::new("damaged-row", examples).run(|input| {
+    Target::new("corrupt-row", examples).run(|input| {
         let Some(([family, length], rest)) = input.split_first_chunk() else {
             return Verdict::Refused;
         };

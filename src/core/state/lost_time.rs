@@ -178,7 +178,7 @@ impl Survey<'_> {
             Key::Pack(_) | Key::PackChange(_) | Key::Chunk(_) | Key::ChunkList(_) | Key::ChunkUse(..)
             | Key::Unreferenced { .. } | Key::Upload(..) | Key::UploadOrder(..) => return SKIP,
             // These describe the past that is kept, or derive from other rows.
-            Key::Applied | Key::Counters | Key::Cut { .. } | Key::Window { .. } | Key::Event { .. }
+            Key::Applied | Key::Counters | Key::Watermark { .. } | Key::Window { .. } | Key::Event { .. }
             | Key::KeptKeys(..) | Key::MergeOutcome(_) | Key::BranchBase(_) | Key::Audit(..) | Key::AuditShare(..)
             | Key::StrictSince | Key::Expiry(_) | Key::UnindexedExpiries(_) | Key::TrimmedExpiries(_)
             | Key::ExpiryCursor(_) | Key::TimeSetBack(_) | Key::PrefixLengths | Key::FileStorage
@@ -314,7 +314,7 @@ pub(super) fn record_locks(
 ) -> Result<BTreeMap<Bytes, Index>, StateError> {
     let mut locks = BTreeMap::new();
     // A frozen collection refuses every guard, and each lock is written together with a record that expires.
-    if entry.cut.is_some() || !catalog::layer(view, entry.layer)?.stored.has_expiry {
+    if entry.watermark.is_some() || !catalog::layer(view, entry.layer)?.stored.has_expiry {
         return Ok(locks);
     }
     let mut previous_key = Bytes::new();

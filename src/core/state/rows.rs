@@ -259,10 +259,10 @@ pub fn holds() -> Table<u64, RetentionHold> {
     Table::new(Family::Meta, vec![key::HOLD], fields!(Key::RetentionHold(id) => id))
 }
 
-/// The cuts and thaws of a layer, by index.
-pub fn cuts(layer: LayerId) -> Table<Index, stored::Cut> {
-    let prefix = tagged(key::CUT, &[&layer.to_be_bytes()]);
-    Table::new(Family::Meta, prefix, fields!(Key::Cut { index, .. } => index))
+/// The watermarks and thaws of a layer, by index.
+pub fn watermarks(layer: LayerId) -> Table<Index, stored::Watermark> {
+    let prefix = tagged(key::WATERMARK, &[&layer.to_be_bytes()]);
+    Table::new(Family::Meta, prefix, fields!(Key::Watermark { index, .. } => index))
 }
 
 /// The end of each window with its start, the oldest first.

@@ -96,9 +96,9 @@ impl Execution<'_> {
         let Some(at) = row.running.iter().position(is_same) else { return false };
         let is_cycle_end = progress.position.is_none() && scrub.collection.is_empty();
         let voters = &self.state.conf_state.voters;
-        let has_majority =
+        let has_quorum =
             2 * voters.iter().filter(|it| scrub.missed_nodes.contains(it)).count() < voters.len();
-        if !scrub.disputed.is_empty() || (is_cycle_end && has_majority) {
+        if !scrub.disputed.is_empty() || (is_cycle_end && has_quorum) {
             status.alarm.clone_from(&scrub.disputed);
         }
         if progress.position.is_some() {

@@ -20,7 +20,7 @@ export class Failure extends Error {
     }
 
     get needsLeader() {
-        return this.code === "unavailable" || this.code === "no_majority";
+        return this.code === "unavailable" || this.code === "no_quorum";
     }
 }
 

@@ -143,7 +143,7 @@ impl Call {
     /// Parses a revision, and refuses an index that the cluster has not reached. The services would
     /// report that index as unavailable, as they do on a node that lags, and the caller would retry
     /// forever.
-    pub async fn revision(&self, text: Option<&str>) -> Handled<Option<v1::Moment>> {
+    pub async fn revision(&self, text: Option<&str>) -> Handled<Option<v1::Revision>> {
         let Some(revision) = text.map(parse_revision).transpose()? else { return Ok(None) };
         let handle = &self.api.handle;
         let applied =

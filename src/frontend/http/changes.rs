@@ -114,7 +114,7 @@ pub(super) async fn merge(
         rules: Some(rules),
         step_rows: 0,
         session: call.session()?,
-        moment: call.revision(query.at.as_deref()).await?,
+        revision: call.revision(query.at.as_deref()).await?,
         update: query.update,
         target: query.into,
         if_unchanged_since: call.revision(query.if_unchanged_since.as_deref()).await?,
@@ -144,7 +144,7 @@ pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json
     let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
     let request = v1::ResetRangeRequest {
         collection: call.collection()?,
-        moment: call.revision(Some(&query.at)).await?,
+        revision: call.revision(Some(&query.at)).await?,
         start,
         end,
         step_rows: 0,

@@ -237,7 +237,7 @@ pub(super) async fn clone_collection(
     let request = v1::CloneCollectionRequest {
         ttl_ms: ttl_ms(query.ttl.as_deref())?,
         source: call.collection()?,
-        moment: call.revision(query.at.as_deref()).await?,
+        revision: call.revision(query.at.as_deref()).await?,
         target: Some((&query.to.parse::<CollectionName>()?).into()),
         settings: None,
         session: call.session()?,
@@ -256,7 +256,7 @@ pub(super) async fn clone_namespace(
         grants: query.grants.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
         source: call.name("namespace")?.to_string(),
         target: Name::parse("namespace", &query.to)?.to_string(),
-        moment: call.revision(query.at.as_deref()).await?,
+        revision: call.revision(query.at.as_deref()).await?,
         session: call.session()?,
     };
     let cloned = call.services().collections.clone_namespace(call.caller(), request).await?;
@@ -317,7 +317,7 @@ pub(super) async fn create_tag(call: Call, query: TagQuery, (): ()) -> Handled<J
         namespace,
         note: Some(v1::Note { message: query.message, author: query.author }),
         tag: tag.to_string(),
-        moment: call.revision(query.at.as_deref()).await?,
+        revision: call.revision(query.at.as_deref()).await?,
         session: call.session()?,
     };
     let created = call.services().collections.create_tag(call.caller(), request).await?;

@@ -53,7 +53,7 @@ pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content
         collection: call.collection()?,
         key: call.parameter("key"),
         consistency: consistency(query.stale),
-        moment: call.revision(query.at.as_deref()).await?,
+        revision: call.revision(query.at.as_deref()).await?,
     };
     let record = call.services().records.get(call.caller(), request).await?.record;
     let record = record.unwrap_or_default();

@@ -91,9 +91,9 @@ async fn request_of(call: &Call, query: DiffQuery) -> Handled<v1::DiffRequest> {
     let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
     Ok(v1::DiffRequest {
         from: from.unwrap_or_default(),
-        from_moment: call.revision(query.from_at.as_deref()).await?,
+        from_revision: call.revision(query.from_at.as_deref()).await?,
         to,
-        to_moment: call.revision(query.at.as_deref()).await?,
+        to_revision: call.revision(query.at.as_deref()).await?,
         cursor: parse_cursor(query.cursor.as_deref())?,
         keys_only: query.keys_only,
         consistency: None,
@@ -190,7 +190,7 @@ async fn side(call: &Call, collection: &CollectionName, at: Option<&str>) -> Han
         collection: Some(collection.into()),
         key: call.parameter("key"),
         consistency: None,
-        moment: call.revision(at).await?,
+        revision: call.revision(at).await?,
     };
     let found = call.services().records.get(call.caller(), request).await.map_err(Problem::from);
     let record = match found {

@@ -346,7 +346,7 @@ pub(super) async fn scan(call: Call, query: ScanQuery, (): ()) -> Handled<Json<R
         consistency: consistency(query.stale),
         reverse: query.reverse,
         count_only: false,
-        moment: call.revision(query.at.as_deref()).await?,
+        revision: call.revision(query.at.as_deref()).await?,
     };
     let page = call.services().records.scan(call.caller(), request).await?;
     let stored = Stored::converter(query.keys_only);

@@ -136,7 +136,7 @@ fn monitoring() -> Vec<Route> {
             .named("statusDetails", "The document of `ratoon status --json`. Needs the grant `operate`."),
         Route::new("GET /v1/status/events", "Cluster/Status", monitoring::events)
             .named("statusEvents", "The document of `ratoon status --events --json`. Needs the grant `operate`."),
-        Route::new("GET /v1/mirrors", "Links/ListLinks", monitoring::mirrors)
+        Route::new("GET /v1/mirrors", "Replications/ListReplications", monitoring::mirrors)
             .named("listMirrors", "The document of `ratoon mirror list --json`."),
         Route::new("GET /v1/usage", "Collections/MeasureUsage", monitoring::usage)
             .named("usage", "What uses the disk of this node: the document of `ratoon du --json`."),

@@ -112,9 +112,9 @@ fn diff_options(
     client: &RegisteredClient,
 ) -> Result<DiffOptions, Failure> {
     let to: Scope = request.to.parse()?;
-    let revision = revision_from(request.to_moment)?;
+    let revision = revision_from(request.to_revision)?;
     client.require(&to.namespace, Permission::Read)?;
-    let has_from = !request.from.is_empty() || request.from_moment.is_some();
+    let has_from = !request.from.is_empty() || request.from_revision.is_some();
     let against = if request.revert_index > 0 {
         if has_from || request.update || revision != types::Revision::Now {
             return Err(invalid("the diff of a revert has no other side, revision or direction"));
@@ -132,7 +132,7 @@ fn diff_options(
     } else if request.rules.is_none() && !request.update {
         let from: Scope = request.from.parse()?;
         client.require(&from.namespace, Permission::Read)?;
-        Against::Other(from, state.resolve(revision_from(request.from_moment)?))
+        Against::Other(from, state.resolve(revision_from(request.from_revision)?))
     } else {
         return Err(invalid("only the diff of a merge has rules and a direction"));
     };

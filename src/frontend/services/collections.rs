@@ -89,8 +89,8 @@ impl Collections for CollectionsService {
         truncate_collection: TruncateCollectionRequest => TruncateCollectionResponse;
         undrop_collection: UndropCollectionRequest => UndropCollectionResponse;
         drop_tag: DropTagRequest => DropTagResponse;
-        renew_lease: RenewLeaseRequest => RenewLeaseResponse;
-        close_lease: CloseLeaseRequest => CloseLeaseResponse;
+        renew_hold: RenewHoldRequest => RenewHoldResponse;
+        close_hold: CloseHoldRequest => CloseHoldResponse;
     }
 
     async fn clone_namespace(
@@ -325,36 +325,31 @@ impl Collections for CollectionsService {
         Ok(ListTagsResponse { tags, index })
     }
 
-    async fn open_lease(
+    async fn open_hold(
         &self,
         client: Caller,
-        request: OpenLeaseRequest,
-    ) -> Result<OpenLeaseResponse, Failure> {
+        request: OpenHoldRequest,
+    ) -> Result<OpenHoldResponse, Failure> {
         let (index, reply) = execute(&self.handle, &client, request).await?;
         match reply {
             Reply::Revision { hold, index: revision_index, time_unix_ms: revision_unix_ms } => {
-                Ok(OpenLeaseResponse {
-                    lease: hold,
-                    moment_index: revision_index,
-                    moment_unix_ms: revision_unix_ms,
-                    index,
-                })
+                Ok(OpenHoldResponse { hold, revision_index, revision_unix_ms, index })
             }
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn list_leases(
+    async fn list_holds(
         &self,
         client: Caller,
-        request: ListLeasesRequest,
-    ) -> Result<ListLeasesResponse, Failure> {
+        request: ListHoldsRequest,
+    ) -> Result<ListHoldsResponse, Failure> {
         let reading = |state: &StateView, client: &RegisteredClient| {
             let mut holds = read::list_holds(state.view.as_ref())?;
             holds.retain(|hold| may_see(client, hold.collection.as_ref()));
             Ok(holds)
         };
         let (holds, index) = self.read(client, request.consistency, reading).await?;
-        Ok(ListLeasesResponse { leases: holds, index })
+        Ok(ListHoldsResponse { holds: holds, index })
     }
 }

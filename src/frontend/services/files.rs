@@ -79,7 +79,7 @@ impl FilesService {
                 &*state.view,
                 &name,
                 &request.key,
-                &state.resolve(revision_from(request.moment)?),
+                &state.resolve(revision_from(request.revision)?),
             )?;
             found.ok_or_else(|| {
                 Failure::new(Code::RecordNotFound, format!("{name} has no such key"))
@@ -350,18 +350,18 @@ impl Files for FilesService {
     async fn check_packs(
         &self,
         _: Caller,
-        request: DamageRequest,
+        request: CorruptionRequest,
     ) -> Result<CheckPacksResponse, Failure> {
         let packs = self.handle.packs();
         let cursor = spawn(async move { packs.check_page(&request.cursor).await }).await?;
         Ok(CheckPacksResponse { cursor })
     }
 
-    async fn list_damaged_files(
+    async fn list_corrupt_files(
         &self,
         client: Caller,
-        request: DamageRequest,
-    ) -> Result<ListDamagedFilesResponse, Failure> {
+        request: CorruptionRequest,
+    ) -> Result<ListCorruptFilesResponse, Failure> {
         self.reads
             .answer(client, request, None, |request, state, _| {
                 Ok(files::corrupt_files(&*state.view, request.cursor)?)
@@ -372,7 +372,7 @@ impl Files for FilesService {
     async fn list_lost_chunks(
         &self,
         client: Caller,
-        request: DamageRequest,
+        request: CorruptionRequest,
     ) -> Result<ListLostChunksResponse, Failure> {
         self.reads
             .answer(client, request, None, |request, state, _| {

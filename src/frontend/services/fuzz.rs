@@ -155,12 +155,12 @@ fn write_examples() -> Vec<(&'static str, Vec<u8>)> {
 
 fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
     let stale = || Some(Consistency { level: 1, min_index: 9 });
-    let revision = |kind| Some(Moment { kind: Some(kind) });
+    let revision = |kind| Some(Revision { kind: Some(kind) });
     let get = GetRequest {
         collection: collection(),
         key: "k".into(),
         consistency: stale(),
-        moment: revision(moment::Kind::UnixMs(7)),
+        revision: revision(revision::Kind::UnixMs(7)),
     };
     let scan = ScanRequest {
         collection: collection(),
@@ -173,7 +173,7 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         consistency: stale(),
         reverse: true,
         count_only: false,
-        moment: revision(moment::Kind::Tag("t".into())),
+        revision: revision(revision::Kind::Tag("t".into())),
     };
     let address = |port: u16| format!("10.0.0.2:{port}");
     let addresses =
@@ -193,7 +193,7 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         cursor: vec![1; 17].into(),
         keys_only: true,
         consistency: None,
-        moment: revision(moment::Kind::Index(7)),
+        revision: revision(revision::Kind::Index(7)),
     };
     let list = ListCollectionsRequest { namespace: "n".into(), ..Default::default() };
     let dropped =

@@ -97,7 +97,7 @@ pub(super) fn all(
         Box::new(grpc::CollectionsServer(services.collections.clone())),
         Box::new(grpc::EnrollmentServer(Arc::new(enrollment))),
         Box::new(grpc::FilesServer(files)),
-        Box::new(grpc::LinksServer(services.replication.clone())),
+        Box::new(grpc::ReplicationsServer(services.replication.clone())),
         Box::new(grpc::MultiplexerServer(Arc::new(multiplexer))),
         Box::new(grpc::RecordsServer(services.records.clone())),
         Box::new(grpc::SnapshotsServer(Arc::new(snapshots))),

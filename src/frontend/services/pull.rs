@@ -61,7 +61,7 @@ pub(super) async fn start(
     let name = collection_from(request.collection)?;
     client.require(&name.namespace, Permission::Read)?;
     let consistency = consistency_from(request.consistency)?;
-    let revision = revision_from(request.moment)?;
+    let revision = revision_from(request.revision)?;
     let cursor = cursor_from(request.cursor)?;
     let chunks = handle.chunks(client.user(name.namespace.clone())).local();
     let selection = Selection { name, without_files: request.without_files };

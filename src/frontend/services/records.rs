@@ -136,7 +136,7 @@ impl Records for RecordsService {
         let consistency = consistency_from(request.consistency)?;
         let name = collection_from(request.collection)?;
         client.require(&name.namespace, Permission::Read)?;
-        let revision = revision_from(request.moment)?;
+        let revision = revision_from(request.revision)?;
         let collection = name.clone();
         let key = request.key;
         let reading = move |state: &StateView| {
@@ -158,7 +158,7 @@ impl Records for RecordsService {
         client.require(&name.namespace, Permission::Read)?;
         let keys = keys_from(request.keys)?;
         let digests_only = request.digests_only;
-        let revision = revision_from(request.moment)?;
+        let revision = revision_from(request.revision)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
             let revision = state.resolve(revision);
             read::multi_get(state.view.as_ref(), &name, &keys, &revision, digests_only)

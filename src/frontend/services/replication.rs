@@ -24,7 +24,7 @@ use ratoon_core::types::{
 use super::pieces::{NodePartials, too_many};
 use super::reads::Reads;
 use super::{commands, execute, pull};
-use crate::grpc::{Links, Messages};
+use crate::grpc::{Messages, Replications};
 use crate::pipeline::{Caller, spawn};
 use ratoon_node::Handle;
 
@@ -43,7 +43,7 @@ impl ReplicationService {
         &self,
         client: Caller,
         mut chunks: Messages<CollectionChunk>,
-    ) -> Result<Link, Failure> {
+    ) -> Result<Replication, Failure> {
         let mut chunk = next_chunk(&mut chunks).await?;
         let Collection { name, settings, .. } = chunk.collection.take().unwrap_or_default();
         let name = collection_from(name)?;
@@ -143,23 +143,23 @@ impl Drop for Upload {
 }
 
 #[tonic::async_trait]
-impl Links for ReplicationService {
+impl Replications for ReplicationService {
     commands! {
         set_remote: SetRemoteRequest => SetRemoteResponse;
     }
 
-    async fn start_link(
+    async fn start_replication(
         &self,
         client: Caller,
-        request: StartLinkRequest,
-    ) -> Result<StartLinkResponse, Failure> {
+        request: StartReplicationRequest,
+    ) -> Result<StartReplicationResponse, Failure> {
         require_known_options(&self.handle.host(), &request).await?;
         let started = execute(&self.handle, &client, request.clone()).await;
         if let Err(failure) = &started {
             note_refused_start(&self.handle.host(), &request, failure).await;
         }
         let (index, _) = started?;
-        Ok(StartLinkResponse { index })
+        Ok(StartReplicationResponse { index })
     }
 
     async fn start_push(
@@ -168,7 +168,7 @@ impl Links for ReplicationService {
         mut request: StartPushRequest,
     ) -> Result<StartPushResponse, Failure> {
         require_push_rows(&self.handle.host()).await?;
-        request.link.get_or_insert_default().mirror = true;
+        request.replication.get_or_insert_default().mirror = true;
         let (index, _) = execute(&self.handle, &client, request).await?;
         Ok(StartPushResponse { index })
     }
@@ -183,14 +183,14 @@ impl Links for ReplicationService {
         Ok(DropPushResponse { index })
     }
 
-    async fn change_link(
+    async fn change_replication(
         &self,
         client: Caller,
-        request: ChangeLinkRequest,
-    ) -> Result<ChangeLinkResponse, Failure> {
+        request: ChangeReplicationRequest,
+    ) -> Result<ChangeReplicationResponse, Failure> {
         let scope: Scope = request.scope.parse()?;
         let dropped = match request.action() {
-            LinkAction::Drop => {
+            ReplicationAction::Drop => {
                 replication_request(&self.handle.host(), &scope, Consistency::Linearizable)
                     .await
                     .ok()
@@ -202,7 +202,7 @@ impl Links for ReplicationService {
             // The source may be gone permanently, which is why the replication is dropped.
             let _removed = drop_remote_slot(&self.handle.host(), &replication).await;
         }
-        Ok(ChangeLinkResponse { index })
+        Ok(ChangeReplicationResponse { index })
     }
 
     async fn list_remotes(
@@ -221,11 +221,11 @@ impl Links for ReplicationService {
             .await
     }
 
-    async fn list_links(
+    async fn list_replications(
         &self,
         client: Caller,
-        request: ListLinksRequest,
-    ) -> Result<ListLinksResponse, Failure> {
+        request: ListReplicationsRequest,
+    ) -> Result<ListReplicationsResponse, Failure> {
         let consistency = request.consistency;
         self.reads
             .answer(client, request, consistency, |request, state, client| {
@@ -244,12 +244,16 @@ impl Links for ReplicationService {
                 } else {
                     Vec::new()
                 };
-                Ok(ListLinksResponse { links: replications, pushes, index: state.index })
+                Ok(ListReplicationsResponse { replications, pushes, index: state.index })
             })
             .await
     }
 
-    async fn push(&self, client: Caller, request: PushRequest) -> Result<Messages<Link>, Failure> {
+    async fn push(
+        &self,
+        client: Caller,
+        request: PushRequest,
+    ) -> Result<Messages<Replication>, Failure> {
         let client = RegisteredClient::clone(&*client);
         let host = self.handle.host();
         let starting = SinglePush::new(host.clone(), client, request);
@@ -282,7 +286,7 @@ impl Links for ReplicationService {
         &self,
         client: Caller,
         request: Messages<CollectionChunk>,
-    ) -> Result<Link, Failure> {
+    ) -> Result<Replication, Failure> {
         self.upload(client, request).await
     }
 

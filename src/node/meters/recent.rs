@@ -148,7 +148,7 @@ mod tests {
     fn idle_seconds_are_samples_too_and_a_missing_record_is_no_failure() {
         let mut recent = Recent::default();
         recent.add(1_000, &trace("a", Some(Code::RecordNotFound)), Duration::ZERO);
-        recent.add(11_000, &trace("a", Some(Code::NoMajority)), Duration::ZERO);
+        recent.add(11_000, &trace("a", Some(Code::NoQuorum)), Duration::ZERO);
         let rates = |now_ms| {
             Vec::from_iter(
                 recent

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stages_add_up_whether_the_own_disk_or_the_majority_is_slower() {
+    fn the_stages_add_up_whether_the_own_disk_or_the_quorum_is_slower() {
         assert_eq!(stages_ms(10, Some(12), 90), [10, 2, 78, 10]);
         assert_eq!(stages_ms(10, Some(95), 20), [10, 10, 0, 80]);
         assert_eq!(stages_ms(10, None, 20), [10, 10, 0, 80]);

@@ -66,10 +66,10 @@ impl Labelled {
                 by_code(conditions, |ages| seconds(ages.iter().copied().max())),
             ),
             (
-                "ratoon_follower_lag_seconds",
+                "ratoon_remote_mirror_lag_seconds",
                 "At a source, the largest replication lag of the mirrors in other clusters. \
              Label: client.",
-                followers(&sources.slots),
+                remote_mirrors(&sources.slots),
             ),
             (
                 "ratoon_requests_total",
@@ -120,7 +120,7 @@ fn by_code(conditions: &[v1::HealthCondition], of_ages: fn(&[u64]) -> f64) -> Se
     Series::Gauges(ConditionCode::ALL.iter().map(gauge).collect())
 }
 
-fn followers(slots: &[v1::Slot]) -> Series {
+fn remote_mirrors(slots: &[v1::Slot]) -> Series {
     let mut lags = BTreeMap::<&str, Option<u64>>::new();
     for (slot, mirror) in slots.iter().filter_map(|slot| Some((slot, slot.mirror?))) {
         let largest = lags.entry(&slot.client).or_default();
@@ -205,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_without_content_lags_by_the_time_since_it_began() {
+    fn a_mirror_without_content_lags_by_the_time_since_it_began() {
         let mirror =
             Some(v1::SlotMirror { lag_ms: None, progress_age_ms: 90_000, report_age_ms: 0 });
         let slots = vec![v1::Slot { client: "shop".into(), mirror, ..Default::default() }];
         assert!(
             render(&Sources { slots, ..Default::default() })
-                .contains(r#"ratoon_follower_lag_seconds{client="shop"} 90.0"#)
+                .contains(r#"ratoon_remote_mirror_lag_seconds{client="shop"} 90.0"#)
         );
     }
 }

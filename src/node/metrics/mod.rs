@@ -38,7 +38,7 @@ pub(super) struct Sources {
     pub log_syncs: u64,
     /// Rows deleted by garbage collection.
     pub collected: Collected,
-    pub replications: Vec<v1::Link>,
+    pub replications: Vec<v1::Replication>,
     pub slots: Vec<v1::Slot>,
     pub files: v1::FileStorage,
     pub scrub: v1::ScrubStatus,
@@ -216,11 +216,15 @@ fn sizes(sources: &Sources) -> Vec<Metric> {
 fn integrity(Sources { scrub, status, .. }: &Sources) -> Vec<Metric> {
     let own = status.integrity.clone().unwrap_or_default();
     let last = scrub.last_cycle.clone().unwrap_or_default();
-    let has_alarm = [&own.alarm, &own.repair_failure, &own.log_damage, &scrub.alarm]
+    let has_alarm = [&own.alarm, &own.repair_failure, &own.log_corruption, &scrub.alarm]
         .iter()
         .any(|it| !it.is_empty());
     vec![
-        ("ratoon_state_damaged", "1 while the state is corrupt.", (!own.damage.is_empty()).into()),
+        (
+            "ratoon_state_corrupt",
+            "1 while the state is corrupt.",
+            (!own.corruption.is_empty()).into(),
+        ),
         (
             "ratoon_quarantined",
             "1 while the node refuses clients because its state is corrupt.",
@@ -296,9 +300,9 @@ fn files(sources: &Sources) -> Vec<Metric> {
         ("ratoon_packs_in_stores_bytes", "Content of files in object stores.", files.store_bytes),
         ("ratoon_packs_missing", "Packs that this node lacks.", missing),
         (
-            "ratoon_packs_damaged",
+            "ratoon_packs_corrupt",
             "Packs without an intact copy. Alert above 0.",
-            files.damaged_packs,
+            files.corrupt_packs,
         ),
         (
             "ratoon_packs_repaired_total",
@@ -325,8 +329,10 @@ fn files(sources: &Sources) -> Vec<Metric> {
 }
 
 fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
-    use v1::LinkState::{Degraded, Disconnected, Diverged, Failed, Fenced, Following, Promoted};
-    let count = |is: fn(&v1::Link) -> bool| {
+    use v1::ReplicationState::{
+        Degraded, Disconnected, Diverged, Failed, Fenced, Following, Promoted,
+    };
+    let count = |is: fn(&v1::Replication) -> bool| {
         replications.iter().filter(|replication| is(replication)).count() as u64
     };
     // Other clusters report these numbers, so their sums may overflow.
@@ -353,27 +359,27 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
             lag_ms / 1000,
         ),
         (
-            "ratoon_links_failing",
+            "ratoon_replications_failing",
             "Mirrors, fetches and pushes that are disconnected, degraded, diverged or failed.",
             failing,
         ),
         (
-            "ratoon_links_fenced",
+            "ratoon_replications_fenced",
             "Sources of mirrors that refuse writes, and wait for a failback.",
             count(|it| it.state() == Fenced),
         ),
         (
-            "ratoon_links_unfenced",
+            "ratoon_replications_unfenced",
             "Promoted mirrors whose former source may still accept writes. Alert above 0.",
             unfenced,
         ),
         (
-            "ratoon_link_wire_bytes",
+            "ratoon_replication_wire_bytes",
             "Compressed bytes that mirrors and copies have received since each was last started.",
             received().map(|totals| totals.wire_bytes).fold(0, u64::saturating_add),
         ),
         (
-            "ratoon_link_repaired_ranges",
+            "ratoon_replication_repaired_ranges",
             "Key ranges of mirrors that differed from their source. Alert above 0, and run \
              ratoon digest in both clusters.",
             received().map(|totals| totals.repaired_ranges).fold(0, u64::saturating_add),
@@ -429,9 +435,9 @@ mod tests {
     fn the_numbers_of_other_clusters_cannot_overflow_a_metric() {
         let received =
             v1::Received { wire_bytes: u64::MAX, repaired_ranges: u64::MAX, ..Default::default() };
-        let replication = v1::Link { received: Some(received), ..Default::default() };
+        let replication = v1::Replication { received: Some(received), ..Default::default() };
         let text = render(&Sources { replications: vec![replication; 2], ..Default::default() });
-        assert!(text.contains("\nratoon_link_wire_bytes "), "{text}");
+        assert!(text.contains("\nratoon_replication_wire_bytes "), "{text}");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use ratoon_client::{
 
 use crate::call::Call;
 use crate::data::{
-    Data, MergeArgument, MomentArgument, NoteArgument, WriteArgument, differences, exception,
+    Data, MergeArgument, NoteArgument, RevisionArgument, WriteArgument, differences, exception,
 };
 use crate::handles::{Items, Lock, Reader, Writer};
 use crate::load::{self, Input, ReplacementArgument};
@@ -32,18 +32,24 @@ pub struct Connection {
 
 /// Where a watch starts: a revision, the index of the last handled event, and a cursor. Each one
 /// that is present overrides those before it.
-type WatchStart = (MomentArgument, Option<u64>, Option<String>);
+type WatchStart = (RevisionArgument, Option<u64>, Option<String>);
 
 /// The keys of a scan: prefix, start and end.
 #[derive(FromPyObject)]
 struct Bounds(Vec<u8>, Vec<u8>, Vec<u8>);
 
 impl Bounds {
-    fn options(self, moment: &MomentArgument) -> Result<ScanOptions, Failure> {
+    fn options(self, revision: &RevisionArgument) -> Result<ScanOptions, Failure> {
         let prefix = self.0.into();
         let start = self.1.into();
         let end = self.2.into();
-        Ok(ScanOptions { prefix, start, end, revision: moment.parse()?, ..ScanOptions::default() })
+        Ok(ScanOptions {
+            prefix,
+            start,
+            end,
+            revision: revision.parse()?,
+            ..ScanOptions::default()
+        })
     }
 }
 
@@ -146,7 +152,7 @@ impl Connection {
         self.profile_path.clone()
     }
 
-    fn get(&self, collection: &str, key: Vec<u8>, at: MomentArgument) -> Call {
+    fn get(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
             client.get_at(&name, key, &at.parse()?).await
         })
@@ -180,7 +186,7 @@ impl Connection {
     fn scan(
         &self,
         collection: &str,
-        at: MomentArgument,
+        at: RevisionArgument,
         bounds: Bounds,
         limit: u32,
         reverse: bool,
@@ -194,7 +200,7 @@ impl Connection {
         })
     }
 
-    fn count(&self, collection: &str, at: MomentArgument, bounds: Bounds) -> Call {
+    fn count(&self, collection: &str, at: RevisionArgument, bounds: Bounds) -> Call {
         self.call_on(collection, move |client, name| async move {
             let mut pages = client
                 .scan_pages(&name, ScanOptions { show: ScanShow::Count, ..bounds.options(&at)? });
@@ -206,7 +212,7 @@ impl Connection {
         })
     }
 
-    fn history(&self, collection: &str, key: Vec<u8>, at: MomentArgument) -> Call {
+    fn history(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
             let options = HistoryOptions {
                 key: key.into(),
@@ -256,12 +262,12 @@ impl Connection {
         })
     }
 
-    fn open_reader(&self, collection: &str, key: Vec<u8>, at: MomentArgument) -> Call {
+    fn open_reader(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
-            let moment = at.parse()?;
-            let record = client.get_at(&name, key, &moment).await?;
+            let revision = at.parse()?;
+            let record = client.get_at(&name, key, &revision).await?;
             record
-                .map(|record| client.read_file(&name, &record, &moment).map(Reader::of))
+                .map(|record| client.read_file(&name, &record, &revision).map(Reader::of))
                 .transpose()
         })
     }
@@ -290,7 +296,7 @@ impl Connection {
         &self,
         source: String,
         target: String,
-        at: MomentArgument,
+        at: RevisionArgument,
         ttl_ms: Option<u64>,
         grants: Vec<String>,
     ) -> Call {
@@ -338,14 +344,14 @@ impl Connection {
         &self,
         collection: &str,
         target: String,
-        at: MomentArgument,
+        at: RevisionArgument,
         ttl_ms: Option<u64>,
     ) -> Call {
         self.call_on(collection, move |client, source| async move {
-            let moment = at.parse()?;
+            let revision = at.parse()?;
             let clone = CloneCollection {
                 source,
-                revision: moment,
+                revision,
                 target: target.parse()?,
                 settings: SettingsChange::default(),
             };
@@ -353,7 +359,13 @@ impl Connection {
         })
     }
 
-    fn create_tag(&self, scope: &str, tag: String, at: MomentArgument, note: NoteArgument) -> Call {
+    fn create_tag(
+        &self,
+        scope: &str,
+        tag: String,
+        at: RevisionArgument,
+        note: NoteArgument,
+    ) -> Call {
         self.call_in(scope, move |client, scope| async move {
             client
                 .create_tag_with(scope, &Name::parse("tag", &tag)?, &at.parse()?, note.into())
@@ -390,7 +402,7 @@ impl Connection {
     fn diff(
         &self,
         scope: &str,
-        from: Option<(String, MomentArgument)>,
+        from: Option<(String, RevisionArgument)>,
         merge: MergeArgument,
         prefix: Vec<u8>,
         revert_index: u64,
@@ -433,7 +445,7 @@ impl Connection {
     fn reset(
         &self,
         collection: &str,
-        at: MomentArgument,
+        at: RevisionArgument,
         prefix: Vec<u8>,
         note: NoteArgument,
     ) -> Call {

@@ -144,13 +144,13 @@ fn unknown(what: &str, text: &str) -> Failure {
     Failure::new(Code::InvalidArgument, format!("there is no {what} {text:?}"))
 }
 
-/// `Moment` of `ratoon/_types.py`.
+/// `Revision` of `ratoon/_types.py`.
 #[derive(FromPyObject)]
-pub struct MomentArgument(String, u64, String);
+pub struct RevisionArgument(String, u64, String);
 
-impl MomentArgument {
+impl RevisionArgument {
     pub fn parse(&self) -> Result<Revision, Failure> {
-        let MomentArgument(kind, number, tag) = self;
+        let RevisionArgument(kind, number, tag) = self;
         Ok(match kind.as_str() {
             "now" => Revision::Now,
             "index" => Revision::Index(*number),
@@ -175,14 +175,14 @@ impl From<NoteArgument> for Note {
 /// `Merge` of `ratoon/_types.py`.
 #[derive(FromPyObject)]
 pub struct MergeArgument {
-    at: MomentArgument,
+    at: RevisionArgument,
     update: bool,
     on_conflict: Option<String>,
     /// The collection, the key and the side.
     resolutions: Vec<(String, Vec<u8>, String)>,
     by_field: bool,
     into: Option<String>,
-    if_unchanged_since: Option<MomentArgument>,
+    if_unchanged_since: Option<RevisionArgument>,
     note: NoteArgument,
 }
 
@@ -215,7 +215,10 @@ impl MergeArgument {
             update: self.update,
             rules,
             target: self.into.map(|target| target.parse()).transpose()?,
-            if_unchanged_since: self.if_unchanged_since.map(|moment| moment.parse()).transpose()?,
+            if_unchanged_since: self
+                .if_unchanged_since
+                .map(|revision| revision.parse())
+                .transpose()?,
             note: self.note.into(),
         })
     }

@@ -30,8 +30,8 @@ from ._types import (
     Loaded,
     LogEntry,
     Merge,
-    Moment,
-    NativeMoment,
+    Revision,
+    NativeRevision,
     Record,
     Side,
     Tag,
@@ -40,7 +40,7 @@ from ._types import (
     Write,
     encode_key,
     milliseconds,
-    native_moment,
+    native_revision,
     optional_milliseconds,
 )
 
@@ -125,7 +125,7 @@ class Scope(Generic[V]):
 
     _connection: Connection
     _codec: Codec[V]
-    _moment: NativeMoment
+    _revision: NativeRevision
 
     @property
     def _scope(self) -> str:
@@ -149,7 +149,7 @@ class Scope(Generic[V]):
             raise invalid("a diff against a base has no merge options", "omit the base")
         if revert and (base is not None or update):
             raise invalid("the diff of a revert has no other side", "omit `base` and `update`")
-        other = None if base is None else (base._scope, base._moment)
+        other = None if base is None else (base._scope, base._revision)
         options = self._merge(update, None, None, by_field)
         return Rows(
             lambda: self._connection.native.diff(self._scope, other, options, encode_key(prefix), revert),
@@ -163,7 +163,7 @@ class Scope(Generic[V]):
         resolve: Mapping[str, Side] | None = None,
         by_field: bool = False,
         into: str | None = None,
-        if_unchanged_since: Moment | None = None,
+        if_unchanged_since: Revision | None = None,
         message: str = "",
         author: str = "",
     ) -> int:
@@ -179,7 +179,7 @@ class Scope(Generic[V]):
             message: A message for the commit history (`log`).
             author: The author to record, if the client's name does not identify them.
         """
-        since = None if if_unchanged_since is None else native_moment(if_unchanged_since)
+        since = None if if_unchanged_since is None else native_revision(if_unchanged_since)
         options = self._merge(False, on_conflict, resolve, by_field)
         options = options._replace(into=into, if_unchanged_since=since, note=(message, author))
         return run(self._connection.native.merge(self._scope, options))
@@ -211,7 +211,7 @@ class Scope(Generic[V]):
 
         What was changed again later is a conflict, as in `merge`: ``"ours"`` keeps the later change.
         """
-        if self._moment != NOW:
+        if self._revision != NOW:
             raise invalid("an earlier revision cannot be changed", "call `revert` without `at`")
         options = self._merge(False, on_conflict, resolve, by_field)._replace(note=(message, author))
         return run(self._connection.native.revert(self._scope, index, options))
@@ -221,7 +221,7 @@ class Scope(Generic[V]):
         for name, take in (resolve or {}).items():
             collection, _, key = ("", "", name) if "/" in self._scope else name.partition("/")
             resolutions.append((collection, encode_key(key), take))
-        return Merge(self._moment, update, side, resolutions, by_field)
+        return Merge(self._revision, update, side, resolutions, by_field)
 
     def log(self) -> Iterator[LogEntry]:
         """The commit history: tags, merges, resets and imports, newest first."""
@@ -229,7 +229,7 @@ class Scope(Generic[V]):
 
     def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
         """Tags this revision. ``at(name)`` can read it until the tag is dropped."""
-        creating = self._connection.native.create_tag(self._scope, name, self._moment, (message, author))
+        creating = self._connection.native.create_tag(self._scope, name, self._revision, (message, author))
         return _types.tag_of(run(creating))
 
     def tags(self) -> list[Tag]:
@@ -244,17 +244,17 @@ class Scope(Generic[V]):
 class Client(Scope[Any]):
     """A cluster, seen from one namespace. ``client["users"]`` is a collection of JSON values."""
 
-    def __init__(self, connection: Connection, namespace: str, moment: NativeMoment = NOW) -> None:
-        self._connection, self._codec, self._moment = connection, JSON, moment
+    def __init__(self, connection: Connection, namespace: str, revision: NativeRevision = NOW) -> None:
+        self._connection, self._codec, self._revision = connection, JSON, revision
         self.namespace = namespace
 
     @property
     def _scope(self) -> str:
         return self.namespace
 
-    def at(self, moment: Moment) -> Client:
+    def at(self, revision: Revision) -> Client:
         """The namespace as it was: for its collections, and for clones, tags, diffs and merges."""
-        return Client(self._connection, self.namespace, native_moment(moment))
+        return Client(self._connection, self.namespace, native_revision(revision))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} in {self.namespace}>"
@@ -271,7 +271,7 @@ class Client(Scope[Any]):
     def collection(self, name: str, codec: Codec[Any] = JSON) -> Collection[Any]:
         """The collection ``NAME`` or ``NAMESPACE/NAME``. This does not check that it exists."""
         name = name if "/" in name else f"{self.namespace}/{name}"
-        return Collection(self._connection, name, codec, self._moment)
+        return Collection(self._connection, name, codec, self._revision)
 
     def collections(self) -> list[str]:
         """The names of the collections in the namespace, without the namespace."""
@@ -299,7 +299,7 @@ class Client(Scope[Any]):
         self,
         name: str | None = None,
         *,
-        at: Moment | None = None,
+        at: Revision | None = None,
         ttl: Duration | None = None,
         grants: Mapping[str, Literal["read", "write", "own"]] | None = None,
     ) -> NamespaceClone:
@@ -313,10 +313,10 @@ class Client(Scope[Any]):
             grants: Permissions of other clients in the clone, by their names. They are dropped with it.
         """
         name = name or _unique(self.namespace)
-        moment = self._moment if at is None else native_moment(at)
+        revision = self._revision if at is None else native_revision(at)
         texts = [f"{client}={right}" for client, right in (grants or {}).items()]
         native = self._connection.native
-        run(native.clone_namespace(self.namespace, name, moment, optional_milliseconds(ttl), texts))
+        run(native.clone_namespace(self.namespace, name, revision, optional_milliseconds(ttl), texts))
         return NamespaceClone(self._connection, name)
 
     def expire(self, ttl: Duration | None) -> None:
@@ -372,13 +372,13 @@ class Collection(CollectionBase[V], Scope[V]):
         """
         run(self._native.drop_collection(self._changeable_name(), detach_clones, purge))
 
-    def at(self, moment: Moment) -> Collection[V]:
+    def at(self, revision: Revision) -> Collection[V]:
         """The collection as it was: for reads, clones, tags, diffs and merges. Those may raise `HistoryGone`."""
-        return Collection(self._connection, self.name, self._codec, native_moment(moment))
+        return Collection(self._connection, self.name, self._codec, native_revision(revision))
 
     def record(self, key: Key) -> Record[V] | None:
         """The value with its version and attributes; None if the key is absent."""
-        fields = run(self._native.get(self.name, encode_key(key), self._moment))
+        fields = run(self._native.get(self.name, encode_key(key), self._revision))
         return None if fields is None else _types.record_of(fields, self._codec)
 
     @overload
@@ -389,7 +389,7 @@ class Collection(CollectionBase[V], Scope[V]):
 
     def get(self, key: Key, default: Any = None) -> Any:
         """The value, or the whole content of a file; `default` if the key is absent."""
-        fields = run(self._native.get(self.name, encode_key(key), self._moment))
+        fields = run(self._native.get(self.name, encode_key(key), self._revision))
         if fields is None:
             return default
         _, data, *_, file_size = fields
@@ -501,13 +501,13 @@ class Collection(CollectionBase[V], Scope[V]):
         self, keys: tuple[Key, Key, Key], take: Callable[[Record[V]], D], limit: int | None = None, reverse: bool = False
     ) -> Iterator[D]:
         prefix, start, end = map(encode_key, keys)
-        begin = partial(self._native.scan, self.name, self._moment, (prefix, start, end), limit or 0, reverse, False)
+        begin = partial(self._native.scan, self.name, self._revision, (prefix, start, end), limit or 0, reverse, False)
         return Rows(None if limit == 0 else begin, lambda fields: take(_types.record_of(fields, self._codec)))
 
     def keys(self, prefix: Key = "") -> Iterator[str]:
         """Like `scan`, without transferring the values."""
         bounds = (encode_key(prefix), b"", b"")
-        begin = partial(self._native.scan, self.name, self._moment, bounds, 0, False, True)
+        begin = partial(self._native.scan, self.name, self._revision, bounds, 0, False, True)
         return Rows(begin, lambda fields: _types.decode_key(fields[0]))
 
     def items(self, prefix: Key = "") -> Iterator[tuple[str, V]]:
@@ -520,11 +520,11 @@ class Collection(CollectionBase[V], Scope[V]):
 
     def count(self, prefix: Key = "") -> int:
         """The number of records with a prefix. A node reads all of them."""
-        return run(self._native.count(self.name, self._moment, (encode_key(prefix), b"", b"")))
+        return run(self._native.count(self.name, self._revision, (encode_key(prefix), b"", b"")))
 
     def history(self, key: Key) -> Iterator[Version[V]]:
         """The versions of a key that the collection still keeps, the newest first."""
-        begin = partial(self._native.history, self.name, encode_key(key), self._moment)
+        begin = partial(self._native.history, self.name, encode_key(key), self._revision)
         return Rows(begin, lambda fields: _types.version_of(fields, self._codec))
 
     def watch(
@@ -532,7 +532,7 @@ class Collection(CollectionBase[V], Scope[V]):
         prefix: Key = "",
         *,
         cursor: str | None = None,
-        after: Moment | None = None,
+        after: Revision | None = None,
         content: bool = False,
         previous: bool = False,
     ) -> Watch[V]:
@@ -547,9 +547,9 @@ class Collection(CollectionBase[V], Scope[V]):
             content: Begin with all records, as puts.
             previous: Add the replaced record to each put, deletion and expiry.
         """
-        moment = self._moment if after is None else native_moment(after)
+        revision = self._revision if after is None else native_revision(after)
         last_index = after if isinstance(after, int) and not content else None
-        start = (moment, last_index, cursor)
+        start = (revision, last_index, cursor)
         items, first_cursor = run(self._native.watch(self.name, start, encode_key(prefix), content, previous))
         return Watch(items, first_cursor, self._codec)
 
@@ -582,17 +582,17 @@ class Collection(CollectionBase[V], Scope[V]):
         namespace, _, own_name = self.name.partition("/")
         name = name or _unique(own_name)
         target = name if "/" in name else f"{namespace}/{name}"
-        run(self._native.clone_collection(self.name, target, self._moment, optional_milliseconds(ttl)))
+        run(self._native.clone_collection(self.name, target, self._revision, optional_milliseconds(ttl)))
         return Clone(self._connection, target, self._codec)
 
     def expire(self, ttl: Duration | None) -> None:
         """Lets this clone expire after `ttl` from now on; None: never."""
         run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
 
-    def reset(self, moment: Moment, prefix: Key = "", *, message: str = "", author: str = "") -> int:
+    def reset(self, revision: Revision, prefix: Key = "", *, message: str = "", author: str = "") -> int:
         """Gives the keys with a prefix the records that they had at a revision, atomically. Returns their number."""
         name, note = self._changeable_name(), (message, author)
-        return run(self._native.reset(name, native_moment(moment), encode_key(prefix), note))
+        return run(self._native.reset(name, native_revision(revision), encode_key(prefix), note))
 
 
 def _put(

@@ -140,7 +140,7 @@ class AsyncCollectionBase(Location[V]):
     ) -> AsyncFileReader | AsyncFileWriter:
         """Opens a file of any size. With ``"xb"``, closing raises `ConditionFailed` if the key exists."""
         if mode == "rb":
-            found = await run(self._native.open_reader(self.name, encode_key(key), self._moment))
+            found = await run(self._native.open_reader(self.name, encode_key(key), self._revision))
             if found is None:
                 raise self._not_found(key)
             return AsyncFileReader(*found)

@@ -144,7 +144,7 @@ class CollectionBase(Location[V]):
         if mode not in ("r", "rb", "w", "wb", "x", "xb"):
             raise ValueError(f"the mode is 'r', 'w' or 'x', with or without 'b', not {mode!r}")
         if mode[0] == "r":
-            found = run(self._native.open_reader(self.name, encode_key(key), self._moment))
+            found = run(self._native.open_reader(self.name, encode_key(key), self._revision))
             if found is None:
                 raise self._not_found(key)
             reader = io.BufferedReader(_RawReader(*found), _BUFFER_BYTES)

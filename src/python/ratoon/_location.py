@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Generic
 
 from . import _native
 from ._errors import RecordNotFound, invalid
-from ._types import NOW, Codec, Key, NativeMoment, V, Write, encode_key
+from ._types import NOW, Codec, Key, NativeRevision, V, Write, encode_key
 
 
 class Connection:
@@ -37,20 +37,20 @@ class Location(Generic[V]):
     name: str
     """``NAMESPACE/NAME``."""
 
-    def __init__(self, connection: Connection, name: str, codec: Codec[V], moment: NativeMoment = NOW) -> None:
-        self._connection, self.name, self._codec, self._moment = connection, name, codec, moment
+    def __init__(self, connection: Connection, name: str, codec: Codec[V], revision: NativeRevision = NOW) -> None:
+        self._connection, self.name, self._codec, self._revision = connection, name, codec, revision
 
     def __repr__(self) -> str:
-        kind, number, tag = self._moment
-        moment = "" if kind == "now" else f" at {kind} {tag or number}"
-        return f"<{type(self).__name__} {self.name}{moment}>"
+        kind, number, tag = self._revision
+        revision = "" if kind == "now" else f" at {kind} {tag or number}"
+        return f"<{type(self).__name__} {self.name}{revision}>"
 
     @property
     def _native(self) -> _native.Connection:
         return self._connection.native
 
     def _changeable_name(self) -> str:
-        if self._moment != NOW:
+        if self._revision != NOW:
             raise invalid(f"{self!r} shows the past, which cannot be changed", "clone it, and write to the clone")
         return self.name
 

@@ -19,14 +19,14 @@ Key = str | bytes
 Side = Literal["ours", "theirs"]
 """In a conflict: keep the record of the target, or take that of the other side."""
 
-Moment = int | str | datetime | timedelta
+Revision = int | str | datetime | timedelta
 """A revision: a Raft log index or version, the name of a tag, a time, or how long ago."""
 
 Duration = float | timedelta
 """A number is seconds."""
 
-NativeMoment = tuple[str, int, str]
-NOW: NativeMoment = ("now", 0, "")
+NativeRevision = tuple[str, int, str]
+NOW: NativeRevision = ("now", 0, "")
 
 
 @dataclass(frozen=True)
@@ -217,13 +217,13 @@ class Write(NamedTuple):
 class Merge(NamedTuple):
     """The options of a merge, as the native module reads them."""
 
-    at: NativeMoment
+    at: NativeRevision
     update: bool
     on_conflict: str | None
     resolutions: list[tuple[str, bytes, str]]
     by_field: bool
     into: str | None = None
-    if_unchanged_since: NativeMoment | None = None
+    if_unchanged_since: NativeRevision | None = None
     note: tuple[str, str] = ("", "")
 
 
@@ -250,16 +250,16 @@ def optional_milliseconds(duration: Duration | None) -> int | None:
     return None if duration is None else milliseconds(duration)
 
 
-def native_moment(moment: Moment) -> NativeMoment:
-    if isinstance(moment, str):
-        return ("tag", 0, moment)
-    if isinstance(moment, timedelta):
-        return ("ago", milliseconds(abs(moment)), "")
-    if isinstance(moment, datetime):
-        return ("time", int(moment.timestamp() * 1000), "")
-    if isinstance(moment, int) and moment > 0:
-        return ("index", moment, "")
-    raise invalid(f"{moment!r} is not a revision", "pass a version, a tag, a datetime or a timedelta")
+def native_revision(revision: Revision) -> NativeRevision:
+    if isinstance(revision, str):
+        return ("tag", 0, revision)
+    if isinstance(revision, timedelta):
+        return ("ago", milliseconds(abs(revision)), "")
+    if isinstance(revision, datetime):
+        return ("time", int(revision.timestamp() * 1000), "")
+    if isinstance(revision, int) and revision > 0:
+        return ("index", revision, "")
+    raise invalid(f"{revision!r} is not a revision", "pass a version, a tag, a datetime or a timedelta")
 
 
 def time_of(unix_ms: int) -> datetime:

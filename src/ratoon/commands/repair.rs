@@ -43,7 +43,7 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
     for at in revisions_to_try(context, &source).await? {
         let point = BackupSource { at, ..source.clone() };
         repaired_bytes += repair_from(context, &client, &point).await?;
-        corrupt_packs = client.file_storage().await?.damaged_packs;
+        corrupt_packs = client.file_storage().await?.corrupt_packs;
         if corrupt_packs == 0 {
             break;
         }

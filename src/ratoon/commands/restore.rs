@@ -26,13 +26,13 @@ use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
 use ratoon_core::limits::REPLICATIONS_OF_NAMESPACE_MAX;
 use ratoon_core::proto::internal::v1::{BackupPoint, Page, PageRequest};
-use ratoon_core::proto::v1::{BackupAction, StartLinkRequest};
+use ratoon_core::proto::v1::{BackupAction, StartReplicationRequest};
 use ratoon_core::replication::{Push, PushSource};
 use ratoon_core::state::lost_time::LostTime;
 use ratoon_core::state::{files, read, replication};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Code, CollectionName, Failure, LinkAction, Name, Note, Now, Retry, Revision, Scope,
+    Code, CollectionName, Failure, Name, Note, Now, ReplicationAction, Retry, Revision, Scope,
 };
 use ratoon_node::ClientRemote;
 
@@ -260,7 +260,7 @@ pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), C
             });
         };
         sender.send(&source, &target, &Revision::Now, id).await?;
-        client.change_replication(&target, LinkAction::Drop).await.map(drop)
+        client.change_replication(&target, ReplicationAction::Drop).await.map(drop)
     };
     let Restored { point: BackupPoint { index, unix_ms, .. }, mut losses } =
         with_state(context, &backup, allow_missing, restore).await?;
@@ -330,7 +330,7 @@ impl Sender<'_> {
             .await?;
         }
         for (target, _) in pairs {
-            self.client.change_replication(&target.into(), LinkAction::Drop).await?;
+            self.client.change_replication(&target.into(), ReplicationAction::Drop).await?;
         }
         Ok(())
     }
@@ -342,10 +342,10 @@ impl Sender<'_> {
         revision: &Revision,
         overwrite: u64,
     ) -> Result<(), Failure> {
-        let options = StartLinkRequest {
+        let options = StartReplicationRequest {
             scope: target.to_string(),
             source: source.to_string(),
-            moment: revision.into(),
+            revision: revision.into(),
             overwrite,
             ..Default::default()
         };
@@ -359,7 +359,8 @@ impl Sender<'_> {
             match ended {
                 Ok(Err(failure)) if failure.retry == Retry::Never => {
                     // The target must not stay read-only. The first failure is the one to report.
-                    let _dropped = self.client.change_replication(target, LinkAction::Drop).await;
+                    let _dropped =
+                        self.client.change_replication(target, ReplicationAction::Drop).await;
                     return Err(failure);
                 }
                 Ok(result) => return result,

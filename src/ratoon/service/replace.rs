@@ -25,7 +25,7 @@ use ratoon_net::{Identity, NetError};
 use ratoon_storage::DataDir;
 use ratoon_storage::set_aside::{self, Replacement};
 
-const NO_MAJORITY: &str =
+const NO_QUORUM: &str =
     "start the other nodes; after a permanent quorum loss, use `ratoon recover`";
 
 pub struct Replaced {
@@ -164,7 +164,7 @@ fn require_replaceable(status: &v1::StatusResponse, old: NodeId) -> Result<(), F
             "the cluster has no quorum without node {old}: {running} of {} voters can be reached",
             voters.len()
         );
-        return Err(Failure::new(Code::NoMajority, message).hint(NO_MAJORITY));
+        return Err(Failure::new(Code::NoQuorum, message).hint(NO_QUORUM));
     }
     Ok(())
 }
@@ -172,7 +172,7 @@ fn require_replaceable(status: &v1::StatusResponse, old: NodeId) -> Result<(), F
 /// Adds a hint at `ratoon recover` if no node responds, because this node may have been the only
 /// one.
 fn with_recovery_hint(failure: Failure) -> Failure {
-    if failure.retry == Retry::Never { failure } else { failure.hint(NO_MAJORITY) }
+    if failure.retry == Retry::Never { failure } else { failure.hint(NO_QUORUM) }
 }
 
 /// Extends the hint of a refused removal, which may recommend `--force`: only `node remove` has
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_stopped_node_is_replaced_and_only_while_a_majority_of_all_voters_runs() {
+    fn only_a_stopped_node_is_replaced_and_only_while_a_quorum_of_all_voters_runs() {
         let refusal = |voters: &[u64], running: &[u64]| {
             let node = |id: &u64| v1::NodeStatus {
                 id: *id,
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(refusal(&[1, 2, 3], &[1, 2]), None);
         assert_eq!(refusal(&[1], &[1]), None, "the old node is a learner");
         assert_eq!(refusal(&[1, 2, 3], &[1, 2, 3]), Some(Code::MembershipRefused));
-        assert_eq!(refusal(&[1, 3], &[1]), Some(Code::NoMajority));
-        assert_eq!(refusal(&[1, 2, 3], &[1, 9]), Some(Code::NoMajority), "a learner has no vote");
+        assert_eq!(refusal(&[1, 3], &[1]), Some(Code::NoQuorum));
+        assert_eq!(refusal(&[1, 2, 3], &[1, 9]), Some(Code::NoQuorum), "a learner has no vote");
     }
 }

@@ -340,7 +340,7 @@ fn a_log_with_a_gap_a_corrupt_entry_or_a_commit_beyond_its_end_does_not_open() {
         write.hard_state = Some(hard_state(2, 0, 20));
         disk.log.write(&[write]).unwrap();
         corruption(disk.log.database_for_tests());
-        let path = disk.root.path().join("damaged");
+        let path = disk.root.path().join("corrupt");
         kill(disk.log.database_for_tests(), &disk.path(), &path);
         let error = RaftLog::open(&path, &shared(), &options()).err().unwrap();
         assert!(matches!(error, StorageError::Corrupt { .. }), "{number}: {error}");

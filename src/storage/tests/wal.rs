@@ -99,7 +99,7 @@ fn wal(directory: &Path) -> PathBuf {
 const LENGTH: usize = 4;
 
 #[test]
-fn an_undamaged_log_opens_and_recycles_no_file() {
+fn an_intact_log_opens_and_recycles_no_file() {
     let killed = Killed::after(&[100; 10]);
     assert_eq!(killed.rocksdb_alone().unwrap(), 10);
     assert_eq!(killed.open().unwrap(), 10);

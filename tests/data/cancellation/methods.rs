@@ -98,7 +98,7 @@ fn collections_and_changes() -> Vec<Method> {
         revert(&(&trial.items).into(), 1, &Default::default(), Note::default());
         cancel_merge(&trial.items);
         reset(&trial.items, &Revision::Tag(name("v1")), &Default::default(), Note::default());
-        rehearse(v1::rehearse_request::Command::CloseLease(Default::default()));
+        rehearse(v1::rehearse_request::Command::CloseHold(Default::default()));
     }
 }
 
@@ -150,7 +150,7 @@ fn administration() -> Vec<Method> {
         resume_remote(&name("none"));
         list_remotes();
         start_replication(Default::default());
-        change_replication(&(&trial.vacant).into(), LinkAction::Fence);
+        change_replication(&(&trial.vacant).into(), ReplicationAction::Fence);
         replication(&(&trial.items).into());
         list_replications();
         start_push(Default::default());

@@ -158,7 +158,7 @@ def alone(scene: Scene, cell: Cell) -> str:
         return recover(scene, cell, needed)
     if "pack" in cell.corruptions:
         assert not scene.missing_records(node)
-        wait_for("the alarm", lambda: node.conditions()["packs_damaged"])
+        wait_for("the alarm", lambda: node.conditions()["packs_corrupt"])
         return "alarm: the only copy of a file is lost"
     if "state_table" in cell.corruptions and not is_saved_by_the_node(cell):
         wait_for("the self-check", lambda: re.search("has read all data|is corrupt", node.log.read_text().rpartition("INFO starting")[2]))
@@ -214,7 +214,7 @@ def recover(scene: Scene, cell: Cell, needed: set[str]) -> str:
     missing = scene.missing_records(scene.victim)
     assert not missing & needed, report
     if missing:
-        assert report["log_damage"], report
+        assert report["log_corruption"], report
         return "recovered up to the corruption"
     assert scene.has_files(scene.victim)
     return "recovered all writes"

@@ -103,7 +103,7 @@ class Grpc(Interface):
         list(self._stream("Files/PutFile", self._record(key), *pieces, {"last": True}))
 
     def get(self, key, at=None):
-        request = {"record": self._record(key, moment=at and {"index": at})}
+        request = {"record": self._record(key, revision=at and {"index": at})}
         return b"".join(piece.data for piece in self._stream("Files/ReadFile", request))
 
     def get_range(self, key, offset, length):
@@ -140,7 +140,7 @@ class Grpc(Interface):
         return self._call("Changes/Merge", clone=self.scope).changed
 
     def reset(self, at):
-        return self._call("Changes/Reset", collection=self._collection, moment={"index": at}).changed
+        return self._call("Changes/Reset", collection=self._collection, revision={"index": at}).changed
 
     def revert(self, index):
         return self._call("Changes/Revert", scope=self.scope, index=index).changed

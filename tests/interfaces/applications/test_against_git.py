@@ -78,7 +78,7 @@ class History:
         self.collections = {"main": db.collection("main", ratoon.BYTES).create()}
         self.sources = {}
         # For each clone: its index and its commit after each write since it last exchanged changes with its source.
-        self.moments = {}
+        self.revisions = {}
         # The collection, the index and the commit of each merge and revert that has changed something.
         self.logged = []
         self.conflicts = self.merges = self.reverts = 0
@@ -86,7 +86,7 @@ class History:
     def clone(self):
         source, name = self.random.choice(list(self.collections)), f"clone{len(self.sources)}"
         self.collections[name] = self.collections[source].clone(name)
-        self.sources[name], self.moments[name] = source, []
+        self.sources[name], self.revisions[name] = source, []
         self.git("checkout", "-b", name, source)
         return name
 
@@ -104,8 +104,8 @@ class History:
             else:
                 version = self.collections[name].put(key, value)
         self.git.commit()
-        if name in self.moments and version:
-            self.moments[name].append((version, self.git.head()))
+        if name in self.revisions and version:
+            self.revisions[name].append((version, self.git.head()))
         return name
 
     def merge(self, is_update):
@@ -113,14 +113,14 @@ class History:
         clone, target, commit = self.collections[name], self.sources[name], name
         if is_update:
             target, commit = name, target
-        elif self.moments[name] and self.random.random() < 0.4:
-            index, commit = self.random.choice(self.moments[name])
+        elif self.revisions[name] and self.random.random() < 0.4:
+            index, commit = self.random.choice(self.revisions[name])
             clone = clone.at(index)
         self.git("checkout", target)
         conflicts = self.git.begin_merge(commit)
         assert [found.key for found in clone.diff(update=is_update) if found.conflict] == conflicts
         self.resolve(target, clone.update_from_source if is_update else clone.merge, conflicts)
-        self.moments[name] = []
+        self.revisions[name] = []
         self.merges += 1
         return target
 

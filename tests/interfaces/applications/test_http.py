@@ -69,7 +69,7 @@ def test_a_batch_writes_all_or_nothing(admin, items):
     assert dict(items.items()) == {"a": {"n": 1}, "b": 5}
 
 
-def test_all_pages_of_a_scan_show_one_moment(admin, items):
+def test_all_pages_of_a_scan_show_one_revision(admin, items):
     for key in "abc":
         items[key] = 1
     first = admin.ok(f"GET /v1/records/{items.name}?limit=2")

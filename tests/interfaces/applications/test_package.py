@@ -81,7 +81,7 @@ def test_a_batch_is_not_sent_after_an_exception(db, items):
     assert not items
 
 
-def test_scans_history_and_moments(db, items):
+def test_scans_history_and_revisions(db, items):
     with db.batch() as batch:
         for number in range(3000):
             batch.put(items, f"{number:04}", "x" * 1000)

@@ -33,8 +33,8 @@ async fn reads_listings_and_the_sources_of_copies_see_a_tag() {
 async fn a_revision_that_does_not_exist_is_an_error_and_not_an_empty_directory() {
     let (server, s3) = tagged().await;
     for revision in ["main%40v2", "main%40999999", "main%401"] {
-        for uri in ["/MOMENT/a", "?list-type=2&prefix=MOMENT%2F"] {
-            let request = format!("GET /media{}", uri.replace("MOMENT", revision));
+        for uri in ["/REVISION/a", "?list-type=2&prefix=REVISION%2F"] {
+            let request = format!("GET /media{}", uri.replace("REVISION", revision));
             assert_eq!(s3.code(&request, "").await, "NoSuchVersion", "{request}");
         }
     }

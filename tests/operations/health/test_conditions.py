@@ -28,20 +28,20 @@ def test_every_code_has_a_scenario(lab):
 
 
 @pytest.mark.slow
-@proves("too_few_voters", "node_unreachable", "majority_at_risk", "no_leader", "data_old")
+@proves("too_few_voters", "node_unreachable", "quorum_at_risk", "no_leader", "data_old")
 def test_a_cluster_grows_and_then_loses_its_nodes(lab):
     cluster = lab.cluster()
     begins(cluster, "too_few_voters")
     second, third = cluster.add_voter(), cluster.add_voter()
     ends(cluster, "too_few_voters")
     third.kill()
-    begins(cluster, "node_unreachable", "majority_at_risk")
+    begins(cluster, "node_unreachable", "quorum_at_risk")
     second.kill()
     begins(cluster, "no_leader", "data_old")
     second.start()
     ends(cluster, "no_leader", "data_old")
     third.start()
-    ends(cluster, "node_unreachable", "majority_at_risk")
+    ends(cluster, "node_unreachable", "quorum_at_risk")
 
 
 @pytest.mark.slow
@@ -299,8 +299,8 @@ def fill(cluster: Cluster) -> None:
     cluster.ok("digest")
 
 
-@proves("log_damaged")
-def test_a_table_file_of_the_raft_log_is_damaged(lab):
+@proves("log_corrupt")
+def test_a_table_file_of_the_raft_log_is_corrupt(lab):
     cluster = lab.cluster()
     node = cluster.nodes[0]
     fill(cluster)
@@ -310,12 +310,12 @@ def test_a_table_file_of_the_raft_log_is_damaged(lab):
     table = largest(node.data / "raft", "*.sst")
     invert_middle(table)
     cluster.run("scrub --now")
-    begins(cluster, "log_damaged")
+    begins(cluster, "log_corrupt")
     # The stop writes a new log.
     node.stop()
     node.start()
     cluster.ok("scrub --now")
-    ends(cluster, "log_damaged")
+    ends(cluster, "log_corrupt")
 
 
 @pytest.mark.slow
@@ -329,26 +329,26 @@ def test_the_volume_with_the_packs_is_unmounted(lab):
     begins(cluster, "store_unreachable")
     assert str(volume) in cluster.run(f"file get {COLLECTION} file copy --timeout 3s").stderr
     assert cluster.run("scrub --now").returncode == 4
-    assert cluster.json("file storage")["damaged_packs"] == 0
+    assert cluster.json("file storage")["corrupt_packs"] == 0
     unmounted.rename(volume)
     ends(cluster, "store_unreachable")
     cluster.ok(f"file get {COLLECTION} file copy")
 
 
-@proves("packs_damaged")
-def test_the_only_copy_of_a_pack_is_damaged(lab):
+@proves("packs_corrupt")
+def test_the_only_copy_of_a_pack_is_corrupt(lab):
     cluster = lab.cluster()
     cluster.put_file(MIB)
     pack = largest(cluster.nodes[0].data / "packs", "*")
     invert_middle(pack)
     cluster.run("scrub --now")
-    begins(cluster, "packs_damaged")
+    begins(cluster, "packs_corrupt")
     invert_middle(pack)
     cluster.run("scrub --now")
-    ends(cluster, "packs_damaged")
+    ends(cluster, "packs_corrupt")
 
 
-@proves("state_damaged")
+@proves("state_corrupt")
 def test_a_node_has_lost_its_state_and_waits_for_the_rows_of_the_others(lab):
     cluster = lab.cluster(3, relayed=True)
     node = cluster.nodes[2]
@@ -356,9 +356,9 @@ def test_a_node_has_lost_its_state_and_waits_for_the_rows_of_the_others(lab):
     largest(node.data / "state", "MANIFEST-*").unlink()
     node.bulk_link.is_cut = True
     node.launch()
-    begins(cluster, "state_damaged")
+    begins(cluster, "state_corrupt")
     node.bulk_link.is_cut = False
-    ends(cluster, "state_damaged")
+    ends(cluster, "state_corrupt")
     node.wait_until_ready()
 
 
@@ -459,17 +459,17 @@ def test_the_first_backup_is_too_slow(lab):
 
 
 @pytest.mark.slow
-@proves("mirror_disconnected", "follower_behind")
+@proves("mirror_disconnected", "mirror_behind")
 def test_a_site_is_cut_off(lab):
     centre, site, relay = lab.centre_and_site()
     site.ok("mirror create centre:prod copy")
     centre.wait_for_report_of_mirror()
     relay.is_cut = True
     begins(site, "mirror_disconnected")
-    begins(centre, "follower_behind")
+    begins(centre, "mirror_behind")
     relay.is_cut = False
     ends(site, "mirror_disconnected")
-    ends(centre, "follower_behind")
+    ends(centre, "mirror_behind")
 
 
 @pytest.mark.slow

@@ -69,7 +69,7 @@ class Night:
             wait_for(f"{site.name} to follow", lambda site=site: exported(site, "copy/items") == expected)
 
     def received_bytes(self) -> list[int]:
-        return [site.json("mirror list")["links"][0]["received"]["wire_bytes"] for site in self.sites]
+        return [site.json("mirror list")["replications"][0]["received"]["wire_bytes"] for site in self.sites]
 
     def everything_continues(self, received_before: list[int]) -> None:
         began = time.monotonic()
@@ -162,4 +162,4 @@ def test_a_backup_has_lost_a_pack(lab):
     assert f"1 lack content:\n    {COLLECTION} file" in follow_page("A backup has lost objects", centre, node, *flags)
     node.start()
     assert centre.ok(f"get {COLLECTION} key-0").strip() == "1"
-    wait_for("the condition", lambda: node.conditions()["packs_damaged"])
+    wait_for("the condition", lambda: node.conditions()["packs_corrupt"])

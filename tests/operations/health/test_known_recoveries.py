@@ -81,7 +81,7 @@ def test_a_survivor_without_its_log_gives_its_state(lab):
     [node] = cluster.nodes
     node.stop()
     shutil.rmtree(node.data / "raft")
-    assert cluster.json("recover --dry-run --data", node.data)["survivor"]["log_damage"]
+    assert cluster.json("recover --dry-run --data", node.data)["survivor"]["log_corruption"]
     take_over(cluster, node)
     assert cluster.ok(f"get {COLLECTION} key-0").strip() == "kept"
 
@@ -139,12 +139,12 @@ def test_a_node_with_a_cut_log_and_no_witness_elects_no_node_that_is_behind(lab)
     for witness in ("raft/WITNESS", "raft.witness"):
         os.truncate(founder.data / witness, 6)
     founder.launch()
-    wait_for("the alarm", lambda: founder.conditions()["log_damaged"])
+    wait_for("the alarm", lambda: founder.conditions()["log_corrupt"])
     founder.kill()
     (founder.data / "LOST").unlink()
     founder.launch()
     behind.launch()
-    wait_for("the alarm", lambda: founder.conditions()["log_damaged"])
+    wait_for("the alarm", lambda: founder.conditions()["log_corrupt"])
     assert cluster.run(f"put {COLLECTION} later 1 --timeout 15s").returncode != 0
     intact.start()
     founder.wait_until_ready()
@@ -161,7 +161,7 @@ def test_a_node_that_waits_for_a_refill_in_vain_recovers_its_old_log(lab):
         node.kill()
     cut_log(leader, 20)
     leader.launch()
-    wait_for("the alarm", lambda: leader.conditions()["log_damaged"])
+    wait_for("the alarm", lambda: leader.conditions()["log_corrupt"])
     take_over(cluster, leader)
     assert count_records(cluster) >= 29
 

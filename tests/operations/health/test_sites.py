@@ -74,7 +74,7 @@ class Site:
         assert max(seconds.values()) < NOTICE_SECONDS_MAX, measured
         for cluster in (self.cluster, self.centre):
             assert cluster.run("status --check").returncode == 1
-            assert cluster.running()[0].metric("ratoon_links_failing") >= 1
+            assert cluster.running()[0].metric("ratoon_replications_failing") >= 1
 
 
 @pytest.mark.slow

@@ -66,10 +66,10 @@ def test_an_outage_is_reported_and_is_not_taken_for_a_loss(lab, server, outage):
     ends(cluster, "store_unreachable")
     assert_has_file(cluster, "file", content)
     cluster.ok(f"file put {COLLECTION} new new")
-    assert "packs_damaged" not in cluster.nodes[0].log.read_text()
+    assert "packs_corrupt" not in cluster.nodes[0].log.read_text()
 
 
-@proves("packs_damaged")
+@proves("packs_corrupt")
 def test_lost_packs_are_found_and_a_backup_repairs_them(lab, server):
     bucket = Bucket(lab, server)
     cluster = cluster_with_store(lab, bucket)
@@ -80,11 +80,11 @@ def test_lost_packs_are_found_and_a_backup_repairs_them(lab, server):
     cluster.ok(f"file put {COLLECTION} again a")
     assert_has_file(cluster, "again", contents["a"])
     assert cluster.run("scrub --now").returncode > 0
-    begins(cluster, "packs_damaged")
+    begins(cluster, "packs_corrupt")
     assert [file["key"] for file in cluster.json("file corrupt")["files"]] == ["b", "c"]
 
     cluster.ok(f"backup repair {bucket.backups}")
-    ends(cluster, "packs_damaged")
+    ends(cluster, "packs_corrupt")
     for key, content in contents.items():
         assert_has_file(cluster, key, content)
 

@@ -223,22 +223,20 @@ fn a_client_can_neither_take_all_holds_nor_close_that_of_another() {
         let honest = Api::new(&cluster, 1);
         let hostile = api_of(&cluster, &client);
         let collection = name("default", "notes");
-        let request = v1::OpenLeaseRequest {
+        let request = v1::OpenHoldRequest {
             collection,
             ttl_ms: 600_000,
             bytes_max: 1 << 30,
             ..Default::default()
         };
-        let open = async |api: &Api| api.collections().open_lease(request.clone()).await;
+        let open = async |api: &Api| api.collections().open_hold(request.clone()).await;
         stream::iter(0..HOLDS_OPEN_MAX).map(|_| open(&hostile)).buffer_unordered(50).count().await;
-        let hold = open(&honest).await.expect("a hold is left").into_inner().lease;
+        let hold = open(&honest).await.expect("a hold is left").into_inner().hold;
         // Only the effect counts: closing an unknown retention hold may succeed.
-        let _closed = hostile
-            .collections()
-            .close_lease(v1::CloseLeaseRequest { lease: hold, session: None })
-            .await;
-        let renew = v1::RenewLeaseRequest { lease: hold, ttl_ms: 600_000, session: None };
-        honest.collections().renew_lease(renew).await.expect("the hold is open");
+        let _closed =
+            hostile.collections().close_hold(v1::CloseHoldRequest { hold, session: None }).await;
+        let renew = v1::RenewHoldRequest { hold, ttl_ms: 600_000, session: None };
+        honest.collections().renew_hold(renew).await.expect("the hold is open");
     });
 }
 

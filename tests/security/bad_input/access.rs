@@ -99,21 +99,21 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             SetFileStore(Admin): SetFileStoreRequest::default();
             DescribeFileStorage(Operate): DescribeFileStorageRequest::default();
             CreateS3Key(Admin): CreateS3KeyRequest::default();
-            CheckPacks(Admin): DamageRequest::default();
-            ListDamagedFiles(Admin): DamageRequest::default();
-            ListLostChunks(Admin): DamageRequest::default();
+            CheckPacks(Admin): CorruptionRequest::default();
+            ListCorruptFiles(Admin): CorruptionRequest::default();
+            ListLostChunks(Admin): CorruptionRequest::default();
             RepairChunks(Admin): RepairChunksRequest::default();
         }
         "Backups": {
             SetBackup(Admin): SetBackupRequest::default();
             ListBackups(Operate): ListBackupsRequest::default();
         }
-        "Links": {
+        "Replications": {
             SetRemote(Admin): SetRemoteRequest::default();
             ListRemotes(Admin): ListRemotesRequest::default();
-            StartLink(Own): StartLinkRequest { scope: text.clone(), source: "x".into(), ..Default::default() };
-            ChangeLink(Own): ChangeLinkRequest { scope: scope(), ..Default::default() };
-            ListLinks(Read): ListLinksRequest { scope: scope(), consistency: None };
+            StartReplication(Own): StartReplicationRequest { scope: text.clone(), source: "x".into(), ..Default::default() };
+            ChangeReplication(Own): ChangeReplicationRequest { scope: scope(), ..Default::default() };
+            ListReplications(Read): ListReplicationsRequest { scope: scope(), consistency: None };
             Push(Admin): PushRequest::default();
             StartPush(Admin): StartPushRequest::default();
             DropPush(Admin): DropPushRequest::default();
@@ -226,18 +226,18 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 ..Default::default()
             };
             ListTags(Read): ListTagsRequest { collection: of("records"), ..Default::default() };
-            OpenLease(Read): OpenLeaseRequest {
+            OpenHold(Read): OpenHoldRequest {
                 collection: of("records"),
                 ttl_ms,
                 bytes_max,
                 ..Default::default()
             };
-            RenewLease(Nothing): RenewLeaseRequest { lease: hold, ttl_ms, session: None };
-            CloseLease(Nothing): CloseLeaseRequest { lease: hold, session: None };
+            RenewHold(Nothing): RenewHoldRequest { hold, ttl_ms, session: None };
+            CloseHold(Nothing): CloseHoldRequest { hold, session: None };
             MeasureUsage(Nothing): MeasureUsageRequest::default();
             SetQuota(Admin): SetQuotaRequest { namespace: "none".into(), ..Default::default() };
             SetProtection(Admin): SetProtectionRequest { namespace: "none".into(), ..Default::default() };
-            ListLeases(Nothing): ListLeasesRequest::default();
+            ListHolds(Nothing): ListHoldsRequest::default();
         }
         "Records": {
             OpenSession(Nothing): OpenSessionRequest {};
@@ -365,7 +365,7 @@ fn lists_show_only_what_a_client_may_read() {
     }
     cluster.ok(&["collection", "create", "b/secret"]);
     cluster.ok(&["clone", "b/secret", "a/copy"]);
-    cluster.ok(&["lease", "open", "b/secret", "--ttl", "1h", "--bytes-max", "1GiB"]);
+    cluster.ok(&["hold", "open", "b/secret", "--ttl", "1h", "--bytes-max", "1GiB"]);
     cluster.ok(&["collection", "create", "b/gone-secret"]);
     cluster.ok(&["collection", "drop", "b/gone-secret"]);
     cluster.ok(&["slot", "set", "b/secret", "secret"]);
@@ -380,7 +380,7 @@ fn lists_show_only_what_a_client_may_read() {
         &["collection", "list", "--dropped"],
         &["collection", "describe", "a/copy"],
         &["collection", "describe", "a/copy", "--space"],
-        &["lease", "list"],
+        &["hold", "list"],
         &["slot", "list"],
         &["mirror", "list"],
         &["client", "list"],

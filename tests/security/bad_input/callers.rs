@@ -10,9 +10,9 @@ use ratoon_client::grpc::cluster_client::ClusterClient;
 use ratoon_client::grpc::collections_client::CollectionsClient;
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
 use ratoon_client::grpc::files_client::FilesClient;
-use ratoon_client::grpc::links_client::LinksClient;
 use ratoon_client::grpc::multiplexer_client::MultiplexerClient;
 use ratoon_client::grpc::records_client::RecordsClient;
+use ratoon_client::grpc::replications_client::ReplicationsClient;
 use ratoon_client::grpc::snapshots_client::SnapshotsClient;
 use ratoon_client::status::failure_in_status;
 use ratoon_core::proto::v1::CollectionName;
@@ -90,8 +90,8 @@ impl Api {
         FilesClient::new(self.channel.clone())
     }
 
-    pub fn links(&self) -> LinksClient<Channel> {
-        LinksClient::new(self.channel.clone())
+    pub fn replications(&self) -> ReplicationsClient<Channel> {
+        ReplicationsClient::new(self.channel.clone())
     }
 
     pub fn collections(&self) -> CollectionsClient<Channel> {

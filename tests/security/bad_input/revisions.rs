@@ -5,13 +5,13 @@ use ratoon_core::limits::{
     HISTORY_MS_MAX, HISTORY_PAGE_VERSIONS_MAX, HOLD_TTL_MS_MAX, KEY_BYTES_MAX,
     SCAN_BOUND_BYTES_MAX, SCHEMA_LABEL_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use ratoon_core::proto::v1::{self, moment};
+use ratoon_core::proto::v1::{self, revision};
 use ratoon_core::types::Code;
 
 use super::callers::{Api, name, refused};
 
-fn at(kind: moment::Kind) -> Option<v1::Moment> {
-    Some(v1::Moment { kind: Some(kind) })
+fn at(kind: revision::Kind) -> Option<v1::Revision> {
+    Some(v1::Revision { kind: Some(kind) })
 }
 
 pub async fn check_collection_requests(api: &Api) {
@@ -62,7 +62,7 @@ async fn check_clones(api: &Api) {
     let mut collections = api.collections();
     let clone = |source, revision, target| v1::CloneCollectionRequest {
         source: name("lab", source),
-        moment: revision,
+        revision,
         target: name("lab", target),
         ..Default::default()
     };
@@ -70,12 +70,12 @@ async fn check_clones(api: &Api) {
         (Code::CollectionNotFound, clone("no", None, "clone")),
         (Code::AlreadyExists, clone("notes", None, "notes")),
         (Code::InvalidName, clone("notes", None, "No")),
-        (Code::InvalidArgument, clone("notes", at(moment::Kind::Index(0)), "clone")),
-        (Code::InvalidName, clone("notes", at(moment::Kind::Tag("T".into())), "clone")),
-        (Code::TagNotFound, clone("notes", at(moment::Kind::Tag("t".into())), "clone")),
-        (Code::BelowGcHorizon, clone("notes", at(moment::Kind::UnixMs(1)), "clone")),
-        (Code::InvalidArgument, clone("notes", at(moment::Kind::UnixMs(u64::MAX)), "clone")),
-        (Code::CollectionNotFound, clone("notes", at(moment::Kind::Index(1)), "clone")),
+        (Code::InvalidArgument, clone("notes", at(revision::Kind::Index(0)), "clone")),
+        (Code::InvalidName, clone("notes", at(revision::Kind::Tag("T".into())), "clone")),
+        (Code::TagNotFound, clone("notes", at(revision::Kind::Tag("t".into())), "clone")),
+        (Code::BelowGcHorizon, clone("notes", at(revision::Kind::UnixMs(1)), "clone")),
+        (Code::InvalidArgument, clone("notes", at(revision::Kind::UnixMs(u64::MAX)), "clone")),
+        (Code::CollectionNotFound, clone("notes", at(revision::Kind::Index(1)), "clone")),
     ];
     for (code, request) in cases {
         let what = format!("{request:?}");
@@ -84,10 +84,10 @@ async fn check_clones(api: &Api) {
     let request = |source: &str, target: &str, revision| v1::CloneNamespaceRequest {
         source: source.into(),
         target: target.into(),
-        moment: revision,
+        revision,
         ..Default::default()
     };
-    let tagged = at(moment::Kind::Tag("t".into()));
+    let tagged = at(revision::Kind::Tag("t".into()));
     for (code, request) in [
         (Code::NamespaceNotFound, request("nowhere", "copy", None)),
         (Code::AlreadyExists, request("lab", "default", None)),
@@ -115,15 +115,15 @@ async fn check_tags_and_holds(api: &Api) {
     refused("an unknown tag", Code::TagNotFound, collections.drop_tag(request).await);
     for (ttl_ms, bytes_max) in [(0, 1), (HOLD_TTL_MS_MAX + 1, 1), (1_000, 0)] {
         let collection = name("lab", "notes");
-        let request = v1::OpenLeaseRequest { collection, ttl_ms, bytes_max, ..Default::default() };
-        let result = collections.open_lease(request).await;
+        let request = v1::OpenHoldRequest { collection, ttl_ms, bytes_max, ..Default::default() };
+        let result = collections.open_hold(request).await;
         refused("an invalid hold", Code::InvalidArgument, result);
     }
-    let renew = |hold| v1::RenewLeaseRequest { lease: hold, ttl_ms: 1_000, session: None };
-    refused("hold 0", Code::InvalidArgument, collections.renew_lease(renew(0)).await);
-    refused("an unknown hold", Code::LeaseExpired, collections.renew_lease(renew(1)).await);
-    let close = v1::CloseLeaseRequest { lease: 1, session: None };
-    refused("an unknown hold", Code::LeaseExpired, collections.close_lease(close).await);
+    let renew = |hold| v1::RenewHoldRequest { hold, ttl_ms: 1_000, session: None };
+    refused("hold 0", Code::InvalidArgument, collections.renew_hold(renew(0)).await);
+    refused("an unknown hold", Code::HoldExpired, collections.renew_hold(renew(1)).await);
+    let close = v1::CloseHoldRequest { hold: 1, session: None };
+    refused("an unknown hold", Code::HoldExpired, collections.close_hold(close).await);
 }
 
 async fn check_pages(api: &Api) {

@@ -113,17 +113,17 @@ class Corpus:
         """By `Message.field` or by `field`. True fills a nested message in the same way."""
         chunk = self.content[: 1 << 20]
         other = [(1, b"scratch"), (2, b"d")]
-        nested = "collection writes put get piece chunks records note source link merge".split()
+        nested = "collection writes put get piece chunks records note source replication merge".split()
         return dict.fromkeys(nested, True) | {
             "namespace": namespace, "scope": f"{namespace}/c", "clone": f"{namespace}/c", "name": "scratch-2",
             "CollectionName.name": "c", "Collection.name": other, "target": other, "to": other, "MergeRequest.target": None,
             "CloneNamespaceRequest.source": "scratch", "CloneNamespaceRequest.target": "scratch-2",
             "RenameCollectionRequest.from": True, "DiffRequest.to": "data/c", "TransferLeaderRequest.to": 9,
-            "StartLinkRequest.scope": "scratch/d", "StartLinkRequest.source": "a/b", "ScrubRequest.collection": "scratch/c",
+            "StartReplicationRequest.scope": "scratch/d", "StartReplicationRequest.source": "a/b", "ScrubRequest.collection": "scratch/c",
             "CreateTagRequest.namespace": None, "DropTagRequest.namespace": None, "ListTagsRequest.namespace": None,
             "ReadFileRequest.record": [(1, [(1, b"data"), (2, b"c")]), (2, b"file")],
-            "ReadPagesRequest.request": [(1, b"data/c"), (2, b"link-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
-            "ResetRequest.moment": [(4, 1)], "ResetRangeRequest.moment": [(4, 1)],
+            "ReadPagesRequest.request": [(1, b"data/c"), (2, b"replication-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
+            "ResetRequest.revision": [(4, 1)], "ResetRangeRequest.revision": [(4, 1)],
             "LoadRequest.keys": None, "CancelMergeRequest.target": "c",
             "AcquireLockRequest.key": "grpc-lock",
             "key": "a", "keys": "a", "value": self.value, "PatchRequest.patch": '{"a":1}', "tag": "t", "message": "m",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ratoon_core::host::Priority;
-use ratoon_core::proto::v1::{HealthCondition, LinkState};
+use ratoon_core::proto::v1::{HealthCondition, ReplicationState};
 use ratoon_core::state::{backups, read, replication};
 use ratoon_core::types::{Command, Index, NodeId, Severity};
 
@@ -172,7 +172,10 @@ impl Run {
             progress.insert(Activity::Replica(node), cluster.replica_progress(node));
         }
         for (_, replication) in replication::list_replications(&*view, now).unwrap() {
-            let follows = !matches!(replication.state(), LinkState::Promoted | LinkState::Fenced);
+            let follows = !matches!(
+                replication.state(),
+                ReplicationState::Promoted | ReplicationState::Fenced
+            );
             if replication.is_mirror && follows {
                 let received = replication.received.unwrap_or_default().wire_bytes;
                 progress.insert(

@@ -16,7 +16,7 @@ const CLUSTERS: usize = 4;
 #[derive(Clone, Copy, Debug)]
 enum Outage {
     FollowerDown,
-    MajorityDown,
+    QuorumDown,
     LeaderCutOff,
     FollowerPaused,
     FullDisk,
@@ -95,9 +95,9 @@ impl Run {
         match outage {
             Outage::FollowerDown => {
                 cluster.crash(follower).unwrap();
-                &[NodeUnreachable, MajorityAtRisk]
+                &[NodeUnreachable, QuorumAtRisk]
             }
-            Outage::MajorityDown => {
+            Outage::QuorumDown => {
                 [leader, follower].into_iter().for_each(|node| cluster.crash(node).unwrap());
                 &[NodeUnreachable, NoLeader, DataOld]
             }
@@ -137,7 +137,7 @@ fn a_fault_of_a_minute_is_named_until_it_ends_and_a_cluster_without_faults_has_n
     {
         for outage in [
             FollowerDown,
-            MajorityDown,
+            QuorumDown,
             LeaderCutOff,
             FollowerPaused,
             FullDisk,

@@ -272,7 +272,7 @@ impl Model {
         request: &v1::MergeRequest,
         figures: &mut Figures,
     ) -> Result<()> {
-        let index = match revision_in(&request.moment) {
+        let index = match revision_in(&request.revision) {
             Revision::Index(index) => index,
             _ => entry.index,
         };

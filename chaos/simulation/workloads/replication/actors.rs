@@ -4,12 +4,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use ratoon_core::host::Priority;
 use ratoon_core::kv::View;
-use ratoon_core::proto::v1::{self, LinkState};
+use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::replication::SinglePush;
 use ratoon_core::state::read;
 use ratoon_core::types::{
-    CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry,
-    LinkAction, Name, OnConflict, RegisteredClient, Revision, SetSlot, SettingsChange, Write,
+    CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry, Name,
+    OnConflict, RegisteredClient, ReplicationAction, Revision, SetSlot, SettingsChange, Write,
 };
 
 use super::{NAMESPACE, Replications};
@@ -60,9 +60,10 @@ impl Replications {
     }
 
     /// Asks a node of the other cluster to push into this one.
-    fn push(&mut self, world: &mut World, at: usize, options: v1::StartLinkRequest) {
+    fn push(&mut self, world: &mut World, at: usize, options: v1::StartReplicationRequest) {
         let Some(host) = world.clusters[1 - at].some_host() else { return };
-        let request = v1::PushRequest { remote: options.remote.clone(), link: Some(options) };
+        let request =
+            v1::PushRequest { remote: options.remote.clone(), replication: Some(options) };
         let starting = SinglePush::new(host.clone(), RegisteredClient::first([0; 32]), request);
         let pushing = host.spawn(Priority::Normal, async { starting.await?.run().await });
         self.pushes[at] = Some(pushing);
@@ -197,49 +198,49 @@ impl Replications {
             && !other.fencing;
         let is_receiving = !matches!(
             replication.state(),
-            LinkState::Unspecified | LinkState::Copied | LinkState::Failed
+            ReplicationState::Unspecified | ReplicationState::Copied | ReplicationState::Failed
         );
         let action = match (replication.state(), self.random.below(10)) {
             _ if self.is_calm() && self.pushes[at].is_some() => return None,
             // The node that pushed has crashed. A push of another revision needs a new replication.
             (_, 0) if self.plan.is_push && is_receiving && self.pushes[at].is_none() => {
-                LinkAction::Drop
+                ReplicationAction::Drop
             }
             _ if self.plan.is_push && is_receiving && self.pushes[at].is_none() => {
                 return Some(self.start(view, at, false));
             }
-            _ if is_tied && at == 0 && !is_primary => LinkAction::Drop,
+            _ if is_tied && at == 0 && !is_primary => ReplicationAction::Drop,
             _ if is_tied && at == 1 && is_primary => return Some(self.start(view, at, true)),
-            (LinkState::Diverged, _)
+            (ReplicationState::Diverged, _)
                 if replication.source_index == 0 && self.random.chance(500) =>
             {
-                LinkAction::Drop
+                ReplicationAction::Drop
             }
-            (LinkState::Diverged | LinkState::Failed, _) => {
+            (ReplicationState::Diverged | ReplicationState::Failed, _) => {
                 return Some(self.start(view, at, true));
             }
-            (LinkState::Fenced, draw) if draw == 0 || self.oracle.is_primary(1 - at) => {
+            (ReplicationState::Fenced, draw) if draw == 0 || self.oracle.is_primary(1 - at) => {
                 return Some(self.start(view, at, false));
             }
-            (LinkState::Unspecified | LinkState::Copied, draw) if !is_primary => {
+            (ReplicationState::Unspecified | ReplicationState::Copied, draw) if !is_primary => {
                 return Some(self.start(view, at, draw < 3));
             }
-            (LinkState::Promoted, _) if replication.failure.is_some() => {
-                LinkAction::CancelPromotion
+            (ReplicationState::Promoted, _) if replication.failure.is_some() => {
+                ReplicationAction::CancelPromotion
             }
             _ if self.is_calm() => return None,
             (_, 0 | 2 | 3) if is_primary && !other.slot.is_empty() => {
                 let slot = SetSlot { bytes_max: 1, ..SetSlot::new(scope, name(&other.slot), 0) };
                 return Some(Command::set_slot(slot));
             }
-            (_, 1) if is_primary && other.fencing => LinkAction::Fence,
-            (_, 0..=2 | 7 | 8) if replication.is_mirror => LinkAction::Promote,
-            (_, 3 | 4 | 9) if replication.is_mirror => LinkAction::ForcePromote,
-            (_, 5) if replication.is_mirror => LinkAction::Verify,
-            (_, 6) if !is_primary && self.random.chance(100) => LinkAction::Drop,
+            (_, 1) if is_primary && other.fencing => ReplicationAction::Fence,
+            (_, 0..=2 | 7 | 8) if replication.is_mirror => ReplicationAction::Promote,
+            (_, 3 | 4 | 9) if replication.is_mirror => ReplicationAction::ForcePromote,
+            (_, 5) if replication.is_mirror => ReplicationAction::Verify,
+            (_, 6) if !is_primary && self.random.chance(100) => ReplicationAction::Drop,
             // It is created anew while the mirror still follows the first epoch.
-            (LinkState::Unspecified, 7 | 8)
-                if self.plan.drops_source && other.state() == LinkState::Following =>
+            (ReplicationState::Unspecified, 7 | 8)
+                if self.plan.drops_source && other.state() == ReplicationState::Following =>
             {
                 self.plan.drops_source = false;
                 return Some(Command::drop_collection_with(collection("a"), Dependants::Detach));
@@ -266,12 +267,16 @@ impl Replications {
             && scope.name.is_some()
             && self.random.chance(200)
             && has_source;
-        let options = v1::StartLinkRequest {
+        let options = v1::StartReplicationRequest {
             scope: scope.to_string(),
             remote: "other".into(),
             source: scope.to_string(),
             mirror: self.plan.is_mirror,
-            moment: if is_earlier { (&Revision::Index(self.indexes[1 - at])).into() } else { None },
+            revision: if is_earlier {
+                (&Revision::Index(self.indexes[1 - at])).into()
+            } else {
+                None
+            },
             overwrite: if overwrites { id.unwrap_or(0) } else { 0 },
             lag_ms_max: if self.plan.is_mirror && self.random.chance(150) { 5_000 } else { 0 },
             ..Default::default()

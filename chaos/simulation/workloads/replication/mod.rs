@@ -17,7 +17,7 @@ use ratoon_core::host::Task;
 use ratoon_core::kv::View;
 use ratoon_core::proto::failure_from_proto;
 use ratoon_core::proto::internal::v1::{FeedCursor, Page, ReceivePage};
-use ratoon_core::proto::v1::LinkState;
+use ratoon_core::proto::v1::ReplicationState;
 use ratoon_core::state::{read, replication};
 use ratoon_core::types::{Code, Command, Index, Scope};
 
@@ -165,8 +165,10 @@ impl Replications {
     fn unfinished(&self, ends: [Index; 2]) -> Option<String> {
         let replications = [0, 1].map(|at| self.oracle.replication(at));
         let has_all = |at: usize| {
-            matches!(replications[at].state(), LinkState::Following | LinkState::Copied)
-                && replications[at].source_index >= ends[1 - at]
+            matches!(
+                replications[at].state(),
+                ReplicationState::Following | ReplicationState::Copied
+            ) && replications[at].source_index >= ends[1 - at]
                 && !replications[at].verifying
         };
         let is_done = (has_all(0) || has_all(1)) && !self.oracle.is_merging();
@@ -183,7 +185,7 @@ fn check_replication_entry(entry: &Entry) -> Result<()> {
                 failure.code,
                 Code::ConditionFailed
                     | Code::Diverged
-                    | Code::LinkNotFound
+                    | Code::ReplicationNotFound
                     | Code::HasDependants
                     | Code::ChunkMissing
             );

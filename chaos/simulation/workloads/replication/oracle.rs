@@ -13,11 +13,11 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::internal::v1::{
     Page, ReceivePage, ReplicationProgress, ReportReplicationFailure,
 };
-use ratoon_core::proto::v1::{self, LinkState};
+use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::state::replication;
 use ratoon_core::types::{
-    Code, CollectionName, Command, EXPIRY_EVENTS, Failure, Index, LinkAction, Record, Reply,
+    Code, CollectionName, Command, EXPIRY_EVENTS, Failure, Index, Record, ReplicationAction, Reply,
     Revision, SERIAL_LARGE_WRITES, ScanOptions, Scope,
 };
 
@@ -80,7 +80,7 @@ struct Cluster {
     past: Vec<Rc<Content>>,
     /// How far its monotonic clock has lagged behind the time of day, after outages of all its nodes.
     clock_lag_ms: u64,
-    replication: v1::Link,
+    replication: v1::Replication,
     is_primary: bool,
     is_read_only: bool,
     /// Whether the cluster was fenced (made to reject writes) since it was last promoted.
@@ -118,7 +118,7 @@ impl Oracle {
         Oracle { plan, clusters: [cluster(true), cluster(false)] }
     }
 
-    pub fn replication(&self, at: usize) -> &v1::Link {
+    pub fn replication(&self, at: usize) -> &v1::Replication {
         &self.clusters[at].replication
     }
 
@@ -270,20 +270,20 @@ impl Oracle {
         &mut self,
         at: usize,
         command: &Command,
-        old: &v1::Link,
+        old: &v1::Replication,
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<bool> {
         let replication = self.replication(at).clone();
         let is_page = matches!(command, Command::ReceivePage(_));
         let becomes = |state| replication.state() == state && old.state() != state;
-        if is_action(command, LinkAction::Drop) {
+        if is_action(command, ReplicationAction::Drop) {
             self.clusters[at].dropped_at = read::applied(view)?;
         } else if !self.clusters[at].is_read_only {
             self.clusters[at].frozen_unix_ms = read::time(view)?.unix_ms;
         }
-        let has_published =
-            is_page && (replication.source_index != old.source_index || becomes(LinkState::Copied));
+        let has_published = is_page
+            && (replication.source_index != old.source_index || becomes(ReplicationState::Copied));
         if has_published {
             let copy = self.now(at);
             let source = self.at(1 - at, replication.source_index);
@@ -308,14 +308,14 @@ impl Oracle {
             !has_repaired || (self.plan.expiring > 0 && !self.plan.has_one_clock),
             "the copy differs from its source by a range sum"
         );
-        if becomes(LinkState::Promoted) {
+        if becomes(ReplicationState::Promoted) {
             ensure!(
                 self.clusters[at].has_published,
                 "a promotion gives up all writes since the last one"
             );
             // An operator may have removed the fence since the page was read.
             let is_planned = is_page
-                && self.replication(1 - at).state() == LinkState::Fenced
+                && self.replication(1 - at).state() == ReplicationState::Fenced
                 && self.clusters[1 - at].dropped_at <= replication.source_index;
             ensure!(
                 !is_page || self.clusters[1 - at].was_fenced,
@@ -332,13 +332,13 @@ impl Oracle {
             }) += 1;
             let other = &mut self.clusters[1 - at];
             other.promoted_at = (other.is_primary
-                || other.replication.state() == LinkState::Fenced)
+                || other.replication.state() == ReplicationState::Fenced)
                 .then_some(replication.source_index);
         } else if is_page
             && replication.epoch > old.epoch
-            && let Some(cut) = self.clusters[at].promoted_at.take()
+            && let Some(watermark) = self.clusters[at].promoted_at.take()
         {
-            self.check_lost(at, cut, view)?;
+            self.check_lost(at, watermark, view)?;
             figures.failbacks += 1;
         }
         self.track_role(at, command, becomes);
@@ -347,7 +347,7 @@ impl Oracle {
 
     /// Checks that the mirror of a collection does not replace its content with the content of a
     /// later collection with the same name.
-    fn check_same_source(&mut self, at: usize, replication: &v1::Link) -> Result<()> {
+    fn check_same_source(&mut self, at: usize, replication: &v1::Replication) -> Result<()> {
         let Some(name) = &self.plan.scope.name else { return Ok(()) };
         let Some(source) = self.at(1 - at, replication.source_index).get(name.as_str()) else {
             return Ok(());
@@ -365,7 +365,12 @@ impl Oracle {
     }
 
     /// Notes whether the cluster takes writes after a command.
-    fn track_role(&mut self, at: usize, command: &Command, becomes: impl Fn(LinkState) -> bool) {
+    fn track_role(
+        &mut self,
+        at: usize,
+        command: &Command,
+        becomes: impl Fn(ReplicationState) -> bool,
+    ) {
         let cluster = &mut self.clusters[at];
         (cluster.is_primary, cluster.is_read_only) = match command {
             Command::StartReplication(options) => {
@@ -375,29 +380,33 @@ impl Oracle {
                 }
                 (false, true)
             }
-            _ if matches!(command, Command::Fence(_)) || is_action(command, LinkAction::Fence) => {
+            _ if matches!(command, Command::Fence(_))
+                || is_action(command, ReplicationAction::Fence) =>
+            {
                 cluster.has_published = false;
                 cluster.was_fenced = true;
                 (false, true)
             }
-            _ if is_action(command, LinkAction::Drop) => (at == 0, false),
-            _ if becomes(LinkState::Promoted) => {
+            _ if is_action(command, ReplicationAction::Drop) => (at == 0, false),
+            _ if becomes(ReplicationState::Promoted) => {
                 cluster.was_fenced = false;
                 (true, false)
             }
-            _ if becomes(LinkState::Copied) || becomes(LinkState::Failed) => (false, false),
+            _ if becomes(ReplicationState::Copied) || becomes(ReplicationState::Failed) => {
+                (false, false)
+            }
             _ => (cluster.is_primary, cluster.is_read_only),
         };
     }
 
     /// Checks that, at the beginning of a failback, a clone keeps what the promoted mirror lacks.
-    fn check_lost(&self, at: usize, cut: Index, view: &dyn View) -> Result<()> {
+    fn check_lost(&self, at: usize, watermark: Index, view: &dyn View) -> Result<()> {
         let kept = match self.replication(at).lost.parse::<Scope>() {
             Ok(Scope { name: Some(name), .. }) => {
                 [("a".to_owned(), self.now(at)[name.as_str()].clone())].into()
             }
             Ok(Scope { namespace, .. }) => self.content(view, namespace.as_str())?,
-            Err(_) => self.at(at, cut).clone(),
+            Err(_) => self.at(at, watermark).clone(),
         };
         ensure!(
             self.is_copy(&kept, self.now(at), false),
@@ -435,7 +444,7 @@ impl Oracle {
             }
             Command::Reset(reset) => {
                 let target = collection_in(&reset.collection);
-                let theirs = scan(view, &target, revision_in(&reset.moment)).ok()?.0;
+                let theirs = scan(view, &target, revision_in(&reset.revision)).ok()?.0;
                 (target, theirs, Kind::Reset)
             }
             Command::BeginLoad(load) => {
@@ -556,8 +565,8 @@ pub fn own_command(entry: &Entry) -> Option<&Command> {
         let subject = match command {
             Command::CloneCollection(clone) => &clone.target,
             Command::Merge(v1::MergeRequest { clone: scope, .. })
-            | Command::StartReplication(v1::StartLinkRequest { scope, .. })
-            | Command::ChangeReplication(v1::ChangeLinkRequest { scope, .. })
+            | Command::StartReplication(v1::StartReplicationRequest { scope, .. })
+            | Command::ChangeReplication(v1::ChangeReplicationRequest { scope, .. })
             | Command::ReceivePage(ReceivePage { scope, .. })
             | Command::ReplicationProgress(ReplicationProgress { scope, .. })
             | Command::ReportReplicationFailure(ReportReplicationFailure { scope, .. }) => {
@@ -592,6 +601,6 @@ fn is_about_replication(command: &Command) -> bool {
     )
 }
 
-fn is_action(command: &Command, action: LinkAction) -> bool {
+fn is_action(command: &Command, action: ReplicationAction) -> bool {
     matches!(command, Command::ChangeReplication(change) if change.action() == action)
 }

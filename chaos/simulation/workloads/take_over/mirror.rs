@@ -44,7 +44,7 @@ pub fn content(view: &dyn View, namespace: &str) -> Result<Content> {
     Ok(all.map(|(collection, record)| ((collection.name, record.key), record.value)).collect())
 }
 
-pub fn replication(view: &dyn View) -> Option<v1::Link> {
+pub fn replication(view: &dyn View) -> Option<v1::Replication> {
     Some(replication::list_replications(view, read::time(view).ok()?).ok()?.pop()?.1)
 }
 
@@ -64,7 +64,7 @@ pub fn set_up(receiver: &mut Cluster) {
         let scope = COPY.into();
         let source = SOURCE.into();
         let remote = "centre".into();
-        receiver.propose(v1::StartLinkRequest {
+        receiver.propose(v1::StartReplicationRequest {
             scope,
             source,
             remote,
@@ -98,17 +98,17 @@ pub fn write_something(source: &mut Cluster, random: &mut Random) {
 }
 
 /// Watches a mirror whose source has been taken over.
-pub struct Follower {
+pub struct Mirror {
     epoch: Index,
     /// The newest content from the old cluster, with its index there.
     old: (Index, Content),
     has_new_content: bool,
 }
 
-impl Follower {
-    pub fn new(epoch: Index, receiver: &dyn View) -> Result<Follower> {
+impl Mirror {
+    pub fn new(epoch: Index, receiver: &dyn View) -> Result<Mirror> {
         let index = replication(receiver).map_or(0, |replication| replication.source_index);
-        Ok(Follower { epoch, old: (index, content(receiver, COPY)?), has_new_content: false })
+        Ok(Mirror { epoch, old: (index, content(receiver, COPY)?), has_new_content: false })
     }
 
     /// Checks the content of the mirror. `source_had` says whether the new cluster has the content

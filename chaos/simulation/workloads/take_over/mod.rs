@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use ratoon_core::kv::View;
-use ratoon_core::proto::v1::LinkState;
+use ratoon_core::proto::v1::ReplicationState;
 use ratoon_core::state::{backups, epochs, files, read};
 use ratoon_core::types::{Action, Command, Condition, Index, Revision, Write};
 
 use self::client::Client;
-use self::mirror::{COPY, Content, Follower, LOST, SOURCE, content};
+use self::mirror::{COPY, Content, LOST, Mirror, SOURCE, content};
 use super::backups::Backups;
 use super::{Workloads, has_collections_of_clients};
 use crate::cluster::Cluster;
@@ -35,7 +35,7 @@ pub struct TakeOver {
     next_tick_us: u64,
     /// The cluster that has lost its quorum.
     old: Option<Site>,
-    follower: Option<Follower>,
+    mirror: Option<Mirror>,
     /// The clients of the cluster that has lost its quorum.
     clients: Vec<Client>,
     /// The last entry of the receiver that the mirror's observer has checked.
@@ -49,7 +49,7 @@ impl TakeOver {
             workloads,
             next_tick_us: 0,
             old: None,
-            follower: None,
+            mirror: None,
             clients: Vec::new(),
             checked: 0,
         };
@@ -64,7 +64,7 @@ impl TakeOver {
             if has_rival { world.clusters[old].choose_survivor(isolation_us) } else { None };
         let until_us = world.now_us() + isolation_us;
         run.while_faults(world, |world| world.now_us() < until_us)?;
-        world.clusters[old].lose_majority()?;
+        world.clusters[old].lose_quorum()?;
         let Some(successor) = world.clusters[old].recover(survivor, SUCCESSOR, 0)? else {
             return Ok(());
         };
@@ -85,8 +85,7 @@ impl TakeOver {
     fn begin_epoch(&mut self, world: &mut World, old: Site, successor: Cluster) -> Result<()> {
         let receiver = world.clusters[SITE].reference();
         if old == CENTRE {
-            self.follower =
-                Some(Follower::new(successor.reference().index(), &*receiver.newest())?);
+            self.mirror = Some(Mirror::new(successor.reference().index(), &*receiver.newest())?);
             self.checked = receiver.index();
         }
         let keyring = &world.clusters[old].reference().state().register().keyring;
@@ -108,12 +107,12 @@ impl TakeOver {
     /// Advances the world by one step. Returns whether a tick was due.
     fn step(&mut self, world: &mut World) -> Result<bool> {
         self.workloads.step(world)?;
-        while let Some(follower) = &mut self.follower
+        while let Some(mirror) = &mut self.mirror
             && let Some(entry) = world.clusters[SITE].reference().entry(self.checked + 1)
         {
             self.checked = entry.index;
             let [old, _, new] = &world.clusters[..] else { unreachable!("there is a successor") };
-            follower.check(&entry, |index, content| has_had(old, new, index, content))?;
+            mirror.check(&entry, |index, content| has_had(old, new, index, content))?;
         }
         let is_due = world.now_us() >= self.next_tick_us;
         if is_due {
@@ -208,11 +207,11 @@ impl TakeOver {
             return Ok(Some("a client is not served by the new epoch".to_owned()));
         }
         let replication = mirror::replication(&*receiver).unwrap_or_default();
-        let is_current = self.follower.is_none()
+        let is_current = self.mirror.is_none()
             || replication.source_index >= successor.reference().first_index();
         // Only an operator can fix a mirror of a namespace that was created in the lost part of the history.
         let inherited = if old == CENTRE { successor.reference().first() } else { source.clone() };
-        let follows = replication.state() == LinkState::Following
+        let follows = replication.state() == ReplicationState::Following
             && is_current
             && content(&*source, SOURCE)? == content(&*receiver, COPY)?;
         if mirror::exists(&*inherited, SOURCE) && !follows {

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_a_ring_each_node_and_its_neighbours_are_a_majority() {
+    fn in_a_ring_each_node_and_its_neighbours_are_a_quorum() {
         for node in 0..RING {
             let is_connected = |other: &usize| are_neighbours(node, *other, RING);
             assert_eq!((0..RING).filter(is_connected).count() + 1, RING / 2 + 1);

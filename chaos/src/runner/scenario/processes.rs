@@ -7,7 +7,7 @@ use crate::runner::kind::{self, Kind};
 use crate::runner::net::NodeNumber;
 
 pub async fn kills(cluster: &mut ChaosCluster) -> Result<()> {
-    let kinds = [kind::KILL_ONE, kind::KILL_LEADER, kind::KILL_MAJORITY, kind::KILL_ALL];
+    let kinds = [kind::KILL_ONE, kind::KILL_LEADER, kind::KILL_QUORUM, kind::KILL_ALL];
     while cluster.next_round().await? {
         let (kind, targets) = draw(cluster, kinds).await?;
         let fault = cluster.begin_fault(kind, &targets, format!("nodes {targets:?}"));
@@ -23,7 +23,7 @@ pub async fn kills(cluster: &mut ChaosCluster) -> Result<()> {
 
 pub async fn pauses(cluster: &mut ChaosCluster) -> Result<()> {
     // Pausing all nodes would test nothing more than pausing a majority.
-    let kinds = [kind::PAUSE_ONE, kind::PAUSE_LEADER, kind::PAUSE_MAJORITY, kind::PAUSE_LEADER];
+    let kinds = [kind::PAUSE_ONE, kind::PAUSE_LEADER, kind::PAUSE_QUORUM, kind::PAUSE_LEADER];
     while cluster.next_round().await? {
         let (kind, targets) = draw(cluster, kinds).await?;
         let fault = cluster.begin_fault(kind, &targets, format!("nodes {targets:?}"));
@@ -44,7 +44,7 @@ async fn draw(cluster: &mut ChaosCluster, kinds: [Kind; 4]) -> Result<(Kind, Vec
     let targets = match kind {
         kind::KILL_ONE | kind::PAUSE_ONE => vec![cluster.pick_initial_node()],
         kind::KILL_LEADER | kind::PAUSE_LEADER => vec![cluster.leader().await?],
-        kind::KILL_MAJORITY | kind::PAUSE_MAJORITY => {
+        kind::KILL_QUORUM | kind::PAUSE_QUORUM => {
             let spared = cluster.pick_initial_node();
             all.retain(|number| *number != spared);
             all

@@ -156,7 +156,7 @@ impl Upgrade<'_> {
             Ok(status.filter(|status| status.finished.iter().any(|scrub| scrub.end_index > began)))
         });
         let status = status.await?;
-        let has_corruption = status.finished.iter().any(|scrub| !scrub.damaged_nodes.is_empty());
+        let has_corruption = status.finished.iter().any(|scrub| !scrub.corrupt_nodes.is_empty());
         ensure!(
             !has_corruption && status.repairs.is_empty() && status.alarm.is_empty(),
             "{status:?}"

@@ -132,7 +132,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
                 layer: 13,
                 ranges: true,
                 below: Vec::new(),
-                cut: None,
+                watermark: None,
                 staged: None,
             }),
         ),
@@ -147,7 +147,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
                 ..Tag::default()
             }),
         ),
-        ("lease", encode(&hold)),
+        ("hold", encode(&hold)),
         ("range", encode(&RangeEnd { key: Some(b"e".to_vec()) })),
         ("open-range", encode(&RangeEnd { key: None })),
     ]

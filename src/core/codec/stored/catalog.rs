@@ -44,8 +44,8 @@ pub struct CollectionEntry {
     pub ranges: bool,
     /// The layers below it, as in the layer's own row.
     pub below: Vec<LayerRef>,
-    /// The commit that readers see, if the layer is frozen. See `state/visibility/cuts.rs`.
-    pub cut: Option<Commit>,
+    /// The commit that readers see, if the layer is frozen. See `state/visibility/watermarks.rs`.
+    pub watermark: Option<Commit>,
     /// The version under which a running merge stages rows in the layer.
     pub staged: Option<u64>,
 }

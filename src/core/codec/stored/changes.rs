@@ -10,8 +10,8 @@ pub struct ChangeLog {
     pub bytes: u64,
     /// All changes that became visible after this index are stored.
     pub trimmed_to: u64,
-    /// Index of the layer's oldest `Cut`; 0: it has none.
-    pub first_cut: u64,
+    /// Index of the layer's oldest `Watermark`; 0: it has none.
+    pub first_watermark: u64,
     /// The end of the layer's last window; 0: it has had none. See `state/visibility/windows.rs`.
     pub last_window_end: u64,
 }
@@ -29,13 +29,13 @@ pub struct Staging {
     pub blocks_writers: bool,
 }
 
-/// A layer that clients cannot write to. See `state/visibility/cuts.rs`.
+/// A layer that clients cannot write to. See `state/visibility/watermarks.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Frozen {
     pub reason: FreezeReason,
     /// The commit that readers see.
-    pub cut: Commit,
-    /// The counts without the staged rows, if there are staged rows above the cut.
+    pub watermark: Commit,
+    /// The counts without the staged rows, if there are staged rows above the watermark.
     pub published_counts: Option<Counts>,
 }
 
@@ -49,10 +49,10 @@ pub enum FreezeReason {
     Fence,
 }
 
-/// What readers of a layer see from an index on, until the next cut; layer and index are the key.
+/// What readers of a layer see from an index on, until the next watermark; layer and index are the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct Cut {
-    /// The time that decides what has expired. If it is set, readers see the layer as of the cut's
+pub struct Watermark {
+    /// The time that decides what has expired. If it is set, readers see the layer as of the watermark's
     /// index. If it is None, the layer was thawed, and readers see the index that they ask for.
     pub time: Option<CommitTime>,
 }

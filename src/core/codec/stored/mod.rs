@@ -101,7 +101,7 @@ rows! {
     Arrival = "arrival row", 1;
     ChangeGroup<'_> = "change row", 2;
     RangeEnd = "range row", 1;
-    Cut = "cut row", 1;
+    Watermark = "watermark row", 1;
     CollectionEvent = "event row", 2;
     Deadline = "deadline row", 1;
     Slot = "slot row", 2;

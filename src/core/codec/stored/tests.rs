@@ -166,7 +166,7 @@ fn the_encoding_of_collection_rows_is_stable() {
         &CollectionEntry {
             collection_id: 12,
             layer: 13,
-            cut: None,
+            watermark: None,
             staged: Some(14),
             ranges: true,
             below: vec![LayerRef {
@@ -252,11 +252,11 @@ fn the_encoding_of_layer_rows_is_stable() {
             },
             retentions: 9,
             type_bytes: Appended(0),
-            changes: ChangeLog { bytes: 1, trimmed_to: 2, first_cut: 3, last_window_end: 4 },
+            changes: ChangeLog { bytes: 1, trimmed_to: 2, first_watermark: 3, last_window_end: 4 },
             staging: Some(Staging { version: 5, records: -1, bytes: 3, blocks_writers: true }),
             frozen: Some(Frozen {
                 reason: FreezeReason::Rollback(4),
-                cut: Commit::default(),
+                watermark: Commit::default(),
                 published_counts: None,
             }),
         },
@@ -282,7 +282,7 @@ fn the_encoding_of_stamps_and_publications_is_stable() {
 
 #[test]
 fn the_encoding_of_rows_for_feeds_is_stable() {
-    golden(&Cut { time: Some(CommitTime::new(7)) }, "0101070707", &mut Vec::new());
+    golden(&Watermark { time: Some(CommitTime::new(7)) }, "0101070707", &mut Vec::new());
     golden(&Encoded(vec![8, 1]), "01020801", &mut Vec::new());
     let after = Some(Placement { namespace: "n".into(), name: "c".into(), layer: 3 });
     golden(

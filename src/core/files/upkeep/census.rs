@@ -1,4 +1,4 @@
-//! Counts the files with lost content, for the message of `packs_damaged`. That message also reaches
+//! Counts the files with lost content, for the message of `packs_corrupt`. That message also reaches
 //! logs and operators who may not read keys, so it names only collections.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ impl Census {
     /// Reads one page of records, if a count is due.
     pub fn step(&mut self, host: &Arc<dyn Host>) -> Result<(), Failure> {
         let view = host.state()?;
-        let corrupt_packs = files::storage(&*view)?.damaged_packs;
+        let corrupt_packs = files::storage(&*view)?.corrupt_packs;
         if corrupt_packs == 0 {
             *self = Census::default();
             *host.jobs().corrupt_files.lock() = None;

@@ -66,7 +66,7 @@ impl Fetcher {
 
     fn search_some(&mut self, view: &dyn View) -> Result<(), Failure> {
         let storage = files::storage(view)?;
-        if storage.lacking(self.packs.host.id()) == 0 && storage.damaged_packs == 0 {
+        if storage.lacking(self.packs.host.id()) == 0 && storage.corrupt_packs == 0 {
             self.search = PackWalk::Ended;
         }
         let count = SEARCHED_PAGES * self.packs.options().packs.page;

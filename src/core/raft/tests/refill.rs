@@ -47,7 +47,7 @@ fn takes_part_in_elections(node: &mut Tester) -> bool {
 }
 
 #[test]
-fn a_leader_that_no_other_majority_confirms_gets_no_help() {
+fn a_leader_that_no_other_quorum_confirms_gets_no_help() {
     let mut node = without_log();
     hear_from_leader(&mut node);
     append(&mut node, 2, 7);

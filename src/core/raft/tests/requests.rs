@@ -147,22 +147,22 @@ fn requests_waiting_for_a_leader_are_bounded_and_time_out() {
     };
     assert_eq!(refused(&node, Code::Overloaded), 20 - fitting);
     node.ticks(3 * ELECTION_TICKS);
-    assert_eq!(refused(&node, Code::NoMajority), 0, "a leader may still be elected");
+    assert_eq!(refused(&node, Code::NoQuorum), 0, "a leader may still be elected");
     node.ticks(1);
-    assert_eq!(refused(&node, Code::NoMajority), fitting);
+    assert_eq!(refused(&node, Code::NoQuorum), fitting);
     let again = node.write(bytes);
     assert_eq!(node.answer(again), None, "the next request is accepted");
 }
 
 #[test]
-fn without_a_majority_requests_fail_soon_and_name_the_reason() {
+fn without_a_quorum_requests_fail_soon_and_name_the_reason() {
     let mut node = Tester::leader();
     node.peers = vec![4];
     let write = node.write(10);
     let read = node.read();
     node.ticks(5 * ELECTION_TICKS);
     assert_eq!(node.refusal(write), Some(Code::OutcomeUnknown), "the others may have the entry");
-    assert_eq!(node.refusal(read), Some(Code::NoMajority));
+    assert_eq!(node.refusal(read), Some(Code::NoQuorum));
     let late = node.write(10);
     node.ticks(1);
     let failure = node.answer(late).unwrap().unwrap_err();

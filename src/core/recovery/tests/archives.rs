@@ -1,13 +1,13 @@
 //! Mirrors that keep deleted records, after a takeover of their site or of their hub.
 
 use super::*;
-use crate::proto::v1::LinkState;
+use crate::proto::v1::ReplicationState;
 use crate::state::replication;
 
 const MINUTE_MS: u64 = 60_000;
 
 fn create_archive() -> Command {
-    let replication = StartLinkRequest {
+    let replication = StartReplicationRequest {
         source: "default/c".into(),
         scope: "default/c".into(),
         mirror: true,
@@ -16,7 +16,7 @@ fn create_archive() -> Command {
     };
     StartPushRequest {
         remote: "centre".into(),
-        link: Some(replication),
+        replication: Some(replication),
         accept_loss: true,
         session: None,
     }
@@ -32,7 +32,7 @@ fn site_and_centre() -> (Cluster, Cluster) {
 }
 
 /// Returns the state of the archive a minute later.
-fn create_and_wait(site: &Cluster) -> LinkState {
+fn create_and_wait(site: &Cluster) -> ReplicationState {
     site.run(create_archive()).unwrap();
     site.machine.pass(MINUTE_MS);
     replication::list_pushes(&*site.view(), site.host().now()).unwrap()[0].state()
@@ -53,7 +53,7 @@ fn a_site_from_before_its_archive_leaves_the_lost_writes_in_a_clone() {
     create_and_wait(&old);
     old.stop_jobs();
     let new = disk.take_over(&old).with_jobs();
-    assert_eq!(create_and_wait(&new), LinkState::Following);
+    assert_eq!(create_and_wait(&new), ReplicationState::Following);
     assert_eq!(shown_in(&*centre.view(), "c.lost").unwrap(), "a=lost");
 }
 
@@ -75,7 +75,7 @@ fn a_centre_from_before_its_archive_gets_the_whole_history_again() {
     site.edit("b=2 b-");
     site.machine.pass(MINUTE_MS);
     let centre = restore_centre(&mut site, disk, &old);
-    assert_eq!(create_and_wait(&site), LinkState::Following);
+    assert_eq!(create_and_wait(&site), ReplicationState::Following);
     assert_eq!(centre.shown(), "a=1 b=2");
 }
 
@@ -97,8 +97,8 @@ fn a_restored_centre_stops_at_a_gap_and_gets_all_the_rest_once_that_is_accepted(
 
         let centre = restore_centre(&mut site, disk, &old);
         site.edit("unsent=1 unsent-");
-        assert_eq!(create_and_wait(&site), LinkState::Degraded);
-        assert_eq!(create_and_wait(&site), LinkState::Following);
+        assert_eq!(create_and_wait(&site), ReplicationState::Degraded);
+        assert_eq!(create_and_wait(&site), ReplicationState::Following);
         assert_eq!(centre.shown(), "a=1 truncated=1 unsent=1");
     }
 }

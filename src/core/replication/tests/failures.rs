@@ -6,13 +6,13 @@ use crate::state::read;
 #[test]
 fn a_failed_fetch_is_a_condition_until_it_is_dismissed() {
     let (_source, receiver) = pair();
-    receiver.start_replication(v1::StartLinkRequest {
+    receiver.start_replication(v1::StartReplicationRequest {
         source: "default/none".into(),
         ..options("source")
     });
     receiver.machine.pass(60_000);
     assert_eq!(receiver.warnings(), "copy_failed");
-    receiver.change_replication(LinkAction::Drop);
+    receiver.change_replication(ReplicationAction::Drop);
     assert_eq!(receiver.warnings(), "");
 }
 
@@ -26,7 +26,7 @@ fn a_refused_push_is_a_condition_at_both_ends_until_one_succeeds() {
     assert_eq!([source.warnings(), receiver.warnings()], ["copy_failed"; 2]);
 
     let overwrite = read::scope_id(&*receiver.view(), &SCOPE.parse().unwrap()).unwrap();
-    push(v1::StartLinkRequest { overwrite, ..options("") }).unwrap();
+    push(v1::StartReplicationRequest { overwrite, ..options("") }).unwrap();
     source.machine.pass(60_000);
     assert_eq!([source.warnings(), receiver.warnings()], [""; 2]);
 }
@@ -51,13 +51,13 @@ fn an_offline_push_names_its_remote_and_stays_visible_without_its_command() {
 fn no_hint_advises_to_overwrite_a_promoted_mirror() {
     let (source, receiver) = pair();
     receiver.start_replication(mirror_of("source"));
-    receiver.until_replication_is(LinkState::Following);
+    receiver.until_replication_is(ReplicationState::Following);
     source.run(rename("c", "old")).unwrap();
     source.run(Command::create_collection(collection("c"))).unwrap();
-    receiver.until_replication_is(LinkState::Diverged);
+    receiver.until_replication_is(ReplicationState::Diverged);
     assert!(receiver.replication().failure.unwrap().hint.contains("--overwrite"));
 
-    receiver.change_replication(LinkAction::ForcePromote);
+    receiver.change_replication(ReplicationAction::ForcePromote);
     receiver.until(|| receiver.replication().failure.is_some());
     assert!(!receiver.replication().failure.unwrap().hint.contains("--overwrite"));
 }

@@ -11,7 +11,7 @@ use super::*;
 use crate::host::{Host, Priority};
 use crate::kv::Family;
 use crate::memory::testing::{Cluster, noise, shown_in};
-use crate::proto::v1::{self, LinkState};
+use crate::proto::v1::{self, ReplicationState};
 use crate::state::replication;
 use crate::state::testing::*;
 use crate::storage::memory::Flip;
@@ -28,39 +28,39 @@ fn pair() -> (Cluster, Cluster) {
     (source, receiver)
 }
 
-fn options(remote: &str) -> v1::StartLinkRequest {
+fn options(remote: &str) -> v1::StartReplicationRequest {
     let scope = SCOPE.into();
     let source = SCOPE.into();
     let remote = remote.into();
-    v1::StartLinkRequest { scope, source, remote, ..Default::default() }
+    v1::StartReplicationRequest { scope, source, remote, ..Default::default() }
 }
 
-fn mirror_of(remote: &str) -> v1::StartLinkRequest {
-    v1::StartLinkRequest { mirror: true, ..options(remote) }
+fn mirror_of(remote: &str) -> v1::StartReplicationRequest {
+    v1::StartReplicationRequest { mirror: true, ..options(remote) }
 }
 
 impl Cluster {
-    fn start_replication(&self, options: v1::StartLinkRequest) {
+    fn start_replication(&self, options: v1::StartReplicationRequest) {
         self.run(options).unwrap();
     }
 
-    fn change_replication(&self, action: LinkAction) {
+    fn change_replication(&self, action: ReplicationAction) {
         self.run(Command::change_replication(&SCOPE.parse().unwrap(), action)).unwrap();
     }
 
-    fn replication(&self) -> v1::Link {
+    fn replication(&self) -> v1::Replication {
         let replication =
             replication::next_request(&*self.view(), &SCOPE.parse().unwrap(), self.host().now());
         replication.map(|(replication, _)| replication).unwrap_or_default()
     }
 
     #[track_caller]
-    fn until_replication_is(&self, state: LinkState) {
+    fn until_replication_is(&self, state: ReplicationState) {
         self.until(|| self.replication().state() == state);
     }
 
-    fn push(&self, options: v1::StartLinkRequest) -> Result<SinglePush, Failure> {
-        let request = v1::PushRequest { remote: "receiver".into(), link: Some(options) };
+    fn push(&self, options: v1::StartReplicationRequest) -> Result<SinglePush, Failure> {
+        let request = v1::PushRequest { remote: "receiver".into(), replication: Some(options) };
         self.machine.run(SinglePush::new(self.host(), RegisteredClient::first([0; 32]), request))
     }
 
@@ -112,11 +112,11 @@ fn a_fetch_copies_records_and_files_and_leaves_a_writable_collection() {
     let (source, receiver) = pair();
     source.write_file("f", &noise(1, 3_000));
     receiver.start_replication(options("source"));
-    receiver.until_replication_is(LinkState::Copied);
+    receiver.until_replication_is(ReplicationState::Copied);
     assert_eq!(receiver.shown(), "a=1 b=2 f=file(3000)");
     assert_eq!(receiver.read_file("f"), Ok(noise(1, 3_000)));
     receiver.edit("c=3");
-    receiver.until(|| receiver.jobs("link").is_empty());
+    receiver.until(|| receiver.jobs("replication").is_empty());
 }
 
 #[test]
@@ -138,9 +138,9 @@ fn a_replication_that_cannot_reach_its_source_shows_that_and_so_does_its_job() {
     let (source, receiver) = pair();
     receiver.lose_answers("source", &source, |number| number < 8);
     receiver.start_replication(mirror_of("source"));
-    receiver.until_replication_is(LinkState::Disconnected);
-    assert_eq!(receiver.jobs("link")[0].state(), v1::job::State::Failing);
-    receiver.until_replication_is(LinkState::Following);
+    receiver.until_replication_is(ReplicationState::Disconnected);
+    assert_eq!(receiver.jobs("replication")[0].state(), v1::job::State::Failing);
+    receiver.until_replication_is(ReplicationState::Following);
     assert_eq!(receiver.replication().failure, None);
 }
 
@@ -148,11 +148,11 @@ fn a_replication_that_cannot_reach_its_source_shows_that_and_so_does_its_job() {
 fn a_failover_loses_nothing_and_the_old_source_follows_the_new_one() {
     let (old, new) = pair();
     new.start_replication(mirror_of("source"));
-    new.until_replication_is(LinkState::Following);
+    new.until_replication_is(ReplicationState::Following);
     old.edit("c=3");
-    new.change_replication(LinkAction::Promote);
-    new.until_replication_is(LinkState::Promoted);
-    assert_eq!(old.replication().state(), LinkState::Fenced);
+    new.change_replication(ReplicationAction::Promote);
+    new.until_replication_is(ReplicationState::Promoted);
+    assert_eq!(old.replication().state(), ReplicationState::Fenced);
     assert_refused(old.run(put_to("c", "x", "1")), Code::ReadOnly);
     new.edit("d=4");
     old.start_replication(mirror_of("receiver"));
@@ -163,15 +163,15 @@ fn a_failover_loses_nothing_and_the_old_source_follows_the_new_one() {
 fn after_a_forced_promotion_the_old_source_is_fenced_and_keeps_its_last_writes_in_a_clone() {
     let (old, mut new) = pair();
     new.start_replication(mirror_of("source"));
-    new.until_replication_is(LinkState::Following);
+    new.until_replication_is(ReplicationState::Following);
     new.stop_jobs();
     old.edit("unsent=1");
-    new.change_replication(LinkAction::ForcePromote);
+    new.change_replication(ReplicationAction::ForcePromote);
     new.edit("c=3");
     let failback = || old.run(mirror_of("receiver"));
     assert_refused(failback(), Code::AlreadyExists);
     new.restart_jobs();
-    old.until_replication_is(LinkState::Fenced);
+    old.until_replication_is(ReplicationState::Fenced);
     failback().unwrap();
     old.until(|| old.shown() == "a=1 b=2 c=3");
     let lost: CollectionName = old.replication().lost.parse().unwrap();
@@ -193,7 +193,7 @@ fn a_row_that_the_source_cannot_read_does_not_end_a_mirror() {
     db.flip(Family::Records, &key, Flip::Unreadable);
     receiver.start_replication(mirror_of("source"));
     receiver.until(|| receiver.replication().failure.is_some());
-    assert_eq!(receiver.replication().state(), LinkState::Disconnected);
+    assert_eq!(receiver.replication().state(), ReplicationState::Disconnected);
     crate::storage::StateStorage::write(db, &batch).unwrap();
     receiver.until(|| receiver.shown() == "a=1 b=2");
 }
@@ -202,9 +202,9 @@ fn a_row_that_the_source_cannot_read_does_not_end_a_mirror() {
 fn a_dropped_mirror_frees_its_slot_at_the_source() {
     let (source, receiver) = pair();
     receiver.start_replication(mirror_of("source"));
-    receiver.until_replication_is(LinkState::Following);
+    receiver.until_replication_is(ReplicationState::Following);
     let replication = receiver.replication();
-    receiver.change_replication(LinkAction::Drop);
+    receiver.change_replication(ReplicationAction::Drop);
     receiver.machine.pass(5_000);
     let drop_slot = || receiver.machine.run(drop_remote_slot(&receiver.host(), &replication));
     assert_eq!(drop_slot(), Ok(()));
@@ -222,7 +222,7 @@ fn a_push_sends_records_and_files_through_lost_answers() {
     let push = source.push(options("")).unwrap();
     let replication = push.observer();
     assert_eq!(source.machine.run(push.run()), Ok(()));
-    assert_eq!(replication().state(), LinkState::Copied);
+    assert_eq!(replication().state(), ReplicationState::Copied);
     assert_eq!(receiver.read_file("f"), Ok(noise(1, 3_000)));
 }
 
@@ -238,9 +238,9 @@ fn a_push_does_not_continue_with_a_namesake_of_its_source() {
 #[test]
 fn a_push_of_a_missing_source_leaves_the_receiver_alone() {
     let (source, receiver) = pair();
-    let missing = v1::StartLinkRequest { source: "default/none".into(), ..options("") };
+    let missing = v1::StartReplicationRequest { source: "default/none".into(), ..options("") };
     assert_refused(source.push(missing).map(drop), Code::CollectionNotFound);
-    assert_eq!(receiver.replication(), v1::Link::default());
+    assert_eq!(receiver.replication(), v1::Replication::default());
 }
 
 #[test]

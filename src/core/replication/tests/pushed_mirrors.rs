@@ -8,23 +8,27 @@ use crate::storage::StateStorage;
 /// The longest time for which a stall may go unnoticed.
 const MINUTE_MS: u64 = 60_000;
 
-fn archive() -> v1::StartLinkRequest {
-    v1::StartLinkRequest { keep_deleted: true, ..mirror_of("") }
+fn archive() -> v1::StartReplicationRequest {
+    v1::StartReplicationRequest { keep_deleted: true, ..mirror_of("") }
 }
 
-fn start_push(options: v1::StartLinkRequest) -> v1::StartPushRequest {
-    v1::StartPushRequest { remote: "receiver".into(), link: Some(options), ..Default::default() }
+fn start_push(options: v1::StartReplicationRequest) -> v1::StartPushRequest {
+    v1::StartPushRequest {
+        remote: "receiver".into(),
+        replication: Some(options),
+        ..Default::default()
+    }
 }
 
-fn following(options: v1::StartLinkRequest) -> (Cluster, Cluster) {
+fn following(options: v1::StartReplicationRequest) -> (Cluster, Cluster) {
     let (site, centre) = pair();
     site.run(start_push(options)).unwrap();
-    site.until(|| site.pushed().state() == LinkState::Following);
+    site.until(|| site.pushed().state() == ReplicationState::Following);
     (site, centre)
 }
 
 impl Cluster {
-    fn pushed(&self) -> v1::Link {
+    fn pushed(&self) -> v1::Replication {
         replication::list_pushes(&*self.view(), self.host().now()).unwrap().remove(0)
     }
 
@@ -83,10 +87,10 @@ fn it_follows_with_files_through_lost_answers_and_changes_of_the_leader() {
     centre.until(|| centre.shown() == "b=2 c=3 f=file(3000)");
     assert_eq!(centre.read_file("f"), Ok(noise(1, 3_000)));
 
-    centre.change_replication(LinkAction::Verify);
+    centre.change_replication(ReplicationAction::Verify);
     site.machine.pass(MINUTE_MS);
     for replication in [site.pushed(), centre.replication()] {
-        assert_eq!(replication.state(), LinkState::Following);
+        assert_eq!(replication.state(), ReplicationState::Following);
         assert!(!replication.verifying && replication.lag_ms.unwrap() < 1_000, "{replication:?}");
     }
     assert_eq!([site.warnings(), centre.warnings()], ["", ""]);
@@ -131,7 +135,7 @@ fn every_stall_shows_at_both_ends_within_a_minute() {
 
 #[test]
 fn writes_to_a_copy_that_the_centre_has_detached_stay_and_the_site_says_so() {
-    for action in [LinkAction::Drop, LinkAction::ForcePromote] {
+    for action in [ReplicationAction::Drop, ReplicationAction::ForcePromote] {
         let (mut site, centre) = following(mirror_of(""));
         centre.change_replication(action);
         centre.edit("a=booked");
@@ -184,7 +188,7 @@ fn an_archive_keeps_its_records_when_a_new_source_sends_everything() {
     site.run(Command::create_collection(collection("c"))).unwrap();
     site.edit("b=3 c=4");
     let overwrite = read::scope_id(&*centre.view(), &SCOPE.parse().unwrap()).unwrap();
-    site.run(start_push(v1::StartLinkRequest { overwrite, ..archive() })).unwrap();
+    site.run(start_push(v1::StartReplicationRequest { overwrite, ..archive() })).unwrap();
     site.edit("c-");
     centre.until(|| centre.shown() == "a=1 b=3 c=4");
 }
@@ -194,10 +198,10 @@ fn nothing_ends_an_archive_by_accident() {
     let (site, centre) = following(archive());
     assert_refused(site.run(Command::purge_collection(collection("c"))), Code::HasDependants);
     assert_refused(site.run(rename("c", "d")), Code::HasDependants);
-    assert_refused(site.run(start_push(mirror_of(""))), Code::LinkRefused);
-    assert_refused(site.push(options("")).map(drop), Code::LinkRefused);
+    assert_refused(site.run(start_push(mirror_of(""))), Code::ReplicationRefused);
+    assert_refused(site.push(options("")).map(drop), Code::ReplicationRefused);
     let removal = v1::Remote { name: "receiver".into(), ..Default::default() };
-    assert_refused(site.run(Command::set_remote(removal, false)), Code::LinkRefused);
+    assert_refused(site.run(Command::set_remote(removal, false)), Code::ReplicationRefused);
     assert_refused(centre.run(mirror_of("")), Code::AlreadyExists);
     assert_refused(centre.run(mirror_of("source")), Code::AlreadyExists);
 }
@@ -220,7 +224,7 @@ fn a_centre_cannot_ask_for_the_history_from_before_its_archive() {
     let index = site.run(set_history("c", 3_600_000)).unwrap();
     site.edit("secret=1 secret-");
     site.run(start_push(archive())).unwrap();
-    centre.until_replication_is(LinkState::Following);
+    centre.until_replication_is(ReplicationState::Following);
     let mut request = centre.request_of(SCOPE);
     request.cursor = request.cursor.map(|cursor| FeedCursor { index, ..cursor });
     assert!(site.answer_to(&request).iter().all(|page| page.rows.is_empty()));
@@ -228,8 +232,11 @@ fn a_centre_cannot_ask_for_the_history_from_before_its_archive() {
 
 #[test]
 fn a_site_cannot_make_the_centre_create_a_namespace_beyond_its_grant() {
-    let namespace =
-        v1::StartLinkRequest { scope: "sales".into(), source: "default".into(), ..mirror_of("") };
+    let namespace = v1::StartReplicationRequest {
+        scope: "sales".into(),
+        source: "default".into(),
+        ..mirror_of("")
+    };
     let (mut site, centre) = following(namespace);
     site.stop_jobs();
     let request = centre.request_of("sales");
@@ -239,7 +246,7 @@ fn a_site_cannot_make_the_centre_create_a_namespace_beyond_its_grant() {
         assert_refused(centre.receive_from_owner("sales", page), Code::Diverged);
         assert!(read::require_namespace(&*centre.view(), &name("sales.lost")).is_err());
         // Another source revives a diverged replication.
-        centre.start_replication(v1::StartLinkRequest {
+        centre.start_replication(v1::StartReplicationRequest {
             scope: "sales".into(),
             source: source.into(),
             writers: vec![request.sender.clone()],
@@ -261,7 +268,7 @@ fn both_ends_need_the_feature_level() {
 fn an_offline_site_counts_its_unsent_entries() {
     let (mut site, _centre) = following(mirror_of(""));
     site.go_offline();
-    site.until(|| site.pushed().state() == LinkState::Disconnected);
+    site.until(|| site.pushed().state() == ReplicationState::Disconnected);
     let before = site.pushed().lag_entries;
     site.edit("c=3");
     assert!(site.pushed().lag_entries > before);
@@ -281,14 +288,14 @@ fn an_archive_skips_lost_files_only_when_told_and_only_once() {
         site.run(accepting.clone()).unwrap();
         site.go_online(&centre);
         site.machine.pass(MINUTE_MS);
-        assert_eq!(centre.replication().state(), LinkState::Degraded);
+        assert_eq!(centre.replication().state(), ReplicationState::Degraded);
         assert!(site.pushed().failure.unwrap().hint.contains("--accept-loss"));
         site.run(start_push(archive())).unwrap();
         site.machine.pass(MINUTE_MS);
-        assert_eq!(site.pushed().state(), LinkState::Degraded);
+        assert_eq!(site.pushed().state(), ReplicationState::Degraded);
 
         site.run(accepting.clone()).unwrap();
-        site.until(|| site.pushed().state() == LinkState::Following);
+        site.until(|| site.pushed().state() == ReplicationState::Following);
         assert_eq!(centre.shown(), format!("a=1 b=2 pruned={seed} whole=file(600)"));
     }
 }
@@ -324,9 +331,9 @@ fn the_start_and_the_pages_of_another_site_change_nothing() {
     let request = centre.request_of(SCOPE);
     let other = other_site(&centre);
     other.run(start_push(mirror_of(""))).unwrap();
-    other.until(|| other.pushed().state() == LinkState::Diverged);
+    other.until(|| other.pushed().state() == ReplicationState::Diverged);
     let page = other.answer_to(&request).remove(0);
-    assert_refused(centre.receive_from_owner(SCOPE, page), Code::LinkRefused);
+    assert_refused(centre.receive_from_owner(SCOPE, page), Code::ReplicationRefused);
     assert_eq!(centre.request_of(SCOPE).step, request.step);
 }
 
@@ -337,7 +344,8 @@ fn a_site_that_was_replaced_leaves_the_mirror_alone() {
     let overwrite = read::scope_id(&*centre.view(), &SCOPE.parse().unwrap()).unwrap();
     let writers = replication::writers_of(&*other.view(), &SCOPE.parse().unwrap()).unwrap();
     // The old site gets the chance to answer first.
-    let step = centre.run(v1::StartLinkRequest { overwrite, writers, ..mirror_of("") }).unwrap();
+    let step =
+        centre.run(v1::StartReplicationRequest { overwrite, writers, ..mirror_of("") }).unwrap();
     site.machine.pass(MINUTE_MS);
     assert_eq!(centre.request_of(SCOPE).step, step);
 
@@ -354,12 +362,12 @@ fn the_promoted_successor_of_a_site_continues_its_mirror() {
     successor.connect("source", &site);
     successor.connect("receiver", &centre);
     successor.start_replication(mirror_of("source"));
-    successor.until_replication_is(LinkState::Following);
-    successor.change_replication(LinkAction::Promote);
-    successor.until_replication_is(LinkState::Promoted);
+    successor.until_replication_is(ReplicationState::Following);
+    successor.change_replication(ReplicationAction::Promote);
+    successor.until_replication_is(ReplicationState::Promoted);
     successor.run(start_push(mirror_of(""))).unwrap();
     successor.edit("c=3");
     site.machine.pass(MINUTE_MS);
     assert_eq!(centre.shown(), "a=1 b=2 c=3");
-    assert_eq!(centre.replication().state(), LinkState::Following);
+    assert_eq!(centre.replication().state(), ReplicationState::Following);
 }

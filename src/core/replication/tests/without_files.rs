@@ -5,8 +5,8 @@ use prost::Message;
 use super::*;
 use crate::proto::internal::v1::{PageRequest, ReceivePage};
 
-fn without_files(options: v1::StartLinkRequest) -> v1::StartLinkRequest {
-    v1::StartLinkRequest { without_files: true, ..options }
+fn without_files(options: v1::StartReplicationRequest) -> v1::StartReplicationRequest {
+    v1::StartReplicationRequest { without_files: true, ..options }
 }
 
 fn pair_with_file() -> (Cluster, Cluster) {
@@ -17,7 +17,7 @@ fn pair_with_file() -> (Cluster, Cluster) {
 
 #[test]
 fn every_kind_of_replication_can_leave_files_out() {
-    let archive = v1::StartLinkRequest { keep_deleted: true, ..mirror_of("") };
+    let archive = v1::StartReplicationRequest { keep_deleted: true, ..mirror_of("") };
     for replication in [options("source"), mirror_of("source"), options(""), mirror_of(""), archive]
         .map(without_files)
     {
@@ -31,7 +31,7 @@ fn every_kind_of_replication_can_leave_files_out() {
                 source
                     .run(v1::StartPushRequest {
                         remote: "receiver".into(),
-                        link: replication,
+                        replication,
                         ..Default::default()
                     })
                     .unwrap();
@@ -56,12 +56,12 @@ fn a_mirror_without_files_is_never_promoted() {
     let change =
         |action| receiver.run(Command::change_replication(&SCOPE.parse().unwrap(), action));
     receiver.start_replication(without_files(mirror_of("source")));
-    receiver.until_replication_is(LinkState::Following);
-    for action in [LinkAction::Promote, LinkAction::ForcePromote] {
+    receiver.until_replication_is(ReplicationState::Following);
+    for action in [ReplicationAction::Promote, ReplicationAction::ForcePromote] {
         assert!(change(action).unwrap_err().message.contains("lacks the files"));
     }
     receiver.start_replication(mirror_of("source"));
-    receiver.until(|| change(LinkAction::ForcePromote).is_ok());
+    receiver.until(|| change(ReplicationAction::ForcePromote).is_ok());
     assert_eq!(receiver.read_file("f"), Ok(noise(1, 3_000)));
 }
 
@@ -69,13 +69,15 @@ fn a_mirror_without_files_is_never_promoted() {
 fn a_copy_gives_up_its_files_only_with_permission() {
     let (_source, receiver) = pair_with_file();
     receiver.start_replication(options("source"));
-    receiver.until_replication_is(LinkState::Copied);
+    receiver.until_replication_is(ReplicationState::Copied);
     assert!(receiver.replication().source_file_bytes >= 3_000);
     assert_refused(receiver.run(without_files(options("source"))), Code::AlreadyExists);
     let overwrite =
         crate::state::read::describe(&*receiver.view(), &collection("c")).unwrap().collection_id;
-    receiver
-        .start_replication(without_files(v1::StartLinkRequest { overwrite, ..options("source") }));
+    receiver.start_replication(without_files(v1::StartReplicationRequest {
+        overwrite,
+        ..options("source")
+    }));
     receiver.until(|| receiver.shown() == "a=1 b=2");
 }
 

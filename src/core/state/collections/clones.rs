@@ -177,7 +177,9 @@ impl Execution<'_> {
         // The counts of earlier revisions are not stored.
         let own = read_view.layers.first().map(|own| self.layer(own.layer)).transpose()?;
         let counts = own
-            .filter(|own| read_view.index == own.frozen.map_or(self.index(), |it| it.cut.index))
+            .filter(|own| {
+                read_view.index == own.frozen.map_or(self.index(), |it| it.watermark.index)
+            })
             .map(|own| own.published_counts());
         Ok(Source { collection_id, name, read_view, counts })
     }

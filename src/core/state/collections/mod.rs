@@ -311,7 +311,7 @@ impl Execution<'_> {
         range: &DeleteRange,
     ) -> Result<(), RequestError> {
         let hint = "truncate the collection, or wait: garbage collection removes deleted ranges \
-                    that are older than the history, unless a tag, a lease or a clone needs them; \
+                    that are older than the history, unless a tag, a hold or a clone needs them; \
                     if the collection is itself a clone, materialize it first";
         if layer.stored.ranges >= RANGES_PER_LAYER_MAX {
             let what = "deleted ranges in one collection";
@@ -415,7 +415,7 @@ impl Execution<'_> {
             layer: id,
             ranges: layer.stored.ranges > 0,
             below: layer.below.clone(),
-            cut: layer.frozen.map(|frozen| frozen.cut),
+            watermark: layer.frozen.map(|frozen| frozen.watermark),
             staged: layer.staging.map(|staging| staging.version),
         };
         self.transaction.put(&Key::Collection(name.clone()), &entry);

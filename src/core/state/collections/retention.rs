@@ -50,7 +50,7 @@ impl Execution<'_> {
         };
         if row.retentions >= RETENTIONS_PER_LAYER_MAX {
             let message = format!(
-                "{name} has reached its limit of {RETENTIONS_PER_LAYER_MAX} clones, tags and leases"
+                "{name} has reached its limit of {RETENTIONS_PER_LAYER_MAX} clones, tags and holds"
             );
             return Err(Failure::new(Code::LimitReached, message)
                 .hint("drop some that are no longer needed")
@@ -138,7 +138,7 @@ impl Execution<'_> {
                 newest = newest.max(Some(self.tag_collection(&name, tag, &revision, row)?));
             }
         }
-        let message = format!("the namespace {scope} has no collection at that moment");
+        let message = format!("the namespace {scope} has no collection at that revision");
         let newest = newest.ok_or_else(|| Failure::new(Code::CollectionNotFound, message))?;
         Ok(Commit { index, ..newest })
     }
@@ -289,7 +289,7 @@ impl Execution<'_> {
 
     fn end_hold(&mut self, id: u64, row: &RetentionHold) -> Result<(), StateError> {
         self.transaction.delete(&Key::RetentionHold(id));
-        decrement("leases", &mut self.state.counters.holds)?;
+        decrement("holds", &mut self.state.counters.holds)?;
         self.release(row.layer, row.index, RetainedBy::RetentionHold(id))
     }
 
@@ -310,7 +310,7 @@ impl Execution<'_> {
         {
             return Ok((id, read_view));
         }
-        let message = format!("{collection} was created after that moment");
+        let message = format!("{collection} was created after that revision");
         Err(Failure::new(Code::InvalidArgument, message)
             .hint("use its source instead: it had the same content")
             .into())
@@ -337,5 +337,5 @@ fn is_counted(owner: &RetainedBy) -> bool {
 }
 
 fn no_hold(id: u64) -> Failure {
-    Failure::new(Code::LeaseExpired, format!("there is no hold {id}, or it has ended"))
+    Failure::new(Code::HoldExpired, format!("there is no hold {id}, or it has ended"))
 }

@@ -118,7 +118,7 @@ pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
     let if_unchanged_since =
         request.if_unchanged_since.map(|revision| revision_from(Some(revision)));
     let options = MergeOptions {
-        revision: revision_from(request.moment)?,
+        revision: revision_from(request.revision)?,
         update: request.update,
         rules: rules_from(request.rules)?,
         target: (!request.target.is_empty()).then(|| request.target.parse()).transpose()?,
@@ -156,10 +156,10 @@ pub fn revert(request: v1::RevertRequest) -> Result<Plan, DecodeError> {
 }
 
 pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
-    let v1::ResetRequest { collection, moment: revision, step_rows, note, .. } = request;
+    let v1::ResetRequest { collection, revision, step_rows, note, .. } = request;
     reset_range(v1::ResetRangeRequest {
         collection,
-        moment: revision,
+        revision,
         step_rows,
         note,
         ..Default::default()
@@ -168,7 +168,7 @@ pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
 
 pub fn reset_range(request: v1::ResetRangeRequest) -> Result<Plan, DecodeError> {
     let collection = collection_from(request.collection)?;
-    let revision = revision_from(request.moment)?;
+    let revision = revision_from(request.revision)?;
     let note = note_from(request.note)?;
     let bounds = bounds_from(request.start, request.end)?;
     let audit = match bounds == KeyBounds::default() {

@@ -179,7 +179,7 @@ fn describe_scrub(command: &ScrubCommand) -> Option<(&'static str, String)> {
         ScrubCommand::Start(request) => ("start scrub", scope(&request.collection)),
         ScrubCommand::Advance(progress) => {
             let scrub = progress.scrub.as_ref()?;
-            ("end scrub", format!("{}: {}", scope(&scrub.collection), scrub.audited_outcome()))
+            ("end scrub", format!("{}: {}", scope(&scrub.collection), scrub.outcome()))
         }
         ScrubCommand::Repair(repair) => {
             ("repair node", format!("{} {}: {}", repair.node, repair.event, repair.reason))

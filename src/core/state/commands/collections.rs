@@ -43,7 +43,7 @@ pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Result<Plan, DecodeE
 pub fn clone_namespace(request: v1::CloneNamespaceRequest) -> Result<Plan, DecodeError> {
     let source = namespace_from(&request.source)?;
     let target = namespace_from(&request.target)?;
-    let revision = revision_from(request.moment)?;
+    let revision = revision_from(request.revision)?;
     let ttl_ms = ttl_from(request.ttl_ms)?;
     let guests = guests_from(&request.grants)?;
     let shared = request.grants.iter().map(|grant| format!(" for {grant}")).collect::<String>();
@@ -179,7 +179,7 @@ pub fn truncate_collection(request: v1::TruncateCollectionRequest) -> Result<Pla
 pub fn clone_collection(request: v1::CloneCollectionRequest) -> Result<Plan, DecodeError> {
     let clone = CloneCollection {
         source: collection_from(request.source)?,
-        revision: revision_from(request.moment)?,
+        revision: revision_from(request.revision)?,
         target: collection_from(request.target)?,
         settings: settings_from(request.settings)?,
     };

@@ -81,9 +81,9 @@ commands! {
 
     CreateTag(v1::CreateTagRequest) => retention::create_tag;
     DropTag(v1::DropTagRequest) => retention::drop_tag;
-    OpenHold(v1::OpenLeaseRequest) => retention::open_hold;
-    RenewHold(v1::RenewLeaseRequest) => retention::renew_hold;
-    CloseHold(v1::CloseLeaseRequest) => retention::close_hold;
+    OpenHold(v1::OpenHoldRequest) => retention::open_hold;
+    RenewHold(v1::RenewHoldRequest) => retention::renew_hold;
+    CloseHold(v1::CloseHoldRequest) => retention::close_hold;
 
     SetSlot(internal::SetSlot) => changes::set_slot;
     DropSlot(v1::DropSlotRequest) => changes::drop_slot;
@@ -98,8 +98,8 @@ commands! {
     Revert(v1::RevertRequest) => changes::revert;
 
     SetRemote(v1::SetRemoteRequest) => replication::set_remote;
-    StartReplication(v1::StartLinkRequest) => replication::start_replication;
-    ChangeReplication(v1::ChangeLinkRequest) => replication::change_replication;
+    StartReplication(v1::StartReplicationRequest) => replication::start_replication;
+    ChangeReplication(v1::ChangeReplicationRequest) => replication::change_replication;
     ReceivePage(internal::ReceivePage) => replication::receive_page;
     ReplicationProgress(internal::ReplicationProgress) => replication::replication_progress;
     ReportReplicationFailure(internal::ReportReplicationFailure) => replication::report_replication_failure;

@@ -12,8 +12,8 @@ use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, revi
 use crate::state::audit::Audit;
 use crate::state::replication::PushTarget;
 use crate::types::{
-    ClusterId, Code, LinkAction, Name, OPTIONAL_FILES, PUSHED_MIRRORS, Permission, Reply, Revision,
-    Scope,
+    ClusterId, Code, Name, OPTIONAL_FILES, PUSHED_MIRRORS, Permission, ReplicationAction, Reply,
+    Revision, Scope,
 };
 
 /// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
@@ -40,9 +40,9 @@ pub fn set_remote(request: v1::SetRemoteRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.set_remote(&name, &remote, replace)))
 }
 
-pub fn start_replication(request: v1::StartLinkRequest) -> Result<Plan, DecodeError> {
+pub fn start_replication(request: v1::StartReplicationRequest) -> Result<Plan, DecodeError> {
     // The replication stores its options, and a session is not one of them.
-    let options = v1::StartLinkRequest { session: None, ..request };
+    let options = v1::StartReplicationRequest { session: None, ..request };
     let scope = validate_options(&options)?;
     let mut rules = if options.remote.is_empty() && options.mirror {
         owner_of(&scope)
@@ -65,22 +65,22 @@ pub fn start_replication(request: v1::StartLinkRequest) -> Result<Plan, DecodeEr
     }))
 }
 
-pub fn change_replication(request: v1::ChangeLinkRequest) -> Result<Plan, DecodeError> {
+pub fn change_replication(request: v1::ChangeReplicationRequest) -> Result<Plan, DecodeError> {
     let scope: Scope = request.scope.parse()?;
-    let action: LinkAction = enumerated("action", request.action)?;
+    let action: ReplicationAction = enumerated("action", request.action)?;
     let admin = || Rules::admin().metered();
     let audit = |action| Audit::data(action, &scope);
     let rules = match action {
-        LinkAction::Promote => admin().audit(audit("promote mirror")),
-        LinkAction::ForcePromote => admin().audit(audit("promote mirror by force")),
-        LinkAction::CancelPromotion => admin().audit(audit("cancel promotion")),
-        LinkAction::Drop => owner_of(&scope).audit(audit("drop link")),
-        LinkAction::Fence => owner_of(&scope).overdraws_quota().audit(audit("fence")),
+        ReplicationAction::Promote => admin().audit(audit("promote mirror")),
+        ReplicationAction::ForcePromote => admin().audit(audit("promote mirror by force")),
+        ReplicationAction::CancelPromotion => admin().audit(audit("cancel promotion")),
+        ReplicationAction::Drop => owner_of(&scope).audit(audit("drop replication")),
+        ReplicationAction::Fence => owner_of(&scope).overdraws_quota().audit(audit("fence")),
         _ => owner_of(&scope),
     };
     Ok(rules.despite_protection().call(move |execution| {
         match action {
-            LinkAction::Fence => execution.fence(&scope, None)?,
+            ReplicationAction::Fence => execution.fence(&scope, None)?,
             other => execution.change_replication(&scope, other)?,
         }
         Ok(Reply::Started)
@@ -112,8 +112,9 @@ pub fn report_replication_failure(
 }
 
 pub fn start_push(request: v1::StartPushRequest) -> Result<Plan, DecodeError> {
-    let replication = request.link.unwrap_or_default();
-    let options = v1::StartLinkRequest { remote: String::new(), session: None, ..replication };
+    let replication = request.replication.unwrap_or_default();
+    let options =
+        v1::StartReplicationRequest { remote: String::new(), session: None, ..replication };
     validate_options(&options)?;
     let target = PushTarget::parse(&request.remote, &options.scope)?;
     let action = if options.mirror { "create mirror" } else { "push" };
@@ -126,7 +127,7 @@ pub fn start_push(request: v1::StartPushRequest) -> Result<Plan, DecodeError> {
 
 pub fn drop_push(request: v1::DropPushRequest) -> Result<Plan, DecodeError> {
     let target = PushTarget::parse(&request.remote, &request.scope)?;
-    Ok(sender().audit(Audit::data("drop link", &target)).call(move |execution| {
+    Ok(sender().audit(Audit::data("drop replication", &target)).call(move |execution| {
         execution.drop_push(&target)?;
         Ok(Reply::Started)
     }))
@@ -177,10 +178,10 @@ fn owner_of(scope: &Scope) -> Rules {
 }
 
 /// Validates the options of a replication, and returns the scope that receives the data.
-fn validate_options(options: &v1::StartLinkRequest) -> Result<Scope, DecodeError> {
+fn validate_options(options: &v1::StartReplicationRequest) -> Result<Scope, DecodeError> {
     let scope: Scope = options.scope.parse()?;
     let source: Scope = options.source.parse()?;
-    let is_earlier = revision_from(options.moment.clone())? != Revision::Now;
+    let is_earlier = revision_from(options.revision.clone())? != Revision::Now;
     if !options.remote.is_empty() {
         Name::parse("remote", &options.remote)?;
     }

@@ -11,7 +11,7 @@ use crate::types::{BOUNDED_METADATA, Failure, Name, OpenHold, Permission};
 pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
-    let revision = revision_from(request.moment)?;
+    let revision = revision_from(request.revision)?;
     let note = note_from(request.note)?;
     Ok(Rules::needs(Permission::Own, &scope.namespace)
         .stores_data_if(!note.message.is_empty())
@@ -29,10 +29,10 @@ pub fn drop_tag(request: v1::DropTagRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.drop_tag(&scope, &tag)))
 }
 
-pub fn open_hold(request: v1::OpenLeaseRequest) -> Result<Plan, DecodeError> {
+pub fn open_hold(request: v1::OpenHoldRequest) -> Result<Plan, DecodeError> {
     let hold = OpenHold {
         collection: collection_from(request.collection)?,
-        revision: revision_from(request.moment)?,
+        revision: revision_from(request.revision)?,
         ttl_ms: ttl_from(request.ttl_ms)?,
         bytes_max: growth_from(request.bytes_max)?,
     };
@@ -42,22 +42,22 @@ pub fn open_hold(request: v1::OpenLeaseRequest) -> Result<Plan, DecodeError> {
 
 /// Renews a retention hold. Only the state knows who has opened the hold, so the effect checks the
 /// owner.
-pub fn renew_hold(request: v1::RenewLeaseRequest) -> Result<Plan, DecodeError> {
-    let hold = hold_from(request.lease)?;
+pub fn renew_hold(request: v1::RenewHoldRequest) -> Result<Plan, DecodeError> {
+    let hold = hold_from(request.hold)?;
     let ttl_ms = ttl_from(request.ttl_ms)?;
     Ok(Rules::any_client().call(move |execution| execution.renew_hold(hold, ttl_ms)))
 }
 
 /// Closes a retention hold. Only the state knows who has opened the hold, so the effect checks the
 /// owner.
-pub fn close_hold(request: v1::CloseLeaseRequest) -> Result<Plan, DecodeError> {
-    let hold = hold_from(request.lease)?;
+pub fn close_hold(request: v1::CloseHoldRequest) -> Result<Plan, DecodeError> {
+    let hold = hold_from(request.hold)?;
     Ok(Rules::any_client().call(move |execution| execution.close_hold(hold)))
 }
 
 fn hold_from(id: u64) -> Result<u64, Failure> {
     match id {
-        0 => Err(invalid("a hold id is never 0").hint("use the id that OpenLease returned")),
+        0 => Err(invalid("a hold id is never 0").hint("use the id that OpenHold returned")),
         id => Ok(id),
     }
 }

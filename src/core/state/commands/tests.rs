@@ -89,7 +89,7 @@ fn records_and_collections() -> Vec<Row> {
         (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
         (v1::SetProtectionRequest { namespace: "a".into(), is_protected: true, session: None }.into(), "admin, Access of all: protect namespace <a>"),
         (Command::open_hold(hold), "a=read"),
-        (v1::RenewLeaseRequest { lease: 1, ttl_ms: 1, session: None }.into(), ""),
+        (v1::RenewHoldRequest { hold: 1, ttl_ms: 1, session: None }.into(), ""),
         (Command::close_hold(1), ""),
         (acquire_lock(&lock_name("c", "k")), "default=write, stores, metered"),
         (lock_name("c", "k").renew_request(1).into(), "default=write"),
@@ -103,7 +103,7 @@ fn changes_and_replications() -> Vec<Row> {
     let text = || "a/c".to_owned();
     let slot = SetSlot::new(scope.clone(), name("s"), 0);
     let remote = |endpoints: &str| v1::Remote { name: "r".into(), endpoints: endpoints.into(), ..Default::default() };
-    let start = |remote: &str, mirror| v1::StartLinkRequest { scope: text(), source: "b/d".into(), remote: remote.into(), mirror, ..Default::default() };
+    let start = |remote: &str, mirror| v1::StartReplicationRequest { scope: text(), source: "b/d".into(), remote: remote.into(), mirror, ..Default::default() };
     let change = |action| Command::change_replication(&scope, action);
     vec![
         (Command::set_slot(slot.clone()), "a=read, metered"),
@@ -127,16 +127,16 @@ fn changes_and_replications() -> Vec<Row> {
         (start("", false).into(), "a=own, metered, Data of clients: receive push <a/c>"),
         (start("r", false).into(), "admin, metered, Data of clients: fetch <r:b/d to a/c>"),
         (start("r", true).into(), "admin, metered, Data of clients: create mirror <r:b/d to a/c>"),
-        (change(LinkAction::Promote), "admin, metered, Data of clients: promote mirror <a/c>"),
-        (change(LinkAction::ForcePromote), "admin, metered, Data of clients: promote mirror by force <a/c>"),
-        (change(LinkAction::CancelPromotion), "admin, metered, Data of clients: cancel promotion <a/c>"),
-        (change(LinkAction::Drop), "a=own, metered, Data of clients: drop link <a/c>"),
-        (change(LinkAction::Fence), "a=own, metered, Data of clients: fence <a/c>"),
-        (change(LinkAction::Verify), "a=own, metered"),
+        (change(ReplicationAction::Promote), "admin, metered, Data of clients: promote mirror <a/c>"),
+        (change(ReplicationAction::ForcePromote), "admin, metered, Data of clients: promote mirror by force <a/c>"),
+        (change(ReplicationAction::CancelPromotion), "admin, metered, Data of clients: cancel promotion <a/c>"),
+        (change(ReplicationAction::Drop), "a=own, metered, Data of clients: drop replication <a/c>"),
+        (change(ReplicationAction::Fence), "a=own, metered, Data of clients: fence <a/c>"),
+        (change(ReplicationAction::Verify), "a=own, metered"),
         (internal::ReceivePage { scope: text(), ..Default::default() }.into(), "a=own, stores, metered"),
         (start("", true).into(), "a=own, metered, Data of clients: receive mirror <a/c>"),
-        (v1::StartPushRequest { remote: "r".into(), link: Some(start("", true)), ..Default::default() }.into(), "admin, Data of clients: create mirror <b/d to r:a/c>"),
-        (v1::DropPushRequest { remote: "r".into(), scope: text(), session: None }.into(), "admin, Data of clients: drop link <r:a/c>"),
+        (v1::StartPushRequest { remote: "r".into(), replication: Some(start("", true)), ..Default::default() }.into(), "admin, Data of clients: create mirror <b/d to r:a/c>"),
+        (v1::DropPushRequest { remote: "r".into(), scope: text(), session: None }.into(), "admin, Data of clients: drop replication <r:a/c>"),
         (internal::ReportPush { remote: "r".into(), scope: text(), ..Default::default() }.into(), "admin"),
         (internal::ReplicationProgress { scope: text(), ..Default::default() }.into(), "a=own, metered"),
         (internal::ReportReplicationFailure { scope: text(), ..Default::default() }.into(), "admin, metered"),
@@ -179,7 +179,7 @@ fn files_and_garbage() -> Vec<Row> {
 fn clients_and_cluster() -> Vec<Row> {
     let app = || name("app");
     let node = NodeId(2);
-    let repair = v1::Repair { node: 2, event: "began".into(), reason: "damage".into(), ..Default::default() };
+    let repair = v1::Repair { node: 2, event: "began".into(), reason: "corruption".into(), ..Default::default() };
     vec![
         (Command::create_client(app(), [1; 32], Grants::admin()), "admin, Access of all: create client <app with admin>"),
         (Command::update_client(app(), Some([1; 32]), Some(Grants::admin()), Some(true)), "admin, Access of all: update client <app with admin with a new key disabled>"),
@@ -205,7 +205,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::COMPUTE_DIGEST, "operate"),
         (ScrubCommand::Start(Default::default()).into(), "operate, Data of all: start scrub <all data>"),
         (ScrubCommand::Advance(Default::default()).into(), "operate"),
-        (ScrubCommand::Repair(repair).into(), "operate, Data of all: repair node <2 began: damage>"),
+        (ScrubCommand::Repair(repair).into(), "operate, Data of all: repair node <2 began: corruption>"),
     ]
 }
 

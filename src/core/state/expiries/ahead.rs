@@ -1,7 +1,7 @@
 //! Keeps the records that have expired in a mirror from reappearing when it becomes writable.
 //!
-//! A mirror expires records by the time of its cut, which is the time of its source. A writable
-//! layer uses the time of this cluster, which may be earlier. For example, the cut is at 12:05, a
+//! A mirror expires records by the time of its watermark, which is the time of its source. A writable
+//! layer uses the time of this cluster, which may be earlier. For example, the watermark is at 12:05, a
 //! record has expired at 12:03, and this cluster's clock shows 12:00. Thawing now would bring the
 //! record back for three minutes. So the layer stays frozen until the records with a deadline
 //! between these two times have tombstones. Moving this cluster's clock instead would expire the
@@ -24,8 +24,9 @@ use crate::types::{Code, CollectionName, EXPIRY_EVENTS, Failure, LayerId};
 impl Execution<'_> {
     /// Whether a frozen layer needs `delete_expired_ahead` before it thaws.
     pub fn has_expired_ahead(&self, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
-        let cut = ReadView::published(id, layer, self.index(), self.time());
-        Ok(layer.closed_at.is_none() && !self.expired_ahead(self.time(), &cut, &[], 1)?.is_empty())
+        let watermark = ReadView::published(id, layer, self.index(), self.time());
+        Ok(layer.closed_at.is_none()
+            && !self.expired_ahead(self.time(), &watermark, &[], 1)?.is_empty())
     }
 
     /// Fails if a clone of this view would show records that have expired in it.
@@ -57,19 +58,19 @@ impl Execution<'_> {
         let cursor_key = Key::ExpiryCursor(id);
         let cursor = self.find::<Encoded>(&cursor_key)?;
         let from = cursor.as_ref().map_or(&[][..], |Encoded(from)| from);
-        let cut = ReadView::published(id, layer, self.index(), self.time());
+        let watermark = ReadView::published(id, layer, self.index(), self.time());
         let mut lookup = Lookup::new(&self.transaction);
         let mut tombstones = Values::new();
         let mut next = None;
         // One more row than the budget shows where the next step begins. Nobody reads a closed layer.
         let count_max = if layer.closed_at.is_none() { budget.rows + 1 } else { 0 };
-        for row in self.expired_ahead(self.time(), &cut, from, count_max)? {
+        for row in self.expired_ahead(self.time(), &watermark, from, count_max)? {
             if budget.is_spent() {
                 next = Some(row.encode());
                 break;
             }
             // The row of the expiry index may belong to a version that was replaced since.
-            let found = lookup.find(&cut, &row.key, |_, value| value.len())?;
+            let found = lookup.find(&watermark, &row.key, |_, value| value.len())?;
             let bytes = row.key.len() + found.as_ref().map_or(0, |found| found.taken);
             budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
             if found.is_some_and(|found| found.is_expired) {
@@ -89,28 +90,28 @@ impl Execution<'_> {
         Ok(is_done)
     }
 
-    /// The rows of the expiry index that have passed at the cut, but not at `now`, from an encoded
+    /// The rows of the expiry index that have passed at the watermark, but not at `now`, from an encoded
     /// key on.
     pub(super) fn expired_ahead(
         &self,
         now: CommitTime,
-        cut: &ReadView,
+        watermark: &ReadView,
         from: &[u8],
         count_max: usize,
     ) -> Result<Vec<ExpiryKey>, StateError> {
-        let is_ahead = now.not_before(cut.time) != now;
+        let is_ahead = now.not_before(watermark.time) != now;
         let mut rows = Vec::new();
         if !is_ahead || self.state.feature_level() < EXPIRY_EVENTS {
             return Ok(rows);
         }
         // In this order, the encoded keys ascend.
-        let mut parts = Vec::from_iter(&cut.layers);
+        let mut parts = Vec::from_iter(&watermark.layers);
         parts.sort_by_key(|part| part.layer);
         let view = &self.transaction;
         for part in parts {
             for series in ExpiryTable::Stored.series(view, part.layer, PLANNED_SERIES_MAX)? {
                 let start = series.bound_at(now, part.shift).encode().max(from.to_vec());
-                let end = series.bound_at(cut.time, part.shift).encode();
+                let end = series.bound_at(watermark.time, part.shift).encode();
                 if start >= end {
                     continue;
                 }

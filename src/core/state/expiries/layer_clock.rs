@@ -1,5 +1,5 @@
 //! The time that decides what has expired for the readers of a layer. It is the commit time, except in a frozen
-//! layer such as a mirror, where it moves only with each cut.
+//! layer such as a mirror, where it moves only with each watermark.
 //!
 //! A mirror has the time of its source. If that clock is ahead, the time goes back when the mirror
 //! is promoted, or gets another source.
@@ -13,11 +13,11 @@ use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
-use crate::state::visibility::cut_at;
+use crate::state::visibility::watermark_at;
 use crate::types::{Index, LayerId};
 
-/// The maximum number of cuts that one call of `end_of_stretch` reads.
-const STRETCH_CUTS_MAX: usize = 1_000;
+/// The maximum number of watermarks that one call of `end_of_stretch` reads.
+const STRETCH_WATERMARKS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy)]
 pub struct LayerClock<'a> {
@@ -29,16 +29,16 @@ pub struct LayerClock<'a> {
 impl LayerClock<'_> {
     /// Whether the time is known at this index, and at all later ones.
     pub fn is_known_from(&self, index: Index) -> Result<bool, StateError> {
-        Ok(!self.may_lack_cut(index) && index >= oldest_timed_index(self.view)?)
+        Ok(!self.may_lack_watermark(index) && index >= oldest_timed_index(self.view)?)
     }
 
     /// The time that decided expiry at an index; None if it is no longer known.
     pub fn time_at(&self, index: Index) -> Result<Option<CommitTime>, StateError> {
-        if self.may_lack_cut(index) {
+        if self.may_lack_watermark(index) {
             return Ok(None);
         }
-        match cut_at(self.view, self.id, self.layer, index)? {
-            Some(cut) => Ok(Some(cut.time)),
+        match watermark_at(self.view, self.id, self.layer, index)? {
+            Some(watermark) => Ok(Some(watermark.time)),
             None => known_time_of(self.view, index),
         }
     }
@@ -46,7 +46,8 @@ impl LayerClock<'_> {
     /// What readers saw at an index if expiry is ignored. It needs no commit time. Below the GC
     /// horizon, versions may be missing.
     pub fn timeless_view(&self, index: Index) -> Result<ReadView, StateError> {
-        let index = cut_at(self.view, self.id, self.layer, index)?.map_or(index, |cut| cut.index);
+        let index = watermark_at(self.view, self.id, self.layer, index)?
+            .map_or(index, |watermark| watermark.index);
         ReadView::of_earlier(self.view, self.id, self.layer, Commit { index, time: BEFORE_EXPIRY })
     }
 
@@ -58,16 +59,19 @@ impl LayerClock<'_> {
     /// The last index of a *stretch* that begins at `first`. Either the time does not go back within it, or it
     /// has only one index.
     pub fn end_of_stretch(&self, first: Index) -> Result<Index, StateError> {
-        if self.layer.changes.first_cut == 0 {
+        if self.layer.changes.first_watermark == 0 {
             return Ok(Index::MAX);
         }
-        let mut previous = cut_at(self.view, self.id, self.layer, first - 1)?
-            .map_or(BEFORE_EXPIRY, |cut| cut.time);
-        let cuts = rows::cuts(self.id).starting_at(&Key::Cut { layer: self.id, index: first });
-        for (count, row) in cuts.rows(self.view).enumerate() {
-            let (index, cut) = row?;
-            match cut.time {
-                Some(time) if time.not_before(previous) == time && count < STRETCH_CUTS_MAX => {
+        let mut previous = watermark_at(self.view, self.id, self.layer, first - 1)?
+            .map_or(BEFORE_EXPIRY, |watermark| watermark.time);
+        let watermarks =
+            rows::watermarks(self.id).starting_at(&Key::Watermark { layer: self.id, index: first });
+        for (count, row) in watermarks.rows(self.view).enumerate() {
+            let (index, watermark) = row?;
+            match watermark.time {
+                Some(time)
+                    if time.not_before(previous) == time && count < STRETCH_WATERMARKS_MAX =>
+                {
                     previous = time
                 }
                 _ => return Ok(first.max(index - 1)),
@@ -84,9 +88,12 @@ impl LayerClock<'_> {
     ) -> Result<Option<Index>, StateError> {
         let by_commits = first_index_past(self.view, deadline)?;
         let has_passed = |index| -> Result<bool, StateError> {
-            Ok(match cut_at(self.view, self.id, self.layer, index)? {
-                Some(cut) => deadline.has_passed(cut.time),
-                None => !self.may_lack_cut(index) && by_commits.is_some_and(|first| first <= index),
+            Ok(match watermark_at(self.view, self.id, self.layer, index)? {
+                Some(watermark) => deadline.has_passed(watermark.time),
+                None => {
+                    !self.may_lack_watermark(index)
+                        && by_commits.is_some_and(|first| first <= index)
+                }
             })
         };
         let (mut low, mut high) = indexes.into_inner();
@@ -104,10 +111,10 @@ impl LayerClock<'_> {
         Ok(Some(low))
     }
 
-    /// Whether the cut that applied at this index may be gone, because cuts below the GC horizon
+    /// Whether the watermark that applied at this index may be gone, because watermarks below the GC horizon
     /// are trimmed.
-    fn may_lack_cut(&self, index: Index) -> bool {
-        let first_cut = self.layer.changes.first_cut;
-        index < first_cut && first_cut <= self.layer.gc_horizon.index
+    fn may_lack_watermark(&self, index: Index) -> bool {
+        let first_watermark = self.layer.changes.first_watermark;
+        index < first_watermark && first_watermark <= self.layer.gc_horizon.index
     }
 }

@@ -1,9 +1,9 @@
-//! Handles the records that return in a mirror, because a cut has set its time back.
+//! Handles the records that return in a mirror, because a watermark has set its time back.
 //!
 //! That happens if the source's clock was ahead, and the source is then restored or replaced.
 //! Elsewhere, what has expired by the GC horizon has expired for all later readers. Here it has
-//! not, so the layer remembers the last such cut. It already remembers the pages that lead up to the
-//! cut, because they skip the records that are equal on both sides.
+//! not, so the layer remembers the last such watermark. It already remembers the pages that lead up to the
+//! watermark, because they skip the records that are equal on both sides.
 
 use crate::codec::stored::{AtIndex, Commit, CommitTime, Layer};
 use crate::kv::View;
@@ -12,7 +12,7 @@ use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows;
-use crate::state::visibility::cut_at;
+use crate::state::visibility::watermark_at;
 use crate::types::{Index, LayerId};
 
 /// The last index at which expired records may have returned in a layer, or were about to; 0 if there
@@ -29,16 +29,16 @@ pub fn for_all_readers(
     layer: &Layer,
     horizon: Commit,
 ) -> Result<Commit, StateError> {
-    let Some(cut) = cut_at(view, id, layer, horizon.index)? else { return Ok(horizon) };
-    if set_back_at(view, id)? <= cut.index {
-        return Ok(cut);
+    let Some(watermark) = watermark_at(view, id, layer, horizon.index)? else { return Ok(horizon) };
+    if set_back_at(view, id)? <= watermark.index {
+        return Ok(watermark);
     }
-    // No cut sets the time back to before this cluster's own.
-    Ok(Commit { time: cut.time.not_after(horizon.time), ..cut })
+    // No watermark sets the time back to before this cluster's own.
+    Ok(Commit { time: watermark.time.not_after(horizon.time), ..watermark })
 }
 
 impl Execution<'_> {
-    /// Remembers this entry if a cut with this time would return records. Call it before the cut.
+    /// Remembers this entry if a watermark with this time would return records. Call it before the watermark.
     pub fn note_set_back(
         &mut self,
         id: LayerId,

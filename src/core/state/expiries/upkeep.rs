@@ -188,7 +188,7 @@ fn expired_by(
     let deadline = row.deadline(RunningTime::default());
     let by_horizon = deadline.has_passed(horizon.time).then_some(horizon.index);
     // Only the time of a mirror can go back.
-    let was_frozen = clock.layer.changes.first_cut > 0;
+    let was_frozen = clock.layer.changes.first_watermark > 0;
     if by_horizon.is_none() && !was_frozen {
         return Ok(None);
     }

@@ -14,7 +14,7 @@ use crate::kv::{Batch, Family, View};
 use crate::limits::KIB;
 use crate::pack::PackId;
 use crate::proto::internal::v1::{ChunkRow, PackRow};
-use crate::proto::v1::{DamagedFile, ListDamagedFilesResponse, ListLostChunksResponse};
+use crate::proto::v1::{CorruptFile, ListCorruptFilesResponse, ListLostChunksResponse};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
 use crate::state::{read, rows};
@@ -54,8 +54,8 @@ impl Search<'_> {
 
     /// Returns one page of the affected files. The cursor is the last record that was read, or a
     /// collection with an empty key.
-    fn page(mut self, cursor: Bytes) -> Result<ListDamagedFilesResponse, RequestError> {
-        let last = DamagedFile::decode(cursor).map_err(|_| invalid_cursor())?;
+    fn page(mut self, cursor: Bytes) -> Result<ListCorruptFilesResponse, RequestError> {
+        let last = CorruptFile::decode(cursor).map_err(|_| invalid_cursor())?;
         let mut collections = rows::collections(None);
         if !last.collection.is_empty() {
             collections = collections.starting_at(&Key::Collection(last.collection.parse()?));
@@ -66,11 +66,11 @@ impl Search<'_> {
             let collection = name.to_string();
             let after = if collection == last.collection { last.key.clone() } else { Bytes::new() };
             if let Some(key) = self.scan(&name, after, &mut files)? {
-                let cursor = DamagedFile { collection, key }.encode_to_vec().into();
-                return Ok(ListDamagedFilesResponse { files, cursor });
+                let cursor = CorruptFile { collection, key }.encode_to_vec().into();
+                return Ok(ListCorruptFilesResponse { files, cursor });
             }
         }
-        Ok(ListDamagedFilesResponse { files, cursor: Bytes::new() })
+        Ok(ListCorruptFilesResponse { files, cursor: Bytes::new() })
     }
 
     /// Adds the affected files of one collection to `files`. If the page fills up, returns the key
@@ -79,7 +79,7 @@ impl Search<'_> {
         &mut self,
         collection: &CollectionName,
         after: Bytes,
-        files: &mut Vec<DamagedFile>,
+        files: &mut Vec<CorruptFile>,
     ) -> Result<Option<Bytes>, RequestError> {
         self.read_rows += 1;
         if self.read_rows > PAGE_ROWS {
@@ -92,7 +92,7 @@ impl Search<'_> {
                 // A large value costs as much as several rows.
                 self.read_rows += 1 + record.value.len() / (4 * KIB);
                 if self.lacks_content(chunks_of(&record.content_type, &record.value)?)? {
-                    files.push(DamagedFile {
+                    files.push(CorruptFile {
                         collection: collection.to_string(),
                         key: record.key.clone(),
                     });
@@ -115,7 +115,7 @@ pub fn invalid_cursor() -> Failure {
 
 /// Whether any content below these chunks is in a corrupt pack.
 pub fn is_corrupt(view: &dyn View, roots: &[ChunkRef]) -> Result<bool, RequestError> {
-    if storage(view)?.damaged_packs == 0 {
+    if storage(view)?.corrupt_packs == 0 {
         return Ok(false);
     }
     Search { view, is_lost: &|_, pack| pack.is_corrupt, read_rows: 0 }.lacks_content(roots.to_vec())
@@ -125,9 +125,9 @@ pub fn is_corrupt(view: &dyn View, roots: &[ChunkRef]) -> Result<bool, RequestEr
 pub fn corrupt_files(
     view: &dyn View,
     cursor: Bytes,
-) -> Result<ListDamagedFilesResponse, RequestError> {
-    if storage(view)?.damaged_packs == 0 {
-        return Ok(ListDamagedFilesResponse::default());
+) -> Result<ListCorruptFilesResponse, RequestError> {
+    if storage(view)?.corrupt_packs == 0 {
+        return Ok(ListCorruptFilesResponse::default());
     }
     Search { view, is_lost: &|_, pack| pack.is_corrupt, read_rows: 0 }.page(cursor)
 }
@@ -135,7 +135,7 @@ pub fn corrupt_files(
 /// A page of the chunks in corrupt packs. The cursor is the digest of the next chunk.
 pub fn lost_chunks(view: &dyn View, cursor: Bytes) -> Result<ListLostChunksResponse, RequestError> {
     let mut page = ListLostChunksResponse::default();
-    if storage(view)?.damaged_packs == 0 {
+    if storage(view)?.corrupt_packs == 0 {
         return Ok(page);
     }
     for (position, row) in rows::chunks().starting_at(&Key::Chunk(cursor)).rows(view).enumerate() {

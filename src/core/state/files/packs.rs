@@ -16,7 +16,7 @@ use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRo
 use crate::types::{COMPRESSED_PACKS, Code, Digest, Failure, Name, Node, NodeId};
 use ratoon_api::files::ChunkRef;
 
-use super::{is_majority, is_reusable, miscounted, pack, pack_of, storage, too_late};
+use super::{is_quorum, is_reusable, miscounted, pack, pack_of, storage, too_late};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
@@ -49,7 +49,7 @@ impl Execution<'_> {
         if id.deadline_ms < self.time().monotonic_ms {
             return Err(too_late("storing the content has taken too long"));
         }
-        if new.store.is_empty() && !is_majority(&self.state.conf_state.voters, &new.holders) {
+        if new.store.is_empty() && !is_quorum(&self.state.conf_state.voters, &new.holders) {
             return Err(too_late("the voters have changed while the content was stored"));
         }
         let mut row = pack(&self.transaction, id)?.unwrap_or_else(|| PackRow {

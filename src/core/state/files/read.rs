@@ -121,7 +121,7 @@ impl PackRow {
         add(bytes, self.bytes);
         add(&mut totals.saved_bytes, self.saved_bytes);
         if self.is_corrupt {
-            add(&mut totals.damaged_packs, 1);
+            add(&mut totals.corrupt_packs, 1);
         }
         add(&mut totals.dead_bytes, self.bytes.saturating_sub(self.live_bytes));
         for node in &self.holders {
@@ -130,7 +130,7 @@ impl PackRow {
     }
 }
 
-pub fn is_majority(voters: &[u64], holders: &[u64]) -> bool {
+pub fn is_quorum(voters: &[u64], holders: &[u64]) -> bool {
     2 * voters.iter().filter(|voter| holders.contains(voter)).count() > voters.len()
 }
 
@@ -204,7 +204,7 @@ pub fn is_reusable(view: &dyn View, chunk: &ChunkRow, store: &str) -> Result<boo
     }
     let (_, pack) = pack_of(view, chunk)?;
     let is_durable = if pack.store.is_empty() {
-        is_majority(&read::conf_state(view)?.voters, &pack.holders)
+        is_quorum(&read::conf_state(view)?.voters, &pack.holders)
     } else {
         !store.is_empty()
     };
@@ -237,7 +237,7 @@ pub fn list(view: &dyn View, wanted: &ChunkRef) -> Result<Chunk, RequestError> {
         rows::find(view, &Key::ChunkList(wanted.digest.clone()))?.ok_or_else(chunk_missing)?;
     Ok(wanted
         .verify(bytes.into())
-        .ok_or_else(|| StateError::corrupt("a list of chunks is damaged"))?)
+        .ok_or_else(|| StateError::corrupt("a list of chunks is corrupt"))?)
 }
 
 /// The pack of the first chunk, which must not be a list, and the chunks that directly follow it there.
@@ -288,11 +288,11 @@ pub fn require_removable(view: &dyn View, node: NodeId) -> Result<(), RequestErr
     let totals = storage(view)?;
     let has_all_packs = |voter: &u64| totals.lacking(NodeId(*voter)) == 0;
     let complete: Vec<u64> = others.iter().copied().filter(has_all_packs).collect();
-    if others.is_empty() || is_majority(&others, &complete) {
+    if others.is_empty() || is_quorum(&others, &complete) {
         return Ok(());
     }
     let needed =
-        packs(view, |_, row| row.holders.contains(&node.0) && !is_majority(&others, &row.holders))?;
+        packs(view, |_, row| row.holders.contains(&node.0) && !is_quorum(&others, &row.holders))?;
     if needed.is_empty() {
         return Ok(());
     }

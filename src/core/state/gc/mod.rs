@@ -32,7 +32,7 @@ use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::replication::Holds;
 use super::rows::{self, KeyRange};
 use super::slots::Slots;
-use super::visibility::{self, DeletedRows, next_cut, oldest_readable, published_at};
+use super::visibility::{self, DeletedRows, next_watermark, oldest_readable, published_at};
 use super::write::earliest;
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
@@ -403,7 +403,7 @@ impl Execution<'_> {
             removed.add(group.row_bytes);
             self.remove_group(&mut layer, group)?;
         }
-        self.trim_cuts(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
+        self.trim_watermarks(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
         self.trim_windows(id, &layer)?;
         self.transaction.put(&Key::Layer(id), &layer);
         Ok(removed.reply(true))
@@ -487,15 +487,15 @@ impl Removed {
     }
 }
 
-/// The lowest index up to which trimming the changes of a layer would delete a change, a cut or an expiry.
+/// The lowest index up to which trimming the changes of a layer would delete a change, a watermark or an expiry.
 fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
     let change = change_log::first_version(view, id, change_log::version_floor(layer))?;
-    let cut = match layer.changes.first_cut {
+    let watermark = match layer.changes.first_watermark {
         0 => None,
-        first => next_cut(view, id, first)?,
+        first => next_watermark(view, id, first)?,
     };
     let expiry = expiries::first_to_trim(view, id, layer)?;
-    Ok(change.into_iter().chain(cut).chain(expiry).min())
+    Ok(change.into_iter().chain(watermark).chain(expiry).min())
 }
 
 /// The keys of a step, in order. For the first key, earlier steps processed the versions above

@@ -105,7 +105,7 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         }
         TAG => tag_fields(rest).map(|(collection_id, name)| Key::Tag { collection_id, name }),
         HOLD => number(rest).map(Key::RetentionHold),
-        CUT => two_numbers(rest).map(|(layer, index)| Key::Cut { layer, index }),
+        WATERMARK => two_numbers(rest).map(|(layer, index)| Key::Watermark { layer, index }),
         EVENT => {
             two_numbers(rest).map(|(index, collection_id)| Key::Event { index, collection_id })
         }

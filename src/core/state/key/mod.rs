@@ -42,7 +42,7 @@ pub const DROPPED: u8 = 0x14;
 pub const RETENTION: u8 = 0x15;
 pub const TAG: u8 = 0x16;
 pub const HOLD: u8 = 0x17;
-pub const CUT: u8 = 0x18;
+pub const WATERMARK: u8 = 0x18;
 pub const EVENT: u8 = 0x19;
 pub const SLOT: u8 = 0x1a;
 pub const MERGE: u8 = 0x1b;
@@ -159,7 +159,7 @@ pub enum Key {
     /// A retention hold, by the index of the entry that opened it.
     RetentionHold(u64),
     Lock(LockName),
-    Cut {
+    Watermark {
         layer: LayerId,
         index: Index,
     },
@@ -168,7 +168,7 @@ pub enum Key {
         layer: LayerId,
         end: Index,
     },
-    /// The rows of one large write, by the start of its window or by its cut.
+    /// The rows of one large write, by the start of its window or by its watermark.
     Publication {
         layer: LayerId,
         id: Index,
@@ -269,8 +269,8 @@ pub enum Key {
     TrimmedExpiries(LayerId),
     /// The row of the expiry index at which the thaw of this layer continues.
     ExpiryCursor(LayerId),
-    /// The index of the last cut that returned expired records in this layer, or of a page
-    /// that leads up to such a cut.
+    /// The index of the last watermark that returned expired records in this layer, or of a page
+    /// that leads up to such a watermark.
     TimeSetBack(LayerId),
     /// A version of a record.
     Record {
@@ -401,7 +401,7 @@ impl Key {
                 tagged(TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
             Key::RetentionHold(hold) => tagged(HOLD, &[&hold.to_be_bytes()]),
-            Key::Cut { layer, index } => numbered(CUT, *layer, *index),
+            Key::Watermark { layer, index } => numbered(WATERMARK, *layer, *index),
             Key::Event { index, collection_id } => numbered(EVENT, *index, *collection_id),
             Key::Window { layer, end } => numbered(WINDOW, *layer, *end),
             Key::Publication { layer, id } => numbered(PUBLICATION, *layer, *id),

@@ -150,7 +150,7 @@ impl Execution<'_> {
     /// Marks a load as failed. The leader's steps then delete its staged rows.
     pub(super) fn fail_load(&mut self, mut load: Merge, reason: &str) -> Result<(), StateError> {
         load.fail(
-            &Failure::new(Code::LeaseExpired, reason).hint("nothing was changed; begin again"),
+            &Failure::new(Code::HoldExpired, reason).hint("nothing was changed; begin again"),
         );
         self.stop_receiving(&load)
     }
@@ -240,7 +240,7 @@ impl Execution<'_> {
             Err(_unknown) => None,
         };
         let has_failed_as_load =
-            |failure: &Failure| matches!(failure.code, Code::LeaseExpired | Code::Cancelled);
+            |failure: &Failure| matches!(failure.code, Code::HoldExpired | Code::Cancelled);
         let failure = failure.filter(has_failed_as_load).unwrap_or_else(|| {
             let message = format!("this client has no open load {began_index} in {namespace}");
             Failure::new(Code::InvalidArgument, message)

@@ -228,7 +228,7 @@ impl MergePart {
 fn target_has_changed(target: impl std::fmt::Display) -> Failure {
     Failure::new(
         Code::ConditionFailed,
-        format!("{target} was written after the moment of the condition"),
+        format!("{target} was written after the revision of the condition"),
     )
     .hint("`ratoon diff` shows what a merge would change now")
 }

@@ -106,8 +106,12 @@ pub fn recount<'a>(
         {
             continue;
         }
-        let read_view =
-            ReadView::of_layer(id, &own, own.frozen.map_or(index, |frozen| frozen.cut.index), time);
+        let read_view = ReadView::of_layer(
+            id,
+            &own,
+            own.frozen.map_or(index, |frozen| frozen.watermark.index),
+            time,
+        );
         let mut records = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)?;
         let mut count = 0;
         let mut bytes = 0;
@@ -158,7 +162,7 @@ pub fn details(
         now_unix_ms: 0,
         lineage,
         tags: rows::tags(id).rows(view).try_fold(0, |count, row| row.map(|_| count + 1))?,
-        leases: holds.iter().filter(|(_, hold)| hold.collection_id == id).count() as u64,
+        holds: holds.iter().filter(|(_, hold)| hold.collection_id == id).count() as u64,
         clones: catalog::clones_of(view, id)?.keys().map(Into::into).collect(),
     })
 }
@@ -256,16 +260,16 @@ pub fn list_tags_up_to(
 }
 
 /// All retention holds, by id. An expired hold is listed until an entry removes it.
-pub fn list_holds(view: &dyn View) -> Result<Vec<v1::Lease>, StateError> {
+pub fn list_holds(view: &dyn View) -> Result<Vec<v1::Hold>, StateError> {
     let now = time(view)?;
     let holds = rows::holds().rows(view).map(|row| {
         let (id, hold) = row?;
         let layer: Option<Layer> = rows::find(view, &Key::Layer(hold.layer))?;
         let bytes = layer.map_or(0, |layer| layer.stored.bytes);
-        Ok(v1::Lease {
+        Ok(v1::Hold {
             id,
             collection: current_name(view, hold.collection_id)?.as_ref().map(Into::into),
-            moment_index: hold.index,
+            revision_index: hold.index,
             expires_unix_ms: hold.expires.unix_at(now),
             bytes_max: hold.bytes_max,
             grown_bytes: bytes.saturating_sub(hold.bytes_then),

@@ -63,7 +63,7 @@ impl ReadView {
 
     /// What readers of a layer see at the applied index.
     pub fn published(id: LayerId, layer: &Layer, index: Index, time: CommitTime) -> ReadView {
-        let Commit { index, time } = layer.frozen.map_or(Commit { index, time }, |it| it.cut);
+        let Commit { index, time } = layer.frozen.map_or(Commit { index, time }, |it| it.watermark);
         ReadView::of_layer(id, layer, index, time)
     }
 
@@ -97,18 +97,18 @@ pub fn resolve(
     name: &CollectionName,
     revision: &Revision,
 ) -> Result<(CollectionId, ReadView), RequestError> {
-    let CollectionEntry { collection_id, layer, ranges, below, cut, staged } =
+    let CollectionEntry { collection_id, layer, ranges, below, watermark, staged } =
         catalog::collection(view, name)?;
-    if let (Revision::Time(unix_ms), Some(_)) = (revision, cut)
+    if let (Revision::Time(unix_ms), Some(_)) = (revision, watermark)
         && let Some(index) =
-            visibility::cut_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
+            visibility::watermark_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
     {
         return resolve(view, name, &Revision::Index(index));
     }
     let index = match revision {
         Revision::Now => {
             let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
-            let Commit { index, time } = cut.unwrap_or(Commit { index, time });
+            let Commit { index, time } = watermark.unwrap_or(Commit { index, time });
             let layers = [&[own_layer(layer, ranges, index, staged)][..], &below].concat();
             return Ok((collection_id, ReadView { index, time, layers }));
         }
@@ -329,13 +329,13 @@ pub fn readable_at(
     if layer.is_being_removed() {
         return Ok(None);
     }
-    let cut = visibility::cut_at(view, id, layer, index)?;
-    let index = cut.map_or(index, |cut| cut.index);
-    let time = match cut {
+    let watermark = visibility::watermark_at(view, id, layer, index)?;
+    let index = watermark.map_or(index, |watermark| watermark.index);
+    let time = match watermark {
         _ if index < visibility::oldest_readable(view, id, layer)?.index => {
             rows::retentions_at(id, index).first(view)?.map(|(_, retention)| retention.time)
         }
-        Some(cut) => Some(cut.time),
+        Some(watermark) => Some(watermark.time),
         None => Some(time_of(view, index)?),
     };
     time.map(|time| ReadView::of_earlier(view, id, layer, Commit { index, time })).transpose()

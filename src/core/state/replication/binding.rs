@@ -82,7 +82,7 @@ impl Execution<'_> {
         let mut layer = self.new_layer(id, updated_settings(default_settings(), &settings));
         // The collection has no change feed before its first publication.
         layer.changes.trimmed_to = u64::MAX;
-        self.cut(id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
+        self.set_watermark(id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
         self.put_layer(id, &layer)?;
         let member = Member { layer: id, source: Some(source), is_hidden: true };
         self.register_incoming(scope, &member)?;

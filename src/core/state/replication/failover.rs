@@ -18,7 +18,7 @@
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Epoch, Replication};
 use crate::proto::{failure_to_proto, v1};
-use crate::types::{Code, CollectionName, Failure, LinkAction, Name, Retry, Scope, SetSlot};
+use crate::types::{Code, CollectionName, Failure, Name, ReplicationAction, Retry, Scope, SetSlot};
 
 use super::phase::{Phase, Readiness, Refusal, Successor};
 use super::{refused, require_replication, source, status};
@@ -31,32 +31,32 @@ impl Execution<'_> {
     pub fn change_replication(
         &mut self,
         scope: &Scope,
-        action: LinkAction,
+        action: ReplicationAction,
     ) -> Result<(), RequestError> {
         let mut replication = require_replication(&self.transaction, scope)?;
         let state = status::state(&replication, self.time());
         let explained = |refusal| explain(refusal, scope, state);
-        if matches!(action, LinkAction::Promote | LinkAction::ForcePromote) {
+        if matches!(action, ReplicationAction::Promote | ReplicationAction::ForcePromote) {
             replication.require_files_to_promote(scope)?;
         }
         let phase = replication.phase();
         match action {
-            LinkAction::Drop => return self.drop_replication(scope, replication),
-            LinkAction::CancelPromotion => {
+            ReplicationAction::Drop => return self.drop_replication(scope, replication),
+            ReplicationAction::CancelPromotion => {
                 replication.set_phase(&phase.cancel_promotion().map_err(explained)?);
                 replication.failure = None;
             }
-            LinkAction::Promote if replication.is_pushed_mirror() => {
+            ReplicationAction::Promote if replication.is_pushed_mirror() => {
                 let message = format!("{scope} cannot fence its source, which pushes to it");
                 let hint = "run `ratoon mirror fence` there, wait until the lag is shorter than \
                             the time since then, and promote with --force";
                 return Err(refused(message, hint));
             }
-            LinkAction::Promote => {
+            ReplicationAction::Promote => {
                 let next = phase.promote(readiness(&replication, state)).map_err(explained)?;
                 self.enter_phase(scope, &mut replication, &next)?;
             }
-            LinkAction::ForcePromote => {
+            ReplicationAction::ForcePromote => {
                 let mut next =
                     phase.force_promote(readiness(&replication, state)).map_err(explained)?;
                 if replication.is_pushed_mirror() {
@@ -66,12 +66,14 @@ impl Execution<'_> {
                 }
                 self.enter_phase(scope, &mut replication, &next)?;
             }
-            LinkAction::Verify if replication.is_archive() => {
+            ReplicationAction::Verify if replication.is_archive() => {
                 let message =
                     format!("{scope} keeps deleted records, so it differs from its source");
                 return Err(refused(message, "`ratoon diff` at the source lists the differences"));
             }
-            LinkAction::Verify if can_verify(&replication) => replication.want_all(Kind::Verify),
+            ReplicationAction::Verify if can_verify(&replication) => {
+                replication.want_all(Kind::Verify)
+            }
             _ => return Err(explained(Refusal::WrongPhase)),
         }
         self.put_replication(scope, replication)
@@ -194,17 +196,17 @@ fn can_verify(replication: &Replication) -> bool {
 }
 
 /// Whether a mirror has enough of its source's content to be promoted.
-fn readiness(replication: &Replication, state: v1::LinkState) -> Readiness {
+fn readiness(replication: &Replication, state: v1::ReplicationState) -> Readiness {
     if !replication.is_current {
         Readiness::NoContent
-    } else if state == v1::LinkState::Following || replication.source_has_ended {
+    } else if state == v1::ReplicationState::Following || replication.source_has_ended {
         Readiness::Ready
     } else {
         Readiness::Behind
     }
 }
 
-fn explain(refusal: Refusal, scope: &Scope, state: v1::LinkState) -> RequestError {
+fn explain(refusal: Refusal, scope: &Scope, state: v1::ReplicationState) -> RequestError {
     let state = state.name();
     match refusal {
         Refusal::WrongPhase => refused(format!("the state of {scope} is {state}"), ""),

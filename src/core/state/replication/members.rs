@@ -5,7 +5,7 @@
 //! collection.
 //!
 //! - *Freezing* a layer refuses the writes of clients. Readers see it as it was at one log index,
-//!   its *cut*. Rows that the replication writes after that are *staged*: invisible until the
+//!   its *watermark*. Rows that the replication writes after that are *staged*: invisible until the
 //!   replication publishes them.
 //! - *Releasing* a layer discards its staged rows, and accepts writes again.
 //! - A *hidden* member was created by the replication, has never been published, and has no name
@@ -44,7 +44,7 @@ impl Execution<'_> {
         for (name, entry) in collections_of(&self.transaction, scope)? {
             let mut layer = self.layer(entry.layer)?;
             require_idle(&name, &layer)?;
-            self.cut(entry.layer, &mut layer, replication.freeze_reason(), self.time())?;
+            self.set_watermark(entry.layer, &mut layer, replication.freeze_reason(), self.time())?;
             self.put_layer(entry.layer, &layer)?;
             // A collection that was a member before keeps what is known about its source.
             let old_member = old_members.iter().find(|member| member.layer == entry.layer);

@@ -81,7 +81,7 @@ pub(super) fn accepts_writes(view: &dyn View, scope: &Scope) -> Result<bool, Sta
 fn require_replication(view: &dyn View, scope: &Scope) -> Result<Replication, RequestError> {
     find_replication(view, scope)?.ok_or_else(|| {
         let message = format!("{scope} is not a mirror or a copy of another cluster");
-        Failure::new(Code::LinkNotFound, message).into()
+        Failure::new(Code::ReplicationNotFound, message).into()
     })
 }
 
@@ -121,12 +121,12 @@ fn collections_of(
 
 /// The name of the slot that a source keeps for the receiver with this cluster id and scope.
 fn slot_name(cluster: &[u8], scope: &Scope) -> Name {
-    let name = format!("link-{:016x}", scope_hash(cluster, scope));
+    let name = format!("replication-{:016x}", scope_hash(cluster, scope));
     Name::parse("slot", &name).expect("digits are valid in a name")
 }
 
 fn refused(message: String, hint: impl Into<String>) -> RequestError {
-    Failure::new(Code::LinkRefused, message).hint(hint).into()
+    Failure::new(Code::ReplicationRefused, message).hint(hint).into()
 }
 
 impl Replication {
@@ -308,7 +308,7 @@ impl Execution<'_> {
         // The leader fetches the pages of a remote. A client may only send the pages of a push.
         let is_client_posing_as_remote = self.client.is_some() && !replication.remote().is_empty();
         if replication.step != step || !replication.is_active() || is_client_posing_as_remote {
-            let message = format!("the link of {scope} does not expect this page");
+            let message = format!("the replication of {scope} does not expect this page");
             return Err(Failure::new(Code::ConditionFailed, message).hint("start again").into());
         }
         Ok(replication)
@@ -327,9 +327,10 @@ impl Execution<'_> {
         let is_exempt = replication.phase().is_fenced();
         if is_namespace_full || (!is_exempt && count(None) >= REPLICATIONS_MAX) {
             let message = format!(
-                "a cluster has at most {REPLICATIONS_MAX} links, a namespace {REPLICATIONS_OF_NAMESPACE_MAX}"
+                "a cluster has at most {REPLICATIONS_MAX} replications, a namespace {REPLICATIONS_OF_NAMESPACE_MAX}"
             );
-            let hint = "`ratoon mirror drop` removes the link of a copy, but keeps its content";
+            let hint =
+                "`ratoon mirror drop` removes the replication of a copy, but keeps its content";
             return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
         }
         Ok(())
@@ -347,8 +348,9 @@ impl Execution<'_> {
             self.require_space_for_replication(scope, &replication)?;
         }
         if replication.encoded_len() > REPLICATION_BYTES_MAX {
-            let message =
-                format!("the state of the link of {scope} exceeds {REPLICATION_BYTES_MAX} bytes");
+            let message = format!(
+                "the state of the replication of {scope} exceeds {REPLICATION_BYTES_MAX} bytes"
+            );
             return Err(Failure::new(Code::BatchTooLarge, message).into());
         }
         let replication = Replication { step: self.index(), ..replication };

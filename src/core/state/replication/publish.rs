@@ -2,12 +2,12 @@
 //! entry does this for all its collections, so the change is atomic for readers.
 //!
 //! The local collections of a replication are its *members*. The layer that stores a member's
-//! records is *frozen*: readers see it as it was at one log index, the *cut*. Rows that the
-//! replication writes after the cut are *staged*, and invisible. A publication has three steps:
+//! records is *frozen*: readers see it as it was at one log index, the *watermark*. Rows that the
+//! replication writes after the watermark are *staged*, and invisible. A publication has three steps:
 //!
 //! 1. Drop and rename collections as the source has.
-//! 2. Show the staged rows. A *mirror*, which keeps copying, moves the cut to this entry. A
-//!    one-time copy (a fetch or push) *thaws* the layer: it removes the cut, and allows writes.
+//! 2. Show the staged rows. A *mirror*, which keeps copying, moves the watermark to this entry. A
+//!    one-time copy (a fetch or push) *thaws* the layer: it removes the watermark, and allows writes.
 //! 3. Give each new member its name. Until then it is *hidden*.
 
 use crate::codec::stored::{CommitTime, Layer};
@@ -46,8 +46,8 @@ impl Execution<'_> {
             if !phase.is_mirror() {
                 self.thaw(member.layer, &mut layer)?;
             } else if is_changed || may_expire(&layer) {
-                let time = self.not_before_cut(&layer, time);
-                self.cut(member.layer, &mut layer, phase.freeze_reason(), time)?;
+                let time = self.not_before_watermark(&layer, time);
+                self.set_watermark(member.layer, &mut layer, phase.freeze_reason(), time)?;
             } else {
                 continue;
             }
@@ -82,7 +82,7 @@ impl Execution<'_> {
     ) -> Result<(), RequestError> {
         for member in &replication.members {
             let layer = self.layer(member.layer)?;
-            self.note_set_back(member.layer, &layer, self.not_before_cut(&layer, time))?;
+            self.note_set_back(member.layer, &layer, self.not_before_watermark(&layer, time))?;
         }
         Ok(())
     }
@@ -123,7 +123,8 @@ impl Execution<'_> {
         for member in replication.members.iter().filter(|member| !member.is_hidden) {
             let id = self.layer(member.layer)?.collection_id;
             let name = catalog::current_name(&self.transaction, id)?;
-            let name = name.ok_or_else(|| StateError::corrupt("a member of a link has no name"))?;
+            let name =
+                name.ok_or_else(|| StateError::corrupt("a member of a replication has no name"))?;
             let is_dropped_at_source = member.source_id() == 0;
             if is_dropped_at_source {
                 let must_stay =
@@ -149,14 +150,14 @@ impl Execution<'_> {
         Ok(renamed.iter().map(|(_, entry)| entry.layer).collect())
     }
 
-    /// The time for the next cut, which is normally the source's `time`.
+    /// The time for the next watermark, which is normally the source's `time`.
     ///
     /// The clock of a new source may be behind. Records that have expired here must not reappear
     /// then, because garbage collection may delete them at any time. So the result is not before
-    /// the last cut, or before now if that is earlier.
-    fn not_before_cut(&self, layer: &Layer, time: CommitTime) -> CommitTime {
-        let last_cut = layer.frozen.map_or(time, |frozen| frozen.cut.time);
-        time.not_before(last_cut.not_after(self.time()))
+    /// the last watermark, or before now if that is earlier.
+    fn not_before_watermark(&self, layer: &Layer, time: CommitTime) -> CommitTime {
+        let last_watermark = layer.frozen.map_or(time, |frozen| frozen.watermark.time);
+        time.not_before(last_watermark.not_after(self.time()))
     }
 
     /// Whether the replication must keep tagged collections that the source has dropped. The
@@ -229,7 +230,7 @@ fn has_staged_rows(layer: &Layer) -> bool {
 }
 
 /// Whether a layer may show records with an expiry. The records of a mirror expire by the time of
-/// its cut, so the cut must then move even if nothing was staged.
+/// its watermark, so the watermark must then move even if nothing was staged.
 fn may_expire(layer: &Layer) -> bool {
     layer.stored.has_expiry || !layer.below.is_empty()
 }

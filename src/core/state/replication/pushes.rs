@@ -17,7 +17,7 @@ use crate::kv::View;
 use crate::limits::REPLICATIONS_MAX;
 use crate::proto::failure_from_proto;
 use crate::proto::internal::v1::{PushRow, ReportPush};
-use crate::proto::v1::{self, LinkState};
+use crate::proto::v1::{self, ReplicationState};
 use crate::types::{Code, Failure, Index, Name, Retry, Scope};
 
 use super::refused;
@@ -74,7 +74,7 @@ pub fn pushed_mirrors(view: &dyn View) -> Result<Vec<(PushTarget, Index)>, State
     Ok(mirrors.map(|(target, row)| (target, row.started_index)).collect())
 }
 
-pub fn list_pushes(view: &dyn View, now: CommitTime) -> Result<Vec<v1::Link>, StateError> {
+pub fn list_pushes(view: &dyn View, now: CommitTime) -> Result<Vec<v1::Replication>, StateError> {
     let applied = read::applied(view)?;
     Ok(all_pushes(view)?
         .into_iter()
@@ -109,20 +109,23 @@ impl PushRow {
         self.options.as_ref().map_or("", |options| &options.source)
     }
 
-    fn state(&self, silence_ms: u64) -> LinkState {
+    fn state(&self, silence_ms: u64) -> ReplicationState {
         match self.failure.clone().map(failure_from_proto) {
             Some(failure) if failure.retry == Retry::Never && !self.is_mirror() => {
-                LinkState::Failed
+                ReplicationState::Failed
             }
-            Some(failure) if failure.code == Code::Diverged => LinkState::Diverged,
-            Some(failure) if needs_operator(&failure) => LinkState::Degraded,
-            Some(_) => LinkState::Disconnected,
-            None if silence_ms > SILENCE_MS_MAX => LinkState::Disconnected,
-            None => self.replication.as_ref().map_or(LinkState::Bootstrapping, v1::Link::state),
+            Some(failure) if failure.code == Code::Diverged => ReplicationState::Diverged,
+            Some(failure) if needs_operator(&failure) => ReplicationState::Degraded,
+            Some(_) => ReplicationState::Disconnected,
+            None if silence_ms > SILENCE_MS_MAX => ReplicationState::Disconnected,
+            None => self
+                .replication
+                .as_ref()
+                .map_or(ReplicationState::Bootstrapping, v1::Replication::state),
         }
     }
 
-    fn describe(self, target: &PushTarget, applied: Index, now: CommitTime) -> v1::Link {
+    fn describe(self, target: &PushTarget, applied: Index, now: CommitTime) -> v1::Replication {
         let silence_ms = now.assumed_ms.saturating_sub(self.contact_ms);
         let state = self.state(silence_ms);
         let options = self.options.unwrap_or_default();
@@ -130,14 +133,14 @@ impl PushRow {
         let age_ms = replication.age_ms.saturating_add(silence_ms);
         // Between two reports, the lag of a mirror that keeps up is assumed to be constant.
         let lag_ms = match replication.lag_ms {
-            Some(_) if state != LinkState::Following => Some(age_ms),
+            Some(_) if state != ReplicationState::Following => Some(age_ms),
             reported => reported,
         };
         let lag_entries = match state {
-            LinkState::Following => replication.lag_entries,
+            ReplicationState::Following => replication.lag_entries,
             _ => applied.saturating_sub(replication.source_index),
         };
-        v1::Link {
+        v1::Replication {
             remote: target.remote.to_string(),
             scope: target.scope.to_string(),
             source: options.source,
@@ -160,7 +163,7 @@ impl Execution<'_> {
     pub fn start_push(
         &mut self,
         target: &PushTarget,
-        options: v1::StartLinkRequest,
+        options: v1::StartReplicationRequest,
         accepts_loss: bool,
     ) -> Result<(), RequestError> {
         // This fails if there is no such remote.
@@ -204,7 +207,7 @@ impl Execution<'_> {
         let mut row = push_row(&self.transaction, target, report.started_index)?;
         let key = Key::Push(target.clone());
         if let Some(replication) = report.replication {
-            if replication.state() == LinkState::Copied && !row.is_mirror() {
+            if replication.state() == ReplicationState::Copied && !row.is_mirror() {
                 self.transaction.delete(&key);
                 return Ok(());
             }
@@ -223,7 +226,7 @@ impl Execution<'_> {
     pub fn drop_push(&mut self, target: &PushTarget) -> Result<(), RequestError> {
         let Some(row) = find_push(&self.transaction, target)? else {
             let message = format!("this cluster pushes nothing to {target}");
-            return Err(Failure::new(Code::LinkNotFound, message).into());
+            return Err(Failure::new(Code::ReplicationNotFound, message).into());
         };
         let source: Scope = row.source().parse()?;
         self.remove_slot(source.with_name(target.slot()));
@@ -250,8 +253,11 @@ fn continue_mirror(
         new.hold = old.hold;
     }
     if let Some(replication) = old.replication.filter(|replication| replication.lag_ms.is_some()) {
-        new.replication =
-            Some(v1::Link { state: LinkState::CatchingUp.into(), failure: None, ..replication });
+        new.replication = Some(v1::Replication {
+            state: ReplicationState::CatchingUp.into(),
+            failure: None,
+            ..replication
+        });
         new.contact_ms = old.contact_ms;
     }
     Ok(())

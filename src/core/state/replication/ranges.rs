@@ -25,7 +25,7 @@
 //! offset from them.
 //!
 //! A sum omits expired records, so both sides must use the same time. That is normally the source's. But
-//! after an outage, the clock of the source can be behind the receiver's *cut*, the time at which readers see
+//! after an outage, the clock of the source can be behind the receiver's *watermark*, the time at which readers see
 //! the copy. A record that expires between the two may exist on only one side, and no reader sees it. So a
 //! sum whose difference counts as a defect uses the later of both times.
 
@@ -117,9 +117,9 @@ impl WantedRange {
     /// The time at which both sides compute the sum of this range. `source_time` and the result are by the
     /// local clocks.
     pub(super) fn sum_time(&self, source_time: CommitTime, offset: ClockOffset) -> CommitTime {
-        match self.cut_time {
-            Some(cut_time) if self.is_proof() => {
-                source_time.not_before(offset.commit_time(cut_time, source_time.unix_ms))
+        match self.watermark_time {
+            Some(watermark_time) if self.is_proof() => {
+                source_time.not_before(offset.commit_time(watermark_time, source_time.unix_ms))
             }
             _ => source_time,
         }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::codec::stored::Cluster;
 use crate::kv::View;
 use crate::proto::internal::v1::{Page, Replication};
-use crate::proto::v1::StartLinkRequest;
+use crate::proto::v1::StartReplicationRequest;
 use crate::types::Scope;
 
 use super::{find_replication, refused};
@@ -45,7 +45,7 @@ impl Replication {
 
     /// Whether these options start a pushed mirror of different data from what the replication has
     /// or expects.
-    pub(super) fn is_foreign_start(&self, options: &StartLinkRequest) -> bool {
+    pub(super) fn is_foreign_start(&self, options: &StartReplicationRequest) -> bool {
         options.mirror && options.remote.is_empty() && !options.writers.starts_with(&self.writers())
     }
 

@@ -35,7 +35,7 @@ use crate::proto::internal::v1::{
     SourceCollection, WantedRange,
 };
 use crate::proto::revision_from;
-use crate::proto::v1::StartLinkRequest;
+use crate::proto::v1::StartReplicationRequest;
 use crate::proto::v1::event::Kind as Event;
 use crate::types::{Code, CollectionId, Command, Failure, Name, Scope, SetSlot};
 
@@ -168,12 +168,12 @@ fn slot_commands(
 /// Limits a request to what an administrator has chosen to push. The push runs with the
 /// administrator's permissions, but its requests come from the other cluster. That cluster must not
 /// read other data, fence the source, or throttle its writes.
-pub fn restrict_to_push(request: PageRequest, pushed: &StartLinkRequest) -> PageRequest {
-    let digits = request.slot.trim_start_matches("link-");
+pub fn restrict_to_push(request: PageRequest, pushed: &StartReplicationRequest) -> PageRequest {
+    let digits = request.slot.trim_start_matches("replication-");
     PageRequest {
         scope: pushed.source.clone(),
         slot: format!("push-{digits}"),
-        revision: pushed.moment.clone(),
+        revision: pushed.revision.clone(),
         lag_ms_max: 0,
         is_mirror: pushed.mirror,
         without_files: pushed.without_files,
@@ -408,7 +408,7 @@ impl Source<'_> {
             return Ok(now);
         };
         let frozen = catalog::layer(self.view, entry.layer)?.frozen;
-        Ok(frozen.map_or(now, |frozen| frozen.cut.time))
+        Ok(frozen.map_or(now, |frozen| frozen.watermark.time))
     }
 
     /// Whether the request has a position in the change feed. A first request has none.

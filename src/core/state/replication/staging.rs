@@ -275,7 +275,7 @@ impl Replication {
             received.repaired_ranges += 1;
         }
         let kind = kind_after_difference(range.kind(), read).into();
-        want(&mut self.wanted, WantedRange { kind, cut_time: None, ..range.clone() });
+        want(&mut self.wanted, WantedRange { kind, watermark_time: None, ..range.clone() });
     }
 
     /// Whether a sum of this kind was the last of a pass over all records. Only repairs may remain.

@@ -35,7 +35,7 @@ impl Execution<'_> {
     pub fn start_replication(
         &mut self,
         scope: &Scope,
-        options: &v1::StartLinkRequest,
+        options: &v1::StartReplicationRequest,
     ) -> Result<(), RequestError> {
         self.require_unprotected(&scope.namespace)?;
         if !options.remote.is_empty() {
@@ -45,7 +45,7 @@ impl Execution<'_> {
         let mut replication = find_replication(&self.transaction, scope)?.unwrap_or_default();
         let is_foreign = replication.is_foreign_start(options);
         let old = replication.options.replace(options.clone()).unwrap_or_default();
-        let is_same_source = old.source == options.source && old.moment == options.moment;
+        let is_same_source = old.source == options.source && old.revision == options.revision;
         let has_diverged =
             replication.has_diverged() && is_same_source && old.remote == options.remote;
         replication.failure = None;
@@ -87,12 +87,13 @@ impl Execution<'_> {
             replication.forget_position();
             replication.is_current = false;
         }
-        if old.moment.is_some() || options.moment.is_some() {
+        if old.revision.is_some() || options.revision.is_some() {
             // The offset between the clusters' clocks is measured against the copied revision, so
             // it is only valid for that revision.
             replication.offset = None;
         }
-        if !is_same_source || options.moment.is_some() || old.keep_deleted != options.keep_deleted {
+        if !is_same_source || options.revision.is_some() || old.keep_deleted != options.keep_deleted
+        {
             replication.forget_position();
         }
 

@@ -22,7 +22,7 @@ use crate::limits::{KIB, REPLICATION_HEARTBEAT_MS};
 use crate::proto::decode_bounded;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Page, PageRequest, Published, Replication, WantedRange};
-use crate::proto::v1::{self, LinkState};
+use crate::proto::v1::{self, ReplicationState};
 use crate::types::{
     Code, CollectionId, CollectionName, Failure, Index, Name, Revision, Scope, ShownDuration,
 };
@@ -81,7 +81,7 @@ pub fn next_request(
     view: &dyn View,
     scope: &Scope,
     now: CommitTime,
-) -> Result<(v1::Link, Option<PageRequest>), RequestError> {
+) -> Result<(v1::Replication, Option<PageRequest>), RequestError> {
     let replication = require_replication(view, scope)?;
     let status = describe(view, scope, &replication, now)?;
     if !replication.is_active() {
@@ -105,7 +105,7 @@ pub fn next_request(
         // Once a revision such as "an hour ago" is resolved to an index, later requests name that
         // index.
         revision: match replication.revision_index {
-            0 => options.moment,
+            0 => options.revision,
             index => (&Revision::Index(index)).into(),
         },
         catalog_hash: replication.catalog_hash,
@@ -134,7 +134,7 @@ fn ranges_to_request(
     let mut bytes = 0;
     for mut range in replication.wanted.iter().cloned() {
         if range.is_proof() {
-            range.cut_time = cut_time(view, replication, range.collection_id)?;
+            range.watermark_time = watermark_time(view, replication, range.collection_id)?;
         }
         bytes += range.encoded_len();
         let would_delay_promotion = is_fencing && range.kind() == Kind::Verify;
@@ -147,7 +147,7 @@ fn ranges_to_request(
 }
 
 /// The time at which readers see the member that has the id `source_id` at the source.
-fn cut_time(
+fn watermark_time(
     view: &dyn View,
     replication: &Replication,
     source_id: CollectionId,
@@ -155,7 +155,7 @@ fn cut_time(
     let member = replication.members.iter().find(|member| member.source_id() == source_id);
     let Some((member, offset)) = member.zip(replication.offset) else { return Ok(None) };
     let frozen = catalog::layer(view, member.layer)?.frozen;
-    Ok(frozen.map(|frozen| offset.to_lineage(frozen.cut.time.deadline(0))))
+    Ok(frozen.map(|frozen| offset.to_lineage(frozen.watermark.time.deadline(0))))
 }
 
 /// The request that probably follows these pages. During a long copy, the receiver pipelines this
@@ -207,7 +207,7 @@ pub fn is_same_request(early: &PageRequest, real: &PageRequest) -> bool {
 pub fn list_replications(
     view: &dyn View,
     now: CommitTime,
-) -> Result<Vec<(Scope, v1::Link)>, StateError> {
+) -> Result<Vec<(Scope, v1::Replication)>, StateError> {
     let described = |scope, replication| {
         Some(describe(view, &scope, &replication, now).map(|status| (scope, status)))
     };
@@ -235,41 +235,43 @@ impl Published {
 }
 
 /// The state that operators see.
-pub(super) fn state(replication: &Replication, now: CommitTime) -> LinkState {
+pub(super) fn state(replication: &Replication, now: CommitTime) -> ReplicationState {
     match replication.phase() {
-        Phase::Promoted | Phase::ForcePromoted { .. } => LinkState::Promoted,
-        Phase::Fenced(_) => LinkState::Fenced,
-        Phase::Copy if replication.failure.is_some() => LinkState::Failed,
-        Phase::Copy => LinkState::Copied,
+        Phase::Promoted | Phase::ForcePromoted { .. } => ReplicationState::Promoted,
+        Phase::Fenced(_) => ReplicationState::Fenced,
+        Phase::Copy if replication.failure.is_some() => ReplicationState::Failed,
+        Phase::Copy => ReplicationState::Copied,
         Phase::Fetching | Phase::Mirror | Phase::Promoting | Phase::FailingBack(_) => {
             receiving_state(replication, now)
         }
     }
 }
 
-fn receiving_state(replication: &Replication, now: CommitTime) -> LinkState {
+fn receiving_state(replication: &Replication, now: CommitTime) -> ReplicationState {
     if let Some(failure) = &replication.failure {
         return match Code::parse(&failure.code).unwrap_or(Code::Internal) {
-            Code::Diverged => LinkState::Diverged,
-            code if is_disconnection(code) => LinkState::Disconnected,
-            _ => LinkState::Degraded,
+            Code::Diverged => ReplicationState::Diverged,
+            code if is_disconnection(code) => ReplicationState::Disconnected,
+            _ => ReplicationState::Degraded,
         };
     }
     let silence_ms = now.assumed_ms.saturating_sub(replication.contact_ms);
     if silence_ms > SILENCE_MS_MAX {
-        return LinkState::Disconnected;
+        return ReplicationState::Disconnected;
     }
-    let Some(published) = replication.published_in_epoch() else { return LinkState::Bootstrapping };
+    let Some(published) = replication.published_in_epoch() else {
+        return ReplicationState::Bootstrapping;
+    };
     if replication.phase().is_mirror() && published.is_recent(now) {
-        LinkState::Following
+        ReplicationState::Following
     } else {
-        LinkState::CatchingUp
+        ReplicationState::CatchingUp
     }
 }
 
 /// Whether a failure only says that the other cluster was unreachable.
 pub fn is_disconnection(code: Code) -> bool {
-    matches!(code, Code::Unavailable | Code::NoMajority | Code::ShuttingDown)
+    matches!(code, Code::Unavailable | Code::NoQuorum | Code::ShuttingDown)
 }
 
 fn describe(
@@ -277,14 +279,14 @@ fn describe(
     scope: &Scope,
     replication: &Replication,
     now: CommitTime,
-) -> Result<v1::Link, StateError> {
+) -> Result<v1::Replication, StateError> {
     let options = replication.options.clone().unwrap_or_default();
     let published = replication.published.unwrap_or_default();
     // While the source writes nothing, the lag does not grow between its heartbeats.
     let is_idle = published.is_recent(now) && published.source_index == replication.contact_index;
     let lag_ms = if is_idle { published.age_ms } else { published.age_at(now) };
     let verified_ago_ms = now.assumed_ms.saturating_sub(replication.verified_ms);
-    Ok(v1::Link {
+    Ok(v1::Replication {
         scope: scope.to_string(),
         remote: options.remote,
         source: options.source,
@@ -348,7 +350,9 @@ pub fn require_fresh(
     }
     let Some(published) = replication.as_ref().and_then(Replication::published_in_epoch) else {
         if is_writable {
-            return Err(Failure::new(Code::LinkNotFound, format!("{name} is not a mirror")).into());
+            return Err(
+                Failure::new(Code::ReplicationNotFound, format!("{name} is not a mirror")).into()
+            );
         }
         let message = format!("{name} has no content of the cluster that accepts the writes");
         return Err(mirror_behind(message));

@@ -18,7 +18,9 @@ use crate::codec::stored::CommitTime;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX, TTL_MS_MAX};
 use crate::proto::internal::v1::{Epoch, Page, Row, SourceCollection};
 use crate::proto::v1;
-use crate::types::{Code, CollectionName, Failure, Index, LinkAction, Scope, SettingsChange};
+use crate::types::{
+    Code, CollectionName, Failure, Index, ReplicationAction, Scope, SettingsChange,
+};
 
 use super::find_replication;
 use super::ranges::ClockOffset;
@@ -85,7 +87,7 @@ impl Execution<'_> {
             .ok_or_else(|| Failure::new(Code::InvalidArgument, "an upload needs a collection"))?;
         self.end_upload(scope, None)?;
         self.require_free(&name)?;
-        self.start_replication(scope, &v1::StartLinkRequest::default())
+        self.start_replication(scope, &v1::StartReplicationRequest::default())
     }
 
     /// Removes the replication of an upload. With a `step`, it does so only if the replication is
@@ -95,7 +97,7 @@ impl Execution<'_> {
         let is_upload = replication.options.is_some_and(|options| options.source.is_empty());
         let is_at_step = step.is_none_or(|step| step == replication.step);
         if is_upload && is_at_step {
-            self.change_replication(scope, LinkAction::Drop)?;
+            self.change_replication(scope, ReplicationAction::Drop)?;
         }
         Ok(())
     }

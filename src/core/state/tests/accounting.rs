@@ -193,7 +193,10 @@ fn every_path_is_refunded_even_if_it_began_before_the_upgrade() {
             // This cancels an unfinished push.
             replica.run(Upload { scope: "lab/pushed".into(), end_step: None }).unwrap();
             replica
-                .run(Command::change_replication(&"lab/pushed".parse().unwrap(), LinkAction::Drop))
+                .run(Command::change_replication(
+                    &"lab/pushed".parse().unwrap(),
+                    ReplicationAction::Drop,
+                ))
                 .unwrap();
             replica.run_steps_after(DAY_MS);
             replica.run(Command::purge_namespace(name("lab"))).expect(what);
@@ -242,7 +245,7 @@ fn an_object_of_s3_parts_can_fill_the_quota() {
 fn a_replication_that_updates_a_collection_can_upload_its_new_content_beside_the_old() {
     let mut replica = two_namespaces(EXACT_QUOTAS, "default", SIZE + 500);
     assert_refused(upload(&mut replica, "default", &content(1)), Code::QuotaExceeded);
-    let push = v1::StartLinkRequest {
+    let push = v1::StartReplicationRequest {
         scope: "default/c".into(),
         source: "default/c".into(),
         overwrite: replica.layer_of("c"),

@@ -207,7 +207,7 @@ fn long_tag(tag: &str, index: Index) -> v1::CreateTagRequest {
     v1::CreateTagRequest {
         namespace: "default".into(),
         tag: tag.into(),
-        moment: Some(v1::Moment { kind: Some(v1::moment::Kind::Index(index)) }),
+        revision: Some(v1::Revision { kind: Some(v1::revision::Kind::Index(index)) }),
         note: Some(v1::Note { message: "m".repeat(MESSAGE_BYTES_MAX), ..Default::default() }),
         ..Default::default()
     }
@@ -277,7 +277,7 @@ fn the_replication_of_a_push_is_charged_as_metadata() {
     let refusal = names("lab/p", 10).find_map(|scope| push(&mut replica, &scope, edit).err());
     assert_eq!(refusal.unwrap().code, Code::QuotaExceeded);
     replica
-        .run(Command::change_replication(&"lab/old".parse().unwrap(), LinkAction::Drop))
+        .run(Command::change_replication(&"lab/old".parse().unwrap(), ReplicationAction::Drop))
         .unwrap();
     push(&mut replica, "lab/new", edit).unwrap();
 }

@@ -190,6 +190,7 @@ fn a_merge_survives_the_drop_of_its_clone_and_leaves_no_garbage() {
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.run_steps_after(60_000);
     assert_eq!(replica.count(Family::Records) + replica.count(Family::Changes), 0);
-    let kinds = [crate::state::key::CUT, crate::state::key::MERGE, crate::state::key::RETENTION];
+    let kinds =
+        [crate::state::key::WATERMARK, crate::state::key::MERGE, crate::state::key::RETENTION];
     assert!(replica.rows(Family::Meta).keys().all(|key| !kinds.contains(&key[0])));
 }

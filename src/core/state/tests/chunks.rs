@@ -119,7 +119,7 @@ fn a_list_needs_its_children_and_references_them_once() {
 }
 
 #[test]
-fn a_pack_is_refused_after_its_deadline_without_a_majority_or_with_a_bad_index() {
+fn a_pack_is_refused_after_its_deadline_without_a_quorum_or_with_a_bad_index() {
     let mut replica = Replica::with_collection();
     let (_, late) = new_pack(replica.clock_ms - 1, &[&chunk("one")]);
     assert_refused(add_pack(&mut replica, late), Code::Unavailable);
@@ -138,10 +138,10 @@ fn a_second_upload_replaces_a_chunk_only_if_its_pack_is_corrupt() {
     let second = upload(&mut replica, &[&chunk("one")]);
     assert_eq!(pack_row(&replica, second), None);
     report(&mut replica, HoldPacks { corrupt: vec![first.to_bytes()], ..HoldPacks::default() });
-    assert_eq!(files::describe_storage(&replica.view()).unwrap().damaged_packs, 1);
+    assert_eq!(files::describe_storage(&replica.view()).unwrap().corrupt_packs, 1);
     let third = upload(&mut replica, &[&chunk("one")]);
     assert_eq!(files::locate(&replica.view(), &[chunk("one").reference]).unwrap().0, third);
-    assert_eq!(files::describe_storage(&replica.view()).unwrap().damaged_packs, 0);
+    assert_eq!(files::describe_storage(&replica.view()).unwrap().corrupt_packs, 0);
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn sessions_and_holds_belong_to_their_client() {
         panic!("the hold is refused");
     };
     let close = || Command::close_hold(id);
-    assert_refused(run_as(&mut replica, "other", close()), Code::LeaseExpired);
+    assert_refused(run_as(&mut replica, "other", close()), Code::HoldExpired);
     run_as(&mut replica, "admin", close()).unwrap();
     // A client that opens many retention holds leaves some for the others.
     for _ in 0..HOLDS_OF_CLIENT_MAX {

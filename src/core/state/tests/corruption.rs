@@ -9,7 +9,7 @@ use crate::state::testing::*;
 use crate::state::{RequestError, StateError, read};
 
 #[test]
-fn an_undamaged_state_causes_no_error() {
+fn an_intact_state_causes_no_error() {
     Replica::with_all_rows().exercise().unwrap();
 }
 

@@ -50,7 +50,7 @@ fn revealing_reads(view: &dyn View, asked: &str) -> String {
         ("scan", &read::scan(view, &asked, &scan).ok()),
         ("history", &read::history(view, &asked, &history).ok()),
         ("diff", &read::diff(view, &diff).ok()),
-        ("link", &replication::read_pages(view, &replication, 0).ok()),
+        ("replication", &replication::read_pages(view, &replication, 0).ok()),
         ("list", &read::list_collections(view, Some(&asked.namespace), &list, |_| true).ok()),
         ("watch", &read::watch(view, &scope, &mut feed, false, size).ok()),
     ];
@@ -69,7 +69,7 @@ fn a_forged_cursor_reads_nothing_beyond_what_its_request_may_read() {
         replica.run(put_to(HIDDEN, &format!("secret-{number}"), &"x".repeat(1_000))).unwrap();
     }
     let view = replica.view();
-    assert_eq!(revealing_reads(&view, HIDDEN), "scan history diff link list watch");
+    assert_eq!(revealing_reads(&view, HIDDEN), "scan history diff replication list watch");
     assert_eq!(revealing_reads(&view, "default/c"), "");
     // These two need a permission for the whole namespace. The receiver of a push has none.
     assert_eq!(revealing_reads(&view, "hidden/pushed"), "list watch");

@@ -54,12 +54,12 @@ fn a_description_lists_tags_holds_and_clones() {
     let Reply::Revision { hold, index, .. } = reply else { panic!("{reply:?}") };
     replica.put("a", "1234");
     let details = read::details(&replica.view(), &collection("c")).unwrap();
-    assert_eq!((details.tags, details.leases), (1, 1));
+    assert_eq!((details.tags, details.holds), (1, 1));
     assert_eq!(details.clones, ["d", "e"].map(|name| (&collection(name)).into()));
     let tags = read::list_tags(&replica.view(), &collection("c")).unwrap();
     assert_eq!((tags[0].name.as_str(), tags[0].index), ("t", tagged));
     let holds = read::list_holds(&replica.view()).unwrap();
-    assert_eq!((holds[0].id, holds[0].moment_index, holds[0].grown_bytes), (hold, index, 5));
+    assert_eq!((holds[0].id, holds[0].revision_index, holds[0].grown_bytes), (hold, index, 5));
     assert_eq!(holds[0].collection, Some((&collection("c")).into()));
     assert_eq!(holds[0].expires_unix_ms, FOUNDED_MS + 50);
     replica.run(drop_with("c", Dependants::Detach)).unwrap();

@@ -130,10 +130,10 @@ fn a_clone_that_cannot_be_dropped_yet_expires_later() {
     let mut replica = Replica::with_records();
     replica.run(clone_default("pr", 1_000, &[])).unwrap();
     let scope = Scope::from(&name("pr"));
-    replica.run(Command::change_replication(&scope, LinkAction::Fence)).unwrap();
+    replica.run(Command::change_replication(&scope, ReplicationAction::Fence)).unwrap();
     replica.run_steps_after(1_000);
     assert_eq!(namespaces(&replica), ["default", "pr"]);
-    replica.run(Command::change_replication(&scope, LinkAction::Drop)).unwrap();
+    replica.run(Command::change_replication(&scope, ReplicationAction::Drop)).unwrap();
     replica.run_steps_after(60_000);
     assert_eq!(namespaces(&replica), ["default"]);
 }

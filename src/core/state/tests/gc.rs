@@ -98,11 +98,11 @@ fn a_version_is_kept_until_the_last_clone_tag_or_hold_releases_it() {
     assert_eq!(replica.value_at("a", Revision::Tag(name("t"))), Ok(Some("retained".into())));
     replica.run(drop_tag("c", "t")).unwrap();
     assert_eq!(replica.collect(layer), 0);
-    let renew = || crate::proto::v1::RenewLeaseRequest { lease: hold, ttl_ms: 100, session: None };
+    let renew = || crate::proto::v1::RenewHoldRequest { hold, ttl_ms: 100, session: None };
     replica.run(renew()).unwrap();
     replica.clock_ms += 100;
     assert_eq!(replica.collect(layer), 0, "the clone still retains it");
-    assert_refused(replica.run(renew()), Code::LeaseExpired);
+    assert_refused(replica.run(renew()), Code::HoldExpired);
     let clone_layer = replica.layer_of("d");
     replica.run(Command::drop_collection(collection("d"))).unwrap();
     assert_eq!(replica.collect(layer), 0, "the clone can still be restored");

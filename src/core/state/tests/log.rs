@@ -16,7 +16,7 @@ fn tag_namespace(tag: &str, revision: Revision) -> v1::CreateTagRequest {
     let namespace = "default".into();
     let tag = tag.into();
     let revision = (&revision).into();
-    v1::CreateTagRequest { namespace, tag, moment: revision, ..Default::default() }
+    v1::CreateTagRequest { namespace, tag, revision, ..Default::default() }
 }
 
 fn log(replica: &Replica, scope: &str, before: Index) -> v1::LogResponse {

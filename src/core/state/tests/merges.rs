@@ -94,14 +94,7 @@ fn reset_range(revision: &Revision, bounds: KeyBounds, step_rows: u32) -> v1::Re
     let collection = Some((&collection("c")).into());
     let revision = revision.into();
     let KeyBounds { start, end } = bounds;
-    v1::ResetRangeRequest {
-        collection,
-        moment: revision,
-        start,
-        end,
-        step_rows,
-        ..Default::default()
-    }
+    v1::ResetRangeRequest { collection, revision, start, end, step_rows, ..Default::default() }
 }
 
 #[test]

@@ -87,7 +87,7 @@ impl Past {
         let clone = v1::CloneNamespaceRequest {
             source: "pr".into(),
             target: "copy".into(),
-            moment: (&Revision::Index(self.index)).into(),
+            revision: (&Revision::Index(self.index)).into(),
             ..Default::default()
         };
         let dropped = read::list_dropped(view, None, &Bytes::new(), Some(client)).unwrap().dropped;
@@ -102,7 +102,7 @@ impl Past {
             ("merge", read::describe_merge_for(view, client, &name("pr"), self.load).is_ok()),
             ("watch", self.watch(self.cursor.clone()).is_ok()),
             ("slot", !slots.is_empty()),
-            ("lease", read::list_holds(view).unwrap()[0].collection.is_some()),
+            ("hold", read::list_holds(view).unwrap()[0].collection.is_some()),
         ];
         let open = ways.into_iter().filter_map(|(way, is_open)| is_open.then_some(way));
         Vec::from_iter(open).join(" ")
@@ -115,7 +115,7 @@ fn only_an_administrator_reaches_what_a_dropped_namespace_has_left() {
         let mut past = Past::at_level(level);
         assert_eq!(
             past.open_ways(&past.owner),
-            "undrop clone list usage chunk merge watch slot lease"
+            "undrop clone list usage chunk merge watch slot hold"
         );
         past.drop_namespace();
         assert_eq!(past.open_ways(&past.owner), "");

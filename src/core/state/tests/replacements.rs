@@ -221,7 +221,7 @@ fn a_large_write_that_is_cancelled_after_any_step_changes_nothing_or_was_publish
             let collection = Some((&collection("c")).into());
             replica.begin_merge(v1::ResetRequest {
                 collection,
-                moment: revision,
+                revision,
                 step_rows: 1,
                 ..Default::default()
             })

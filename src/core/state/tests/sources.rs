@@ -94,7 +94,7 @@ impl Clones {
         };
         let reset = v1::ResetRequest {
             collection: Some(name.into()),
-            moment: then.into(),
+            revision: then.into(),
             ..Default::default()
         };
         let tagged = {

@@ -12,23 +12,23 @@
 //! window          begin    stage    stage    publish     merges, resets, loads
 //!   stored as              10       10                   readers skip version 10
 //!
-//! cut             freeze   stage    stage    publish     mirrors, fetches, pushes
+//! watermark       freeze   stage    stage    publish     mirrors, fetches, pushes
 //!   stored as              11       12                   readers stop at version 10
 //! ```
 //!
-//! Clients can write during a window, but not above a cut. In both cases, they know these rows only
+//! Clients can write during a window, but not above a watermark. In both cases, they know these rows only
 //! as version 13: reads show it, preconditions compare it, and feeds report the rows there. The
 //! stored version only orders the rows of a key.
 //!
 //! | file | knows | for as long as |
 //! |---|---|---|
-//! | `windows.rs`, `cuts.rs` | which rows a reader of an index sees | that index is readable |
+//! | `windows.rs`, `watermarks.rs` | which rows a reader of an index sees | that index is readable |
 //! | `publications.rs` | which version clients see for a row | the row exists |
 //! | `times.rs` | which modification time they see | the row exists |
 
-mod cuts;
 mod publications;
 mod times;
+mod watermarks;
 mod windows;
 
 use std::ops::RangeInclusive;
@@ -41,12 +41,14 @@ use super::apply::Execution;
 use super::change_log::first_version;
 use super::error::StateError;
 use super::key::Key;
-use cuts::version_at;
+use watermarks::version_at;
 use windows::next_window;
 
-pub use cuts::{cut_at, cut_by_time, next_cut, oldest_readable, require_idle, require_thawed};
 pub use publications::{DeletedRows, Publications, Published, adoption};
 pub use times::arrival_unix_ms;
+pub use watermarks::{
+    next_watermark, oldest_readable, require_idle, require_thawed, watermark_at, watermark_by_time,
+};
 pub use windows::{Window, window_at, windows};
 
 /// The index from which readers see a stored version of the history. None: it is still staged.
@@ -64,8 +66,8 @@ pub fn published_at(
     {
         return Ok(Some(window.end));
     }
-    let is_above_cut = version_at(view, id, layer, version)? < version;
-    if is_above_cut { next_cut(view, id, version) } else { Ok(Some(version)) }
+    let is_above_watermark = version_at(view, id, layer, version)? < version;
+    if is_above_watermark { next_watermark(view, id, version) } else { Ok(Some(version)) }
 }
 
 /// The inverse of `published_at`: the stored versions that readers first saw at an index, ascending.
@@ -128,8 +130,9 @@ impl Execution<'_> {
         for window in windows(&self.transaction, id, layer)? {
             self.transaction.delete(&Key::Window { layer: id, end: window.end });
         }
-        if layer.changes.first_cut > 0 {
-            self.transaction.delete(&Key::Cut { layer: id, index: layer.changes.first_cut });
+        if layer.changes.first_watermark > 0 {
+            self.transaction
+                .delete(&Key::Watermark { layer: id, index: layer.changes.first_watermark });
         }
         for key in [publications::adoption_key(id), Key::Arrival(id)] {
             if self.transaction.get(key.family(), &key.encode())?.is_some() {

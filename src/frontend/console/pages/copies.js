@@ -4,7 +4,7 @@ import { evenIfStale, get } from "../api.js";
 import { badge, detail, empty, facts, h, heading, prose, section, staleNote, table, toDo } from "../dom.js";
 import * as format from "../format.js";
 
-const LINK_TONES = {
+const REPLICATION_TONES = {
     following: "ok",
     copied: "ok",
     degraded: "warning",
@@ -15,16 +15,16 @@ const LINK_TONES = {
 
 export async function mirrorsPage({ status }) {
     const mirrors = await evenIfStale((stale) => get("mirrors", { stale }));
-    const { links, pushes, followers } = mirrors;
+    const { replications, pushes, remote_mirrors: remoteMirrors } = mirrors;
     return [
         heading("Mirrors", "What this cluster follows, and which clusters follow it, as far as your token may see."),
         staleNote(mirrors),
-        section("Mirrors in this cluster", links.length > 0
-            ? linkTable("Mirrors", links)
+        section("Mirrors in this cluster", replications.length > 0
+            ? replicationTable("Mirrors", replications)
             : empty("This cluster mirrors nothing. `ratoon mirror create` follows another one.")),
-        pushes.length > 0 && section("Pushed by this cluster", linkTable("Pushes", pushes.map(atReceiver))),
-        section("Followers of this cluster", followers.length > 0
-            ? followerTable(followers, status?.conditions ?? [])
+        pushes.length > 0 && section("Pushed by this cluster", replicationTable("Pushes", pushes.map(atReceiver))),
+        section("Mirrors in other clusters", remoteMirrors.length > 0
+            ? remoteMirrorTable(remoteMirrors, status?.conditions ?? [])
             : empty(pushes.length > 0 ? "No other cluster pulls from this one." : "No other cluster mirrors this one.")),
     ];
 }
@@ -47,17 +47,17 @@ function atReceiver(push) {
     return { ...push, scope: `${push.remote}:${push.scope}`, remote: "" };
 }
 
-function linkTable(title, links) {
-    const source = (link) => (link.remote ? `${link.remote}:${link.source}` : link.source && `pushed ${link.source}`);
-    const state = (link) => badge(LINK_TONES[link.state] ?? "notice", format.words(link.state));
+function replicationTable(title, replications) {
+    const source = (replication) => (replication.remote ? `${replication.remote}:${replication.source}` : replication.source && `pushed ${replication.source}`);
+    const state = (replication) => badge(REPLICATION_TONES[replication.state] ?? "notice", format.words(replication.state));
     const received = ({ received }) =>
         received && [format.size(received.wire_bytes), detail(format.count(received.records, "record"))];
-    return table(title, links, [
-        ["Scope", (link) => [h("b", link.scope), !link.is_mirror && detail("one copy")]],
+    return table(title, replications, [
+        ["Scope", (replication) => [h("b", replication.scope), !replication.is_mirror && detail("one copy")]],
         ["Source", source],
         ["State", state],
-        ["Lag", (link) => (link.is_mirror ? lag(link.lag_ms) : format.UNKNOWN), "number"],
-        ["Content from", (link) => format.time(link.source_unix_ms), "number"],
+        ["Lag", (replication) => (replication.is_mirror ? lag(replication.lag_ms) : format.UNKNOWN), "number"],
+        ["Content from", (replication) => format.time(replication.source_unix_ms), "number"],
         ["Received", received, "number"],
         ["Notes", linkNotes, "text"],
     ]);
@@ -76,14 +76,14 @@ function linkNotes({ failure, awaited, fencing, verifying, lost, keep_deleted, w
     return [notes.filter(Boolean).map((text) => h("p", prose(text))), toDo(failure?.hint)];
 }
 
-function followerTable(followers, conditions) {
+function remoteMirrorTable(remoteMirrors, conditions) {
     const ago = (ms) => `${format.duration(ms)} ago`;
     const client = (slot) => [h("b", slot.client), slot.lost && detail(badge("warning", "must copy everything again"))];
     // The nodes decide which lag is too much. An access token without the grant `operate` sees no
     // health conditions.
-    const isBehind = (slot) => conditions.some((it) => it.code === "follower_behind" && it.subject === slotName(slot));
+    const isBehind = (slot) => conditions.some((it) => it.code === "mirror_behind" && it.subject === slotName(slot));
     const markedLag = (slot) => [lag(slot.mirror.lag_ms), isBehind(slot) && detail(badge("warning", "behind"))];
-    return table("Followers", followers, [
+    return table("Remote mirrors", remoteMirrors, [
         ["Client", client],
         ["Follows", (slot) => slot.scope],
         ["Lag", markedLag, "number"],

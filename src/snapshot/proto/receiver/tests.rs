@@ -215,7 +215,7 @@ impl Script {
         while let Some((ticket, operation)) = self.disk.pop_front() {
             // Only reading a whole part finds corruption, and only an inspection finds reusable data.
             let how = how.filter(|how| match *how {
-                "damaged" => matches!(operation, DiskOperation::Verify { .. }),
+                "corrupt" => matches!(operation, DiskOperation::Verify { .. }),
                 "reused" => matches!(operation, DiskOperation::Inspect { .. }),
                 _ => true,
             });
@@ -226,7 +226,7 @@ impl Script {
                     result
                 }
                 Some("failed") => DiskResult::Failed { reason: "EIO".to_owned() },
-                Some("damaged") => {
+                Some("corrupt") => {
                     let digest = Digest([0; 32]);
                     DiskResult::Checked(PartCheck { digest, bad_chunks: vec![0] })
                 }

@@ -151,7 +151,7 @@ pub(super) fn move_aside(path: &Path) -> io::Result<PathBuf> {
         .to_string_lossy()
         .into_owned();
     for number in 0_u32.. {
-        let target = path.with_file_name(format!("damaged-{number}-{name}"));
+        let target = path.with_file_name(format!("corrupt-{number}-{name}"));
         if fs::symlink_metadata(&target).is_err() {
             fs::rename(path, &target)?;
             failpoints::fail(at!("snapshot.aside.moved"))?;

@@ -159,8 +159,8 @@ fn corrupt_snapshots_are_quarantined_at_start_and_do_not_prevent_it() {
     let good = save(&store, 42, &checkpoint(3));
     assert_eq!(store.list(), [good]);
     let left = names(root.path());
-    assert!(left.contains(&format!("damaged-0-{bad_manifest}")), "{left:?}");
-    assert!(left.contains(&format!("damaged-0-{short_part}")), "{left:?}");
+    assert!(left.contains(&format!("corrupt-0-{bad_manifest}")), "{left:?}");
+    assert!(left.contains(&format!("corrupt-0-{short_part}")), "{left:?}");
     assert!(left.contains(&"notes.txt".to_owned()), "{left:?}");
     assert!(!left.iter().any(|name| name.starts_with("building-")), "{left:?}");
 }
@@ -174,13 +174,13 @@ fn a_snapshot_with_unreadable_metadata_is_never_deleted() {
         let path = root.path().join(&id);
         if boot > 0 {
             // An operator restores it without repairing it.
-            fs::rename(root.path().join(format!("damaged-{}-{id}", boot - 1)), &path).unwrap();
-            fs::create_dir(root.path().join(format!("damaged-{}-{id}", boot - 1))).unwrap();
+            fs::rename(root.path().join(format!("corrupt-{}-{id}", boot - 1)), &path).unwrap();
+            fs::create_dir(root.path().join(format!("corrupt-{}-{id}", boot - 1))).unwrap();
         }
         fs::write(path.join("manifest"), b"").unwrap();
         let store = open_store(root.path());
         assert_eq!(store.list(), []);
-        let kept = root.path().join(format!("damaged-{boot}-{id}")).join("parts/000012.sst");
+        let kept = root.path().join(format!("corrupt-{boot}-{id}")).join("parts/000012.sst");
         assert_eq!(fs::read(kept).unwrap(), checkpoint(1)[0].1, "boot {boot}");
     }
 }
@@ -275,7 +275,7 @@ fn a_corrupt_block_shared_with_the_live_state_is_detected() {
     store.set_aside(id, "rot").unwrap();
     assert_eq!(store.list(), []);
     assert!(
-        names(root.path()).contains(&format!("damaged-0-{id}")),
+        names(root.path()).contains(&format!("corrupt-0-{id}")),
         "its files are kept for inspection"
     );
 

@@ -338,7 +338,7 @@ impl Reader<'_> {
             return Ok(None);
         }
         let index = self.cursor.index;
-        if !self.is_latest && version < index && layer.changes.first_cut > 0 {
+        if !self.is_latest && version < index && layer.changes.first_watermark > 0 {
             // A replication can stage a key several times. No reader has seen the earlier values.
             let published = ReadView::of_layer(span.layer, layer, index, self.applied.time);
             if self.is_overwritten(&published, &key, version)? {

@@ -281,7 +281,7 @@ fn holder(
         RetainedBy::Tag { name, .. } => format!("tag {name}"),
         RetainedBy::Log(_) => "undo of merges and imports".to_owned(),
         RetainedBy::MergeBase(_) => "the base of a merge".to_owned(),
-        RetainedBy::RetentionHold(id) => format!("lease {id}"),
+        RetainedBy::RetentionHold(id) => format!("hold {id}"),
         RetainedBy::Merge(_) => "a running merge".to_owned(),
         RetainedBy::Layer(clone) => match super::collection_of(view, *clone)? {
             Some(name) if client.may_monitor(&name.namespace) => format!("clone {name}"),

@@ -50,9 +50,9 @@ fn with_source_ahead(mut replica: Replica) -> (Replica, Watch) {
 #[test]
 fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
     for (action, has_staged_rows) in [
-        (LinkAction::ForcePromote, false),
-        (LinkAction::ForcePromote, true),
-        (LinkAction::Drop, false),
+        (ReplicationAction::ForcePromote, false),
+        (ReplicationAction::ForcePromote, true),
+        (ReplicationAction::Drop, false),
     ] {
         let (mut replica, mut watch) = with_source_ahead(Replica::new());
         replica.planner = Planner::new(SMALL);
@@ -103,7 +103,7 @@ fn a_slot_keeps_the_expiries_of_a_mirror_beyond_its_promotion() {
     replica.run(create_with_history("long", 100 * 3_600_000)).unwrap();
     let slot = SetSlot::new(watch.scope.clone(), name("s"), watch.cursor.index - 1);
     replica.run(Command::set_slot(slot)).unwrap();
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.run_steps();
     replica.edit("m", "later-");
     replica.clock_ms += 2 * 3_600_000;
@@ -142,7 +142,7 @@ fn garbage_collection_keeps_a_record_that_has_returned_in_a_mirror() {
     replica.clock_ms += 50_000;
     replica.follow("m").unwrap();
     assert!(watch.poll(&replica).unwrap().starts_with("k="));
-    // The GC horizon is first between the two cuts, and then after both.
+    // The GC horizon is first between the two watermarks, and then after both.
     for ms in [20_000, 60_000] {
         collect_after(&mut replica, ms);
         assert_eq!(replica.shown("m"), replica.shown("c"));
@@ -217,7 +217,7 @@ fn a_watch_of_the_latest_changes_reports_an_expiry_once_across_a_promotion() {
     let slot = SetSlot::new("default/m".parse().unwrap(), name("s"), before_expiry);
     replica.run(Command::set_slot(slot)).unwrap();
     collect_after(&mut replica, 120_000);
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.run_steps();
     let mut watch = Watch { is_latest: true, ..Watch::now(&replica, "default/m") };
     collect_after(&mut replica, TTL_MS);
@@ -229,7 +229,7 @@ fn a_watch_of_the_latest_changes_reports_an_expiry_once_across_a_promotion() {
 fn a_collected_version_does_not_expire_again_after_a_promotion() {
     for is_collected_as_mirror in [true, false] {
         let mut replica = Replica::with_history(60_000);
-        // These keep the commit times and the cuts, which the watch needs.
+        // These keep the commit times and the watermarks, which the watch needs.
         replica.run(create_with_history("long", 100 * TTL_MS)).unwrap();
         let slot = SetSlot::new("default".parse().unwrap(), name("s"), 0);
         replica.run(Command::set_slot(slot)).unwrap();
@@ -243,7 +243,7 @@ fn a_collected_version_does_not_expire_again_after_a_promotion() {
         if is_collected_as_mirror {
             collect_after(&mut replica, 120_000);
         }
-        replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+        replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
         replica.run_steps();
         let mut watch = Watch::now(&replica, "default/m");
         replica.clock_ms += TTL_MS;
@@ -266,7 +266,7 @@ fn a_mirror_is_not_cloned_while_that_would_revive_its_expired_records() {
 #[test]
 fn below_level_3_a_promotion_deletes_no_expired_record() {
     let (mut replica, _) = with_source_ahead(Replica::at_level(2));
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.edit("m", "a=1");
     assert!(replica.shown("m").contains("e0="));
 }

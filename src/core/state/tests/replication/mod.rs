@@ -13,7 +13,7 @@ use crate::kv::Family;
 use crate::proto::decode_bounded;
 use crate::proto::internal::v1::{Page, PageRequest};
 use crate::proto::internal::v1::{ReceivePage, ReplicationProgress};
-use crate::proto::v1::{self, LinkState};
+use crate::proto::v1::{self, ReplicationState};
 use crate::state::testing::*;
 use crate::state::{Planner, RequestError, read, replication};
 
@@ -29,15 +29,20 @@ fn scope(name: &str) -> Scope {
 pub(super) fn fetch(target: &str, overwrite: u64) -> Command {
     let source = scope("c").to_string();
     let scope = scope(target).to_string();
-    let options =
-        v1::StartLinkRequest { scope, source, remote: "r".into(), overwrite, ..Default::default() };
+    let options = v1::StartReplicationRequest {
+        scope,
+        source,
+        remote: "r".into(),
+        overwrite,
+        ..Default::default()
+    };
     options.into()
 }
 
 pub(super) fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
     let source = scope(source).to_string();
     let scope = scope(target).to_string();
-    let options = v1::StartLinkRequest {
+    let options = v1::StartReplicationRequest {
         scope,
         source,
         remote: "r".into(),
@@ -48,7 +53,7 @@ pub(super) fn start(target: &str, source: &str, lag_ms_max: u64) -> Command {
     options.into()
 }
 
-fn change(name: &str, action: LinkAction) -> Command {
+fn change(name: &str, action: ReplicationAction) -> Command {
     Command::change_replication(&scope(name), action)
 }
 
@@ -66,7 +71,7 @@ impl Replica {
         replica
     }
 
-    pub(super) fn replication(&self, name: &str) -> (v1::Link, Option<PageRequest>) {
+    pub(super) fn replication(&self, name: &str) -> (v1::Replication, Option<PageRequest>) {
         let (replication, request) =
             replication::next_request(&self.view(), &scope(name), self.state.time()).unwrap();
         (
@@ -157,7 +162,10 @@ fn progress_shows_what_a_replication_waits_for_until_its_next_page_and_keeps_its
     assert_eq!(replication.copied_bytes(), (before.0 + 17, before.1 + 20));
     assert_eq!((replication.received.unwrap().wire_bytes, request.unwrap().step), (5, step));
     let awaited = Some(v1::Awaited { waiting_file_bytes: 20, ..v1::Awaited::pages(9, 0) });
-    assert_eq!(v1::Link { awaited, ..replication }.copied_bytes(), (before.0 + 20, before.1 + 20));
+    assert_eq!(
+        v1::Replication { awaited, ..replication }.copied_bytes(),
+        (before.0 + 20, before.1 + 20)
+    );
     replica.follow("m").unwrap();
     assert_eq!(replica.replication("m").0.awaited, None);
 }
@@ -168,14 +176,14 @@ fn a_verification_repairs_and_counts_a_corrupt_record() {
     let (key, value) = replica.rows(Family::Records).pop_last().unwrap();
     replica.put_row(Family::Records, key, [&value[..value.len() - 1], b"X"].concat());
     replica.assert_shows("m", "a=1 b=X");
-    replica.run(change("m", LinkAction::Verify)).unwrap();
+    replica.run(change("m", ReplicationAction::Verify)).unwrap();
     replica.follow("m").unwrap();
     replica.assert_shows("m", "a=1 b=1");
     assert_eq!(replica.replication("m").0.received.unwrap().repaired_ranges, 1);
 }
 
 #[test]
-fn a_source_whose_clock_is_behind_the_cut_is_verified_at_the_cut() {
+fn a_source_whose_clock_is_behind_the_watermark_is_verified_at_the_watermark() {
     for is_corrupt in [false, true] {
         let mut replica = Replica::mirrored(&["m"]);
         replica.run(expiring("c", "e", 1_000)).unwrap();
@@ -188,7 +196,7 @@ fn a_source_whose_clock_is_behind_the_cut_is_verified_at_the_cut() {
         replica.clock_ms += 2_000;
         replica.edit("c", "a=2");
         replica.follow("m").unwrap();
-        replica.run(change("m", LinkAction::Verify)).unwrap();
+        replica.run(change("m", ReplicationAction::Verify)).unwrap();
         let request = replica.replication("m").1.unwrap();
         let mut page =
             replication::read_pages(&replica.view(), &request, replica.clock_ms).unwrap().remove(0);
@@ -201,19 +209,19 @@ fn a_source_whose_clock_is_behind_the_cut_is_verified_at_the_cut() {
 }
 
 #[test]
-fn a_sum_of_the_source_omits_what_has_expired_at_the_cut_of_the_receiver() {
+fn a_sum_of_the_source_omits_what_has_expired_at_the_watermark_of_the_receiver() {
     let mut replica = Replica::mirrored(&["m"]);
-    replica.run(change("m", LinkAction::Verify)).unwrap();
-    let sum_with_cut_ahead = |replica: &Replica, ms: i64| {
+    replica.run(change("m", ReplicationAction::Verify)).unwrap();
+    let sum_with_watermark_ahead = |replica: &Replica, ms: i64| {
         let mut request = replica.replication("m").1.unwrap();
-        request.wanted[0].cut_time.as_mut().unwrap().ms += ms;
+        request.wanted[0].watermark_time.as_mut().unwrap().ms += ms;
         let pages = replication::read_pages(&replica.view(), &request, replica.clock_ms).unwrap();
         pages[0].ranges[0].sum.clone()
     };
-    let without_record = sum_with_cut_ahead(&replica, 0);
+    let without_record = sum_with_watermark_ahead(&replica, 0);
     replica.run(expiring("c", "e", 1_000)).unwrap();
-    assert_ne!(sum_with_cut_ahead(&replica, 0), without_record);
-    assert_eq!(sum_with_cut_ahead(&replica, 60_000), without_record);
+    assert_ne!(sum_with_watermark_ahead(&replica, 0), without_record);
+    assert_eq!(sum_with_watermark_ahead(&replica, 60_000), without_record);
 }
 
 #[test]
@@ -221,7 +229,7 @@ fn a_mirror_of_a_fenced_source_has_what_the_readers_of_that_source_see() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.run(expiring("c", "e", 1_000)).unwrap();
     let before_fence = replica.shown("c");
-    replica.run(change("c", LinkAction::Fence)).unwrap();
+    replica.run(change("c", ReplicationAction::Fence)).unwrap();
     replica.clock_ms += 2_000;
     replica.run(Command::OPEN_SESSION).unwrap();
     replica.follow("m").unwrap();
@@ -231,14 +239,14 @@ fn a_mirror_of_a_fenced_source_has_what_the_readers_of_that_source_see() {
         record.unwrap().unwrap().expires_unix_ms.unwrap()
     });
     assert_eq!(at_mirror, at_source);
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.assert_shows("m", "a=1 b=1");
 }
 
 #[test]
 fn a_mirror_that_starts_over_compares_its_clocks_with_the_present_time_of_a_fenced_source() {
     let mut replica = Replica::mirrored(&["m"]);
-    replica.run(change("c", LinkAction::Fence)).unwrap();
+    replica.run(change("c", ReplicationAction::Fence)).unwrap();
     replica.clock_ms += 2_000;
     replica.run(Command::OPEN_SESSION).unwrap();
     let following = replica.replication("m").1.unwrap();
@@ -256,10 +264,10 @@ fn a_mirror_that_starts_over_compares_its_clocks_with_the_present_time_of_a_fenc
 fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
     let mut replica = Replica::mirrored(&["m", "n"]);
     for mirror in ["m", "n"] {
-        replica.run(change(mirror, LinkAction::Promote)).unwrap();
+        replica.run(change(mirror, ReplicationAction::Promote)).unwrap();
     }
     replica.follow("m").unwrap();
-    assert_refused(replica.follow("n"), Code::LinkRefused);
+    assert_refused(replica.follow("n"), Code::ReplicationRefused);
     replica.edit("m", "a=2");
     replica.run(start("n", "m", 0)).unwrap();
     replica.follow("n").unwrap();
@@ -271,9 +279,9 @@ fn of_two_mirrors_only_one_is_promoted_and_the_other_can_follow_it() {
 fn a_mirror_that_was_passed_over_says_so_and_keeps_its_newer_writes() {
     let mut replica = Replica::mirrored(&["m", "n"]);
     replica.edit("c", "a=2");
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.follow("m").and(replica.follow("n")).unwrap();
-    assert_eq!(replica.replication("n").0.state(), LinkState::Degraded);
+    assert_eq!(replica.replication("n").0.state(), ReplicationState::Degraded);
     assert_refused(replica.shown_at("n", Revision::Within(5_000)), Code::MirrorBehind);
     replica.run(start("n", "m", 0)).unwrap();
     replica.follow("n").unwrap();
@@ -284,11 +292,11 @@ fn a_mirror_that_was_passed_over_says_so_and_keeps_its_newer_writes() {
 #[test]
 fn a_second_forced_promotion_keeps_its_warning() {
     let mut replica = Replica::mirrored(&["m", "n"]);
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.follow("m").unwrap();
     replica.run(start("c", "m", 0)).unwrap();
     replica.follow("c").unwrap();
-    replica.run(change("n", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("n", ReplicationAction::ForcePromote)).unwrap();
     assert_refused(replica.follow("n"), Code::Diverged);
     assert!(replica.replication("n").0.fencing);
 }
@@ -296,17 +304,17 @@ fn a_second_forced_promotion_keeps_its_warning() {
 #[test]
 fn a_failback_that_is_started_before_the_promotion_waits_for_it() {
     let mut replica = Replica::mirrored(&["m"]);
-    replica.run(change("c", LinkAction::Fence)).unwrap();
+    replica.run(change("c", ReplicationAction::Fence)).unwrap();
     replica.run(start("c", "m", 0)).unwrap();
-    assert_refused(replica.follow("c"), Code::LinkRefused);
-    for action in [LinkAction::Verify, LinkAction::ForcePromote] {
-        assert_refused(replica.run(change("c", action)), Code::LinkRefused);
+    assert_refused(replica.follow("c"), Code::ReplicationRefused);
+    for action in [ReplicationAction::Verify, ReplicationAction::ForcePromote] {
+        assert_refused(replica.run(change("c", action)), Code::ReplicationRefused);
     }
-    replica.run(change("m", LinkAction::Promote)).unwrap();
+    replica.run(change("m", ReplicationAction::Promote)).unwrap();
     replica.follow("m").unwrap();
     replica.edit("m", "b=2");
     assert_eq!(replica.follow("c"), Ok(1));
-    assert_eq!(replica.replication("c").0.state(), LinkState::Following);
+    assert_eq!(replica.replication("c").0.state(), ReplicationState::Following);
 }
 
 #[test]
@@ -443,7 +451,7 @@ fn a_copy_is_fetched_again_only_while_it_has_no_writes_of_its_own() {
         replica.put("a", value);
         replica.run(fetch("m", 0)).unwrap();
         replica.follow("m").unwrap();
-        assert_eq!(replica.replication("m").0.state(), LinkState::Copied);
+        assert_eq!(replica.replication("m").0.state(), ReplicationState::Copied);
         assert_eq!(replica.shown("m"), replica.shown("c"));
     }
     replica.edit("m", "own=1");
@@ -468,9 +476,10 @@ fn a_fetch_replaces_a_collection_only_if_it_names_its_id() {
 fn a_fetch_reserves_its_name_until_it_fails_for_good() {
     let mut replica = Replica::mirrored(&[]);
     replica.run(fetch("m", 0)).unwrap();
-    for (code, state) in
-        [(Code::Unavailable, LinkState::Disconnected), (Code::LinkRefused, LinkState::Failed)]
-    {
+    for (code, state) in [
+        (Code::Unavailable, ReplicationState::Disconnected),
+        (Code::ReplicationRefused, ReplicationState::Failed),
+    ] {
         assert_refused(replica.run(Command::create_collection(collection("m"))), Code::ReadOnly);
         let step = replica.replication("m").1.unwrap().step;
         let failure = Failure::new(code, "the source has not answered");
@@ -556,7 +565,7 @@ fn a_pushed_mirror_that_may_not_move_a_tagged_collection_waits_until_the_tag_is_
     let source = "default".to_owned();
     let writers = vec![vec![7; 16].into()];
     let pushed =
-        v1::StartLinkRequest { scope, source, writers, mirror: true, ..Default::default() };
+        v1::StartReplicationRequest { scope, source, writers, mirror: true, ..Default::default() };
     let mut replica = with_tag_on_dropped(Replica::new(), pushed.into());
     let site = replica.create_client("site", &["copy=own"]);
     let refusal = (0..3).find_map(|_| {
@@ -585,8 +594,8 @@ fn below_level_3_a_mirror_drops_a_tagged_collection() {
 fn a_mirror_that_has_lost_contact_is_promoted_only_by_force() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.clock_ms += 3_600_000;
-    assert_refused(replica.run(change("m", LinkAction::Promote)), Code::LinkRefused);
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    assert_refused(replica.run(change("m", ReplicationAction::Promote)), Code::ReplicationRefused);
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.edit("m", "a=2");
     let replication = replica.replication("m").0;
     assert!(replication.was_forced && replication.fencing);
@@ -595,8 +604,8 @@ fn a_mirror_that_has_lost_contact_is_promoted_only_by_force() {
 #[test]
 fn a_promotion_that_is_cancelled_in_time_leaves_the_source_writable() {
     let mut replica = Replica::mirrored(&["m"]);
-    replica.run(change("m", LinkAction::Promote)).unwrap();
-    replica.run(change("m", LinkAction::CancelPromotion)).unwrap();
+    replica.run(change("m", ReplicationAction::Promote)).unwrap();
+    replica.run(change("m", ReplicationAction::CancelPromotion)).unwrap();
     replica.follow("m").unwrap();
     replica.edit("c", "a=2");
     assert_refused(replica.run(put_to("m", "a", "3")), Code::ReadOnly);
@@ -606,7 +615,7 @@ fn a_promotion_that_is_cancelled_in_time_leaves_the_source_writable() {
 fn a_failback_keeps_the_writes_that_a_forced_promotion_has_missed_in_a_clone() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.edit("c", "a=2");
-    replica.run(change("m", LinkAction::ForcePromote)).unwrap();
+    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.follow("m").unwrap();
     assert_refused(replica.run(put_to("c", "a", "3")), Code::ReadOnly);
     replica.run(start("c", "m", 0)).unwrap();
@@ -618,10 +627,10 @@ fn a_failback_keeps_the_writes_that_a_forced_promotion_has_missed_in_a_clone() {
 #[test]
 fn a_dropped_mirror_keeps_its_content_and_accepts_writes() {
     let mut replica = Replica::mirrored(&["m"]);
-    replica.run(change("m", LinkAction::Drop)).unwrap();
+    replica.run(change("m", ReplicationAction::Drop)).unwrap();
     replica.edit("m", "c=1");
     replica.assert_shows("m", "a=1 b=1 c=1");
-    assert_refused(replica.run(change("m", LinkAction::Drop)), Code::LinkNotFound);
+    assert_refused(replica.run(change("m", ReplicationAction::Drop)), Code::ReplicationNotFound);
 }
 
 #[test]
@@ -660,7 +669,7 @@ mod fuzz {
         for command in [expiring("c", "e", 9), delete_range("c", "a", "b"), set_history("c", 9)] {
             replica.run(command).unwrap();
         }
-        replica.run(change("m", LinkAction::Verify)).unwrap();
+        replica.run(change("m", ReplicationAction::Verify)).unwrap();
         let request = replica.replication("m").1.unwrap();
         (replica, request)
     }
@@ -669,11 +678,11 @@ mod fuzz {
     fn pages() {
         let (replica, request) = behind();
         let page = replication::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
-        Target::new("link-page", vec![("changes", page.encode_to_vec())]).run(|input| {
+        Target::new("replication-page", vec![("changes", page.encode_to_vec())]).run(|input| {
             let mut replica = replica.fork();
             let received = replica.receive("m", input);
             assert!(received.is_ok() || replica.shown("m") == "a=1 b=1");
-            replica.run(change("m", LinkAction::Drop)).unwrap();
+            replica.run(change("m", ReplicationAction::Drop)).unwrap();
             replica.run_steps_after(60_000);
             Verdict::of(&received)
         });
@@ -683,15 +692,17 @@ mod fuzz {
     fn requests() {
         let (replica, request) = behind();
         let view = replica.view();
-        Target::new("link-request", vec![("verify", request.encode_to_vec())]).run(|input| {
-            let request = decode_bounded("request", Bytes::copy_from_slice(input));
-            let pages = request.map_err(RequestError::from).and_then(|request| {
-                replication::prepare(&view, &request, 0)?;
-                replication::read_pages(&view, &request, 0)
-            });
-            assert!(!matches!(pages, Err(RequestError::State(_))), "{pages:?}");
-            Verdict::of(&pages)
-        });
+        Target::new("replication-request", vec![("verify", request.encode_to_vec())]).run(
+            |input| {
+                let request = decode_bounded("request", Bytes::copy_from_slice(input));
+                let pages = request.map_err(RequestError::from).and_then(|request| {
+                    replication::prepare(&view, &request, 0)?;
+                    replication::read_pages(&view, &request, 0)
+                });
+                assert!(!matches!(pages, Err(RequestError::State(_))), "{pages:?}");
+                Verdict::of(&pages)
+            },
+        );
     }
 }
 

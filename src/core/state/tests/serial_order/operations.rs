@@ -168,7 +168,7 @@ fn merge(setup: &Setup, clone: &str, options: MergeOptions) -> Vec<Command> {
 fn reset(setup: &Setup, start: Key, end: Key) -> Vec<Command> {
     let request = v1::ResetRangeRequest {
         collection: Some((&collection("c")).into()),
-        moment: (&Revision::Index(setup.base_index)).into(),
+        revision: (&Revision::Index(setup.base_index)).into(),
         start: start.into(),
         end: end.into(),
         step_rows: setup.step_rows,

@@ -3,25 +3,25 @@
 //!
 //! A *layer* stores the records of a collection, each with its *version*: the log index of its
 //! write. A *frozen* layer refuses the writes of clients, and readers see it as it was at one
-//! index, the *cut*. Rows that are written after the cut are *staged*. For example:
+//! index, the *watermark*. Rows that are written after the watermark are *staged*. For example:
 //!
 //! | index | entry | readers see the versions up to |
 //! |---|---|---|
-//! | 10 | `cut` freezes the layer | 10 |
+//! | 10 | `set_watermark` freezes the layer | 10 |
 //! | 11, 12 | rows are staged | 10 |
-//! | 13 | `cut` again: publishes them | 13 |
+//! | 13 | `set_watermark` again: publishes them | 13 |
 //! | 14 | more rows are staged | 13 |
 //! | 15 | `thaw`: publishes them, and accepts writes again | the newest |
 //!
 //! If the change is aborted, `roll_back` deletes the staged rows instead.
 //!
-//! Every cut and thaw is stored as a `Cut` row, so that a later read of index 12 still sees only
+//! Every watermark and thaw is stored as a `Watermark` row, so that a later read of index 12 still sees only
 //! the versions up to 10. The row of a thaw has no time.
 
 use bytes::Bytes;
 
 use super::DeletedRows;
-use crate::codec::stored::{Commit, CommitTime, Cut, FreezeReason, Frozen, Layer};
+use crate::codec::stored::{Commit, CommitTime, FreezeReason, Frozen, Layer, Watermark};
 use crate::kv::{Family, View};
 use crate::limits::GARBAGE_STEP_BYTES_MAX;
 use crate::proto::internal::v1::AdvanceLayer;
@@ -34,35 +34,41 @@ use crate::state::key::Key;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
 
-/// The last cut or thaw of a layer at or before an index. `first_cut` is 0 if there has been none.
-fn last_cut(
+/// The last watermark or thaw of a layer at or before an index. `first_watermark` is 0 if there has been none.
+fn last_watermark(
     view: &dyn View,
     id: LayerId,
     layer: &Layer,
     index: Index,
-) -> Result<Option<(Index, Cut)>, StateError> {
-    if layer.changes.first_cut == 0 || index < layer.changes.first_cut {
+) -> Result<Option<(Index, Watermark)>, StateError> {
+    if layer.changes.first_watermark == 0 || index < layer.changes.first_watermark {
         return Ok(None);
     }
-    rows::cuts(id).up_to(&Key::Cut { layer: id, index }).last(view)
+    rows::watermarks(id).up_to(&Key::Watermark { layer: id, index }).last(view)
 }
 
-/// The index of the first cut or thaw after an index.
-pub fn next_cut(view: &dyn View, id: LayerId, index: Index) -> Result<Option<Index>, StateError> {
-    let later = rows::cuts(id).starting_at(&Key::Cut { layer: id, index: index + 1 });
+/// The index of the first watermark or thaw after an index.
+pub fn next_watermark(
+    view: &dyn View,
+    id: LayerId,
+    index: Index,
+) -> Result<Option<Index>, StateError> {
+    let later = rows::watermarks(id).starting_at(&Key::Watermark { layer: id, index: index + 1 });
     Ok(later.first(view)?.map(|(index, _)| index))
 }
 
-/// The cut that readers saw at an index. None: the layer was not frozen then.
-pub fn cut_at(
+/// The watermark that readers saw at an index. None: the layer was not frozen then.
+pub fn watermark_at(
     view: &dyn View,
     id: LayerId,
     layer: &Layer,
     index: Index,
 ) -> Result<Option<Commit>, StateError> {
-    match last_cut(view, id, layer, index)? {
-        Some((cut_index, Cut { time: Some(time) })) => Ok(Some(Commit { index: cut_index, time })),
-        Some((_, Cut { time: None })) | None => Ok(None),
+    match last_watermark(view, id, layer, index)? {
+        Some((watermark_index, Watermark { time: Some(time) })) => {
+            Ok(Some(Commit { index: watermark_index, time }))
+        }
+        Some((_, Watermark { time: None })) | None => Ok(None),
     }
 }
 
@@ -73,37 +79,37 @@ pub fn version_at(
     layer: &Layer,
     index: Index,
 ) -> Result<Index, StateError> {
-    Ok(cut_at(view, id, layer, index)?.map_or(index, |cut| cut.index))
+    Ok(watermark_at(view, id, layer, index)?.map_or(index, |watermark| watermark.index))
 }
 
 /// What a reader sees at the layer's GC horizon, the oldest index that can be read. Garbage
 /// collection keeps this and everything newer.
 pub fn oldest_readable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Commit, StateError> {
-    Ok(cut_at(view, id, layer, layer.gc_horizon.index)?.unwrap_or(layer.gc_horizon))
+    Ok(watermark_at(view, id, layer, layer.gc_horizon.index)?.unwrap_or(layer.gc_horizon))
 }
 
-/// The index of a mirror's newest cut whose time is at most `unix_ms`. The cuts of a mirror carry
+/// The index of a mirror's newest watermark whose time is at most `unix_ms`. The watermarks of a mirror carry
 /// the time of its source cluster.
-pub fn cut_by_time(
+pub fn watermark_by_time(
     view: &dyn View,
     id: LayerId,
     layer: &Layer,
     unix_ms: u64,
 ) -> Result<Option<Index>, StateError> {
-    let Some(Frozen { reason: FreezeReason::Mirror, cut, .. }) = layer.frozen else {
+    let Some(Frozen { reason: FreezeReason::Mirror, watermark, .. }) = layer.frozen else {
         return Ok(None);
     };
-    // A binary search over indexes, because the times of cuts ascend.
-    let mut low = layer.changes.first_cut;
-    let mut high = cut.index + 1;
+    // A binary search over indexes, because the times of watermarks ascend.
+    let mut low = layer.changes.first_watermark;
+    let mut high = watermark.index + 1;
     let mut found = None;
     while low < high {
         let middle = low + (high - low) / 2;
-        match cut_at(view, id, layer, middle)? {
-            Some(cut) if cut.time.unix_ms > unix_ms => high = cut.index,
-            cut => {
+        match watermark_at(view, id, layer, middle)? {
+            Some(watermark) if watermark.time.unix_ms > unix_ms => high = watermark.index,
+            watermark => {
                 low = middle + 1;
-                found = cut.map(|cut| cut.index);
+                found = watermark.map(|watermark| watermark.index);
             }
         }
     }
@@ -138,8 +144,8 @@ pub fn require_idle(name: &CollectionName, layer: &Layer) -> Result<(), Failure>
 
 /// The methods that get a layer's row change it in memory. The caller stores it with `put_layer`.
 impl Execution<'_> {
-    /// Makes this entry the cut of a layer. `time` decides what has expired there.
-    pub fn cut(
+    /// Makes this entry the watermark of a layer. `time` decides what has expired there.
+    pub fn set_watermark(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
@@ -148,9 +154,9 @@ impl Execution<'_> {
     ) -> Result<(), StateError> {
         self.note_set_back(id, layer, time)?;
         self.complete_publication(id, layer)?;
-        let cut = Commit { index: self.index(), time };
-        layer.frozen = Some(Frozen { reason, cut, published_counts: None });
-        self.put_cut(id, layer, Some(time));
+        let watermark = Commit { index: self.index(), time };
+        layer.frozen = Some(Frozen { reason, watermark, published_counts: None });
+        self.put_watermark(id, layer, Some(time));
         Ok(())
     }
 
@@ -158,7 +164,7 @@ impl Execution<'_> {
     pub fn thaw(&mut self, id: LayerId, layer: &mut Layer) -> Result<(), StateError> {
         self.complete_publication(id, layer)?;
         layer.frozen = None;
-        self.put_cut(id, layer, None);
+        self.put_watermark(id, layer, None);
         Ok(())
     }
 
@@ -170,19 +176,19 @@ impl Execution<'_> {
         let has_staged_rows = layer.frozen.is_some_and(|it| it.published_counts.is_some());
         let needs_steps = has_staged_rows || self.has_expired_ahead(id, layer)?;
         match &mut layer.frozen {
-            Some(Frozen { reason, cut, .. }) if needs_steps => {
-                *reason = FreezeReason::Rollback(cut.index + 1);
+            Some(Frozen { reason, watermark, .. }) if needs_steps => {
+                *reason = FreezeReason::Rollback(watermark.index + 1);
                 Ok(())
             }
             _ => self.thaw(id, layer),
         }
     }
 
-    fn put_cut(&mut self, id: LayerId, layer: &mut Layer, time: Option<CommitTime>) {
+    fn put_watermark(&mut self, id: LayerId, layer: &mut Layer, time: Option<CommitTime>) {
         let index = self.index();
-        self.transaction.put(&Key::Cut { layer: id, index }, &Cut { time });
-        if layer.changes.first_cut == 0 {
-            layer.changes.first_cut = index;
+        self.transaction.put(&Key::Watermark { layer: id, index }, &Watermark { time });
+        if layer.changes.first_watermark == 0 {
+            layer.changes.first_watermark = index;
         }
     }
 
@@ -198,7 +204,7 @@ impl Execution<'_> {
     }
 
     /// Deletes some staged rows, from the version `from` on. After the last staged row, it deletes
-    /// the records that have expired only at the cut, and then thaws the layer.
+    /// the records that have expired only at the watermark, and then thaws the layer.
     fn roll_back(
         &mut self,
         id: LayerId,
@@ -227,8 +233,13 @@ impl Execution<'_> {
         if is_done {
             return Ok(self.thaw(id, layer)?);
         }
-        // A cut publishes the tombstones, so that the next step does not roll them back.
-        Ok(self.cut(id, layer, FreezeReason::Rollback(self.index() + 1), frozen.cut.time)?)
+        // A watermark publishes the tombstones, so that the next step does not roll them back.
+        Ok(self.set_watermark(
+            id,
+            layer,
+            FreezeReason::Rollback(self.index() + 1),
+            frozen.watermark.time,
+        )?)
     }
 
     /// Deletes one staged version and its change. Returns the bytes of its key and value.
@@ -260,24 +271,26 @@ impl Execution<'_> {
         Ok(bytes)
     }
 
-    /// Deletes old cuts, up to `rows_max` of them. The last cut at or before `to` stays, because
+    /// Deletes old watermarks, up to `rows_max` of them. The last watermark at or before `to` stays, because
     /// readers of `to` need it.
-    pub fn trim_cuts(
+    pub fn trim_watermarks(
         &mut self,
         id: LayerId,
         layer: &mut Layer,
         to: Index,
         rows_max: usize,
     ) -> Result<(), StateError> {
-        if layer.changes.first_cut == 0 {
+        if layer.changes.first_watermark == 0 {
             return Ok(());
         }
-        let key = |index| Key::Cut { layer: id, index };
-        let cuts = rows::cuts(id).starting_at(&key(layer.changes.first_cut)).up_to(&key(to));
-        let cuts: Vec<_> = cuts.rows(&self.transaction).take(rows_max).collect::<Result<_, _>>()?;
-        if let Some(((kept, _), obsolete)) = cuts.split_last() {
+        let key = |index| Key::Watermark { layer: id, index };
+        let watermarks =
+            rows::watermarks(id).starting_at(&key(layer.changes.first_watermark)).up_to(&key(to));
+        let watermarks: Vec<_> =
+            watermarks.rows(&self.transaction).take(rows_max).collect::<Result<_, _>>()?;
+        if let Some(((kept, _), obsolete)) = watermarks.split_last() {
             obsolete.iter().for_each(|(index, _)| self.transaction.delete(&key(*index)));
-            layer.changes.first_cut = *kept;
+            layer.changes.first_watermark = *kept;
         }
         Ok(())
     }
