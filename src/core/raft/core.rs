@@ -379,11 +379,11 @@ impl Core {
         self.watch_progress();
         let cx = &mut self.cx;
         self.membership.count_tick(cx);
-        let lost_majority = self.membership.lost_majority(cx);
+        let lost_quorum = self.membership.lost_quorum(cx);
         let cancelled = std::mem::take(&mut self.cancelled);
         self.proposals.drop_cancelled(cx, &cancelled);
-        self.proposals.tick(cx, &self.log_progress, lost_majority.as_ref());
-        self.reads.expire(cx, &self.log_progress, &cancelled, lost_majority.as_ref());
+        self.proposals.tick(cx, &self.log_progress, lost_quorum.as_ref());
+        self.reads.expire(cx, &self.log_progress, &cancelled, lost_quorum.as_ref());
         self.membership.expire(cx);
         if !self.is_raft_running() {
             return;
@@ -398,7 +398,7 @@ impl Core {
         let is_hanging = self.writes.is_hanging(cx)
             || (cx.condition == Condition::Frozen && cx.raw.raft.lead_transferee.is_none())
             || self.applying.is_hanging(cx);
-        if cx.leads() && is_hanging && self.membership.has_other_majority(cx) {
+        if cx.leads() && is_hanging && self.membership.has_other_quorum(cx) {
             // The node still replicates, but applies nothing and serves no client.
             slog::error!(cx.logger, "the disk does not respond: another node should lead");
             cx.step_down();

@@ -162,9 +162,9 @@ impl Reads {
         cx: &mut Context,
         progress: &Progress,
         cancelled: &BTreeSet<RequestId>,
-        lost_majority: Option<&Failure>,
+        lost_quorum: Option<&Failure>,
     ) {
-        let now_ms = if lost_majority.is_some() { u64::MAX } else { cx.now.monotonic_ms };
+        let now_ms = if lost_quorum.is_some() { u64::MAX } else { cx.now.monotonic_ms };
         let timeout_ms = cx.refusal_ms();
         let mut expire = |reads: &mut Vec<Read>, expected_ms: &dyn Fn(u64) -> u64| {
             let is_over = |read: &mut Read| {
@@ -174,7 +174,7 @@ impl Reads {
             for read in reads.extract_if(.., is_over) {
                 self.count -= 1;
                 let late = || unavailable("this node could not serve the read in time");
-                cx.answer(read.request_id, Err(lost_majority.cloned().unwrap_or_else(late)));
+                cx.answer(read.request_id, Err(lost_quorum.cloned().unwrap_or_else(late)));
             }
         };
 
