@@ -93,11 +93,9 @@ impl BadLink {
 }
 
 impl Capacity {
-    pub fn bytes_per_second_after(&self, sent_bytes: u64) -> u64 {
-        match sent_bytes < self.drop_after_bytes {
-            true => self.bytes_per_second,
-            false => self.bytes_per_second / DROP_DIVISOR,
-        }
+    /// After how many bytes the bandwidth drops, and to what.
+    pub fn next_rate(&self) -> (u64, u64) {
+        (self.drop_after_bytes, self.bytes_per_second / DROP_DIVISOR)
     }
 
     /// The most that the link carries in this time.

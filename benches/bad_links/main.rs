@@ -3,6 +3,8 @@
 //! explains the results.
 
 mod clients;
+#[path = "../support/ip_link.rs"]
+mod ip_link;
 mod links;
 mod network;
 #[allow(dead_code, reason = "this benchmark uses only a part of it")]

@@ -11,7 +11,7 @@ use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Failure, Name};
 use ratoon_harness::files::directory_bytes;
-use ratoon_harness::{Addresses, Launcher, Node};
+use ratoon_harness::{Addresses, ClusterOptions, Launcher, NodeNumber, Role};
 use ratoon_snapshot::TransferState;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -60,12 +60,13 @@ impl<'a> Setup<'a> {
     ) -> Result<Setup<'a>, Failed> {
         let program = &flags.common.program;
         let disk = flags.common.directory()?;
-        let mut near = Cluster::start_on(NEAR, program, disk.path(), SETTINGS).await?;
-        near.grow(flags.nodes).await?;
-        cluster::create_collection(&near.client).await?;
+        let options = ClusterOptions { host: NEAR, ..ClusterOptions::with_settings(SETTINGS) };
+        let launcher = Launcher::linked(program, disk.path())?;
+        let near = Cluster::start(launcher, options, flags.nodes).await?;
+        cluster::create_collection(near.client()).await?;
         let capacity = link.capacity(flags.seconds);
         network.set(link, capacity);
-        let term = near.client.status(true).await?.nodes[0].term;
+        let term = near.client().status(true).await?.nodes[0].term;
         let far_disk = tempfile::tempdir_in(FAR_DISK)?;
         Ok(Setup { flags, network, link, capacity, near, term, far_disk, _near_disk: disk })
     }
@@ -74,7 +75,7 @@ impl<'a> Setup<'a> {
     pub async fn snapshot(mut self) -> Result<Measured, Failed> {
         self.fill_with_snapshot().await?;
         let clients = self.clients().await;
-        let (_node, far) = self.join().await?;
+        let (_, far) = self.join().await?;
         let began = self.wait_for_pull(&far).await?;
         let pull = self.wait_for_install(&far).await?;
         let seconds = (pull.finished_unix_ms - pull.started_unix_ms) as f64 / 1e3;
@@ -84,7 +85,7 @@ impl<'a> Setup<'a> {
     /// The share that a TCP Cubic flow keeps while a snapshot crosses the same link.
     pub async fn cubic_beside_snapshot(mut self) -> Result<Measured, Failed> {
         self.fill_with_snapshot().await?;
-        let (_node, far) = self.join().await?;
+        let (_, far) = self.join().await?;
         self.wait_for_pull(&far).await?;
         let bytes = tcp::send("cubic", self.flags.seconds).await?;
         let share = bytes as f64 / self.capacity.bytes_in(self.flags.seconds) as f64;
@@ -99,12 +100,12 @@ impl<'a> Setup<'a> {
             rand::rng().fill(&mut piece[..]);
             Ok::<_, Failure>(Bytes::from(piece))
         });
-        self.near.client.put_file(&cluster::collection("records"), "file", content).await?;
+        self.near.client().put_file(&cluster::collection("records"), "file", content).await?;
         let clients = self.clients().await;
         let (node, far) = self.join().await?;
         let began = self.wait_for_pull(&far).await?;
         let bytes = pieces * MIB as u64;
-        let packs = node.data.join("packs");
+        let packs = self.near.node(node).data.join("packs");
         self.wait_for("the packs", async || (directory_bytes(&packs) >= bytes).then_some(()))
             .await?;
         self.measured(began, bytes, None, Some(clients)).await
@@ -112,8 +113,8 @@ impl<'a> Setup<'a> {
 
     /// Clients write as fast as they can. From the first write until the far node has applied the last.
     pub async fn log(mut self) -> Result<Measured, Failed> {
-        let (mut node, far) = self.join().await?;
-        node.wait_until_ready(PATIENCE).await?;
+        let (node, far) = self.join().await?;
+        self.near.node_mut(node).wait_until_ready(PATIENCE).await?;
         let began = self.mark();
         let bytes = self.fill().await?;
         self.wait_for_log(&far).await?;
@@ -122,13 +123,13 @@ impl<'a> Setup<'a> {
 
     /// The far node is stopped while the payload is written. From its start until it has applied all.
     pub async fn catch_up(mut self) -> Result<Measured, Failed> {
-        let (mut node, far) = self.join().await?;
-        node.wait_until_ready(PATIENCE).await?;
-        node.kill()?;
+        let (node, far) = self.join().await?;
+        self.near.node_mut(node).wait_until_ready(PATIENCE).await?;
+        self.near.node_mut(node).kill()?;
         let bytes = self.fill().await?;
         let clients = self.clients().await;
         let began = self.mark();
-        node.start()?;
+        self.near.node_mut(node).start()?;
         self.wait_for_log(&far).await?;
         self.measured(began, bytes, None, Some(clients)).await
     }
@@ -146,11 +147,12 @@ impl<'a> Setup<'a> {
     pub async fn fetch(self) -> Result<Measured, Failed> {
         let bytes = self.fill().await?;
         let launcher = Launcher::new(self.far_program()?, self.far_disk.path());
-        let mut node = launcher.node(1, far_addresses(), &[]);
-        launcher.init(&mut node)?;
-        node.start()?;
-        node.wait_until_ready(PATIENCE).await?;
-        let far = Client::connect(&launcher.profile()?)?;
+        let mut far = Cluster::new(launcher, ClusterOptions::default());
+        let number = far.add().await?;
+        far.node_mut(number).addresses = far_addresses();
+        far.start_voters().await?;
+
+        let far = far.client();
         let remote = Name::parse("remote", "near")?;
         let name = cluster::collection("records");
         far.set_remote(&remote, &self.near.launcher.profile()?, false).await?;
@@ -177,7 +179,7 @@ impl<'a> Setup<'a> {
 
     /// Returns when the clients' latency without a transfer is known.
     async fn clients(&self) -> Clients {
-        let clients = Clients::start(&self.near.client, self.link);
+        let clients = Clients::start(self.near.client(), self.link);
         clients.wait_for_baseline().await;
         clients
     }
@@ -196,8 +198,8 @@ impl<'a> Setup<'a> {
     /// The leader has its snapshot before the join, so that building it does not count.
     async fn fill_with_snapshot(&mut self) -> Result<(), Failed> {
         self.fill().await?;
-        for node in &self.near.nodes {
-            let client = self.near.pinned(node)?.with_timeout(PATIENCE);
+        for number in self.near.numbers() {
+            let client = self.near.client_of(number).with_timeout(PATIENCE);
             client.create_snapshot().await?;
             client.compact_log().await?;
         }
@@ -209,14 +211,17 @@ impl<'a> Setup<'a> {
     }
 
     /// Starts a node on the far machine. Returns it, and a client of it that does not use the link.
-    async fn join(&mut self) -> Result<(Node, Client), Failed> {
-        let mut node = self.near.joiner(false).await?;
-        node.program = Some(self.far_program()?);
+    async fn join(&mut self) -> Result<(NodeNumber, Client), Failed> {
+        let program = self.far_program()?;
+        let number = self.near.add().await?;
+        self.near.invite(number, Role::Voter).await?;
+
+        let node = self.near.node_mut(number);
+        node.program = Some(program);
         node.addresses = far_addresses();
         node.data = self.far_disk.path().join("node");
         node.start()?;
-        let client = self.near.pinned(&node)?.with_timeout(Duration::from_secs(1));
-        Ok((node, client))
+        Ok((number, self.near.client_of(number).with_timeout(Duration::from_secs(1))))
     }
 
     async fn wait_for_pull(&self, far: &Client) -> Result<Mark, Failed> {
@@ -232,7 +237,7 @@ impl<'a> Setup<'a> {
     }
 
     async fn wait_for_log(&self, far: &Client) -> Result<(), Failed> {
-        let committed = self.near.client.status(true).await?.nodes[0].commit_index;
+        let committed = self.near.client().status(true).await?.nodes[0].commit_index;
         let has_applied =
             async || (own_status(far).await?.applied_index >= committed).then_some(());
         self.wait_for("the log", has_applied).await
@@ -274,7 +279,7 @@ impl<'a> Setup<'a> {
     }
 
     async fn elections(&self) -> Result<u64, Failed> {
-        Ok(self.near.client.status(true).await?.nodes[0].term - self.term)
+        Ok(self.near.client().status(true).await?.nodes[0].term - self.term)
     }
 }
 

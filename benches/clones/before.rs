@@ -63,7 +63,7 @@ pub async fn compare(flags: &Flags, before: &Path, directory: &Path) -> Result<V
 
 /// Microseconds per get and per scanned record, with linearizable reads of one client.
 async fn measure(cluster: &Cluster, random: &mut StdRng) -> Result<(f64, f64), Failed> {
-    let client = &cluster.client;
+    let client = cluster.client();
     let collection = &collection("records");
     let keys: Vec<Bytes> = (0..GETS).map(|_| key(random.random_range(0..RECORDS))).collect();
     let started = Instant::now();

@@ -10,11 +10,12 @@ use std::hint::black_box;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ratoon_core::limits::{KIB, MIB};
 use ratoon_core::proto::v1;
+use ratoon_harness::Role;
 use ratoon_harness::measure::{self, Copied};
 use ratoon_snapshot::TransferState;
 use serde::Serialize;
@@ -24,6 +25,8 @@ use support::idle::wait_until_idle;
 use support::machine::Machine;
 use support::report::{Spread, shown};
 use support::{Failed, channel, report};
+
+const JOIN_TIMEOUT: Duration = Duration::from_secs(1_200);
 
 #[derive(Parser)]
 struct Flags {
@@ -117,8 +120,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
             channel_cpu_seconds,
             checksums_cpu_seconds,
         });
-        cluster.wait_for_voters().await?;
-        let newest = cluster.nodes.pop().expect("it has just joined");
+        let newest = newest(&cluster).number;
+        cluster.wait_until_voter(newest).await?;
         cluster.remove(newest).await?;
     }
     let rows = rows(&runs);
@@ -139,8 +142,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
 /// for one. Returns the size of the largest snapshot.
 async fn prepare_snapshots(cluster: &Cluster) -> Result<u64, Failed> {
     let mut bytes = 0;
-    for node in &cluster.nodes {
-        let client = cluster.pinned(node)?.with_timeout(Duration::from_secs(600));
+    for number in cluster.numbers() {
+        let client = cluster.client_of(number).with_timeout(Duration::from_secs(600));
         bytes = bytes.max(client.create_snapshot().await?.bytes);
         client.compact_log().await?;
     }
@@ -150,17 +153,25 @@ async fn prepare_snapshots(cluster: &Cluster) -> Result<u64, Failed> {
 /// Joins one node and measures it and its sender.
 async fn join(cluster: &mut Cluster) -> Result<Join, Failed> {
     let leader = cluster.leader().await?;
-    let sender = cluster.nodes[leader].pid().ok_or("the leader is not running")?;
+    let sender = cluster.node(leader).pid().ok_or("the leader is not running")?;
     // The compactions that follow the writes are no cost of a join.
     wait_until_idle(&[sender], Duration::from_secs(1)).await?;
     measure::reset_peak(sender)?;
     let resident_bytes = measure::memory(sender)?.resident_bytes;
     let sender_cpu = measure::cpu_seconds(sender)?;
-    let seconds = cluster.join().await?.as_secs_f64();
+
+    let number = cluster.add().await?;
+    cluster.invite(number, Role::Voter).await?;
+    let began = Instant::now();
+    cluster.node_mut(number).start()?;
+    cluster.node_mut(number).wait_until_ready(JOIN_TIMEOUT).await?;
+    let seconds = began.elapsed().as_secs_f64();
+
+    cluster.wait_until_listed(number).await?;
     let pull = newest_pull(cluster).await?;
     let sender_cpu_seconds = measure::cpu_seconds(sender)? - sender_cpu;
     let joiner = newest(cluster).pid().ok_or("the joining node is not running")?;
-    let sender_node = &cluster.nodes[leader];
+    let sender_node = cluster.node(leader);
     if pull.source != sender_node.id {
         return Err("the leader changed during the join; run again on an idle machine".into());
     }
@@ -177,14 +188,14 @@ async fn join(cluster: &mut Cluster) -> Result<Join, Failed> {
 }
 
 fn newest(cluster: &Cluster) -> &ratoon_harness::Node {
-    cluster.nodes.last().expect("a cluster has nodes")
+    cluster.nodes.values().last().expect("a cluster has nodes")
 }
 
 /// Waits until the newest node has installed its snapshot. Returns the transfer.
 async fn newest_pull(cluster: &mut Cluster) -> Result<v1::Transfer, Failed> {
     let pull = cluster.wait_for("the installation of the snapshot", async |cluster| {
         // The list has one pull of each node. The newest node began its pull last.
-        let pulls = cluster.pinned(newest(cluster)).ok()?.list_transfers().await.ok()?;
+        let pulls = cluster.client_of(newest(cluster).number).list_transfers().await.ok()?;
         let newest = pulls.into_iter().max_by_key(|pull| pull.started_unix_ms);
         newest.filter(|pull| pull.state == TransferState::Installed.name())
     });

@@ -11,6 +11,7 @@ use ratoon_core::types::Name;
 use ratoon_harness::{Cluster, Ports, watchdog};
 
 use crate::support::Failed;
+use crate::support::cluster::start_empty;
 
 const BUCKET: &str = "default";
 /// Garage prescribes the form of both.
@@ -76,8 +77,8 @@ fn free_address() -> SocketAddr {
 
 pub async fn ratoon(program: &Path, directory: &Path) -> Result<Server, Failed> {
     let address = free_address();
-    let cluster = Cluster::start(program, directory, &[&format!("s3.listen={address}")]).await?;
-    let key = cluster.client.create_s3_key(&Name::parse("client", "admin")?).await?;
+    let cluster = start_empty(program, directory, 1, &[&format!("s3.listen={address}")]).await?;
+    let key = cluster.client().create_s3_key(&Name::parse("client", "admin")?).await?;
     let s3 = connect(address, &key.access_key_id, &key.secret_access_key)?;
     Ok(Server { name: "ratoon", s3, _process: Process::Ratoon { _cluster: Box::new(cluster) } })
 }

@@ -64,8 +64,8 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let empty_bytes = stop(&mut empty)?;
     let with_collections = stop(&mut large)?;
     report::progress(format!("adding {} packs", flags.packs));
-    packs::add(&large.nodes[0].data, &directory.path().join("no-objects"), flags.packs, false)?;
-    let with_packs = directory_bytes(&large.nodes[0].data.join("state"));
+    packs::add(&large.node(1).data, &directory.path().join("no-objects"), flags.packs, false)?;
+    let with_packs = directory_bytes(&large.node(1).data.join("state"));
     let each = |bytes: u64, count: u64| bytes as f64 / count.max(1) as f64;
     report::progress(format!(
         "bytes of the state: {:.0} for each collection, {:.0} for each pack with one chunk",
@@ -95,7 +95,7 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     let mut backed_up = start("backed-up", flags.collections).await?;
     stop(&mut backed_up)?;
     packs::add(
-        &backed_up.nodes[0].data,
+        &backed_up.node(1).data,
         &directory.path().join("objects"),
         flags.backup_packs,
         true,
@@ -123,13 +123,13 @@ fn collection(number: u64) -> CollectionName {
 /// One node with the collection 0, and further ones.
 async fn start(flags: &Flags, directory: &Path, collections: u64) -> Result<Cluster, Failed> {
     std::fs::create_dir(directory)?;
-    let cluster = Cluster::start(&flags.common.program, directory, &[]).await?;
+    let cluster = support::cluster::start_empty(&flags.common.program, directory, 1, &[]).await?;
     let settings = SettingsChange { history_ms: Some(HISTORY_MS), ..SettingsChange::default() };
     for first in (0..=collections).step_by(NAMESPACE_COLLECTIONS_MAX).skip(1) {
-        cluster.client.create_namespace(&collection(first).namespace).await?;
+        cluster.client().create_namespace(&collection(first).namespace).await?;
     }
     let create = async |number| {
-        cluster.client.create_collection_with(&collection(number), &settings).await.map(drop)
+        cluster.client().create_collection_with(&collection(number), &settings).await.map(drop)
     };
     stream::iter(0..=collections).map(create).buffer_unordered(64).try_collect::<()>().await?;
     Ok(cluster)
@@ -137,22 +137,22 @@ async fn start(flags: &Flags, directory: &Path, collections: u64) -> Result<Clus
 
 /// Returns the bytes of the state.
 fn stop(cluster: &mut Cluster) -> Result<u64, Failed> {
-    cluster.nodes[0].stop()?;
-    Ok(directory_bytes(&cluster.nodes[0].data.join("state")))
+    cluster.node_mut(1).stop()?;
+    Ok(directory_bytes(&cluster.node(1).data.join("state")))
 }
 
 async fn restart(cluster: &mut Cluster) -> Result<f64, Failed> {
     timed(async {
-        cluster.nodes[0].start()?;
-        cluster.nodes[0].wait_until_ready(START_TIME_MAX).await?;
-        cluster.connect().await?;
-        Ok::<_, Failed>(cluster.client.get(&collection(0), key(0)).await?)
+        cluster.node_mut(1).start()?;
+        cluster.node_mut(1).wait_until_ready(START_TIME_MAX).await?;
+        cluster.connect()?;
+        Ok::<_, Failed>(cluster.client().get(&collection(0), key(0)).await?)
     })
     .await
 }
 
 fn pid(cluster: &Cluster) -> Result<u32, Failed> {
-    Ok(cluster.nodes[0].pid().ok_or("the node has ended")?)
+    Ok(cluster.node(1).pid().ok_or("the node has ended")?)
 }
 
 async fn idle(cluster: &Cluster, duration: Duration) -> Result<f64, Failed> {
@@ -171,7 +171,7 @@ async fn puts(cluster: &Cluster, duration: Duration) -> Result<f64, Failed> {
         let mut samples = Vec::new();
         while began.elapsed() < duration {
             samples.push(
-                timed(cluster.client.put(&collection(0), key(number), document(number))).await?,
+                timed(cluster.client().put(&collection(0), key(number), document(number))).await?,
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -11,6 +11,7 @@ use ratoon_core::limits::MIB;
 use ratoon_core::types::{Action, CollectionName, Condition, Name, Write, WriteBatch};
 
 pub use ratoon_harness::Cluster;
+use ratoon_harness::{ClusterOptions, Launcher};
 
 use super::Failed;
 
@@ -25,9 +26,20 @@ pub fn collection(name: &str) -> CollectionName {
 
 /// Starts a cluster of `nodes` voters that run `program`, with their files in `directory`.
 pub async fn start(program: &Path, directory: &Path, nodes: usize) -> Result<Cluster, Failed> {
-    let cluster = Cluster::of(nodes, program, directory).await?;
-    create_collection(&cluster.client).await?;
+    let cluster = start_empty(program, directory, nodes, &[]).await?;
+    create_collection(cluster.client()).await?;
     Ok(cluster)
+}
+
+/// Like `start`, with these settings and without the collection.
+pub async fn start_empty(
+    program: &Path,
+    directory: &Path,
+    nodes: usize,
+    settings: &[&str],
+) -> Result<Cluster, Failed> {
+    let launcher = Launcher::linked(program, directory)?;
+    Ok(Cluster::start(launcher, ClusterOptions::with_settings(settings), nodes).await?)
 }
 
 /// Creates the namespace of the benchmarks, and its collection `records`.
@@ -71,7 +83,7 @@ pub async fn fill(
     let batches = (0..records).step_by(batch_records).map(|first| {
         let numbers = first..records.min(first + batch_records as u64);
         let mut random = StdRng::seed_from_u64(seed << 40 | first);
-        cluster.client.write(batch(collection, numbers, value_bytes, &mut random))
+        cluster.client().write(batch(collection, numbers, value_bytes, &mut random))
     });
     let mut batches = futures::stream::iter(batches).buffer_unordered(CONCURRENT_BATCHES);
     while let Some(written) = batches.next().await {

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use ratoon_core::limits::MIB;
 use ratoon_core::types::{OpenHold, Revision, SettingsChange};
-use ratoon_harness::Node;
 use ratoon_harness::files::directory_bytes;
 
 use super::support::cluster::{Cluster, collection, fill};
@@ -36,7 +35,7 @@ pub async fn run(
         let name = if with_hold { "held" } else { "free" };
         let collection = collection(name);
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
-        cluster.client.create_collection_with(&collection, &settings).await?;
+        cluster.client().create_collection_with(&collection, &settings).await?;
         let live_before = live_bytes(cluster).await?;
         for round in 0..=ROUNDS {
             fill(cluster, &collection, records, value_bytes, round).await?;
@@ -45,7 +44,7 @@ pub async fn run(
                 let revision = Revision::Now;
                 let collection = collection.clone();
                 let hold = OpenHold { collection, revision, ttl_ms: HOLD_MS, bytes_max };
-                cluster.client.open_hold(&hold).await?;
+                cluster.client().open_hold(&hold).await?;
             }
         }
         let written = state_bytes(cluster);
@@ -68,13 +67,13 @@ pub async fn run(
 
 /// Size of the records in all collections.
 async fn live_bytes(cluster: &Cluster) -> Result<u64, Failed> {
-    let found = cluster.client.list_collections(None).await?;
+    let found = cluster.client().list_collections(None).await?;
     Ok(found.iter().map(|collection| collection.bytes).sum())
 }
 
 /// Disk usage of the largest state database of all nodes.
 fn state_bytes(cluster: &Cluster) -> u64 {
-    cluster.nodes.iter().map(|node| directory_bytes(&node.data.join("state"))).max().unwrap_or(0)
+    cluster.nodes.values().map(|node| directory_bytes(&node.data.join("state"))).max().unwrap_or(0)
 }
 
 /// Waits until no state database is larger than `bytes_max`. Returns the seconds and the size.
@@ -89,14 +88,14 @@ async fn wait_for_space(cluster: &mut Cluster, bytes_max: u64) -> Result<(f64, u
             let seconds = TIMEOUT.as_secs();
             return Err(format!("after {seconds} s, the state still has {bytes} bytes").into());
         }
-        cluster.nodes.iter_mut().try_for_each(Node::check)?;
+        cluster.check()?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// Checks that all nodes have equal content at one index.
 async fn check_equal(cluster: &Cluster) -> Result<(), Failed> {
-    let answer = cluster.client.digest().await?;
+    let answer = cluster.client().digest().await?;
     let Some(first) = answer.digests.first() else { return Err("no node has a digest".into()) };
     for digest in &answer.digests {
         if !digest.error.is_empty() || digest.digest != first.digest {

@@ -8,7 +8,7 @@ use reqwest::{Certificate, Method};
 
 use super::NODES;
 use super::support::Failed;
-use super::support::cluster::{Cluster, create_collection};
+use super::support::cluster::{self, Cluster};
 
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 
@@ -44,18 +44,16 @@ pub async fn start(
     let key = directory.join("key.pem");
     std::fs::write(&chain, issued.cert.pem())?;
     std::fs::write(&key, issued.signing_key.serialize_pem())?;
-    let mut cluster = Cluster::of(NODES, program, directory).await?;
-    create_collection(&cluster.client).await?;
+    let mut cluster = cluster::start(program, directory, NODES).await?;
     let admin = Name::parse("client", "admin")?;
-    let token = cluster.client.create_access_token(&admin, TOKEN_TTL_MS).await?.token;
+    let token = cluster.client().create_access_token(&admin, TOKEN_TTL_MS).await?.token;
     // The harness probes by plain HTTP, so TLS is turned on after the cluster has formed.
-    for node in &mut cluster.nodes {
+    for node in cluster.nodes.values_mut() {
         node.stop()?;
         node.settings.push(format!("http.certificate_file={}", chain.display()));
         node.settings.push(format!("http.key_file={}", key.display()));
-        node.start()?;
     }
-    cluster.wait_for_voters().await?;
+    cluster.start_voters().await?;
     Ok((cluster, Access { version, certificate: Certificate::from_der(issued.cert.der())?, token }))
 }
 

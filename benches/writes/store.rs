@@ -98,7 +98,7 @@ impl Store {
         if let Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) = &self.kind {
             let history_ms = Some(history.as_millis().try_into()?);
             let settings = SettingsChange { history_ms, ..SettingsChange::default() };
-            cluster.client.configure_collection(&collection("records"), &settings).await?;
+            cluster.client().configure_collection(&collection("records"), &settings).await?;
         }
         Ok(())
     }
@@ -107,7 +107,7 @@ impl Store {
     pub fn state_bytes(&self) -> u64 {
         match &self.kind {
             Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => {
-                directory_bytes(&cluster.nodes[0].data.join("state"))
+                directory_bytes(&cluster.node(1).data.join("state"))
             }
             Kind::Etcd(etcd) => etcd.state_bytes(),
         }
@@ -145,7 +145,7 @@ impl Store {
     pub fn pids(&self) -> Vec<u32> {
         match &self.kind {
             Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => {
-                cluster.nodes.iter().filter_map(Node::pid).collect()
+                cluster.nodes.values().filter_map(Node::pid).collect()
             }
             Kind::Etcd(etcd) => etcd.pids(),
         }
@@ -155,11 +155,11 @@ impl Store {
     pub async fn syncs(&self) -> Result<f64, Failed> {
         match &self.kind {
             Kind::Ratoon(cluster, _) => {
-                let http = cluster.nodes[self.leader].addresses.http;
+                let http = cluster.node(self.leader + 1).addresses.http;
                 etcd::metric(http, "ratoon_raft_log_syncs_total").await
             }
             Kind::Http(cluster, access) => {
-                let metrics = access.connect(&cluster.nodes[self.leader])?.metrics().await?;
+                let metrics = access.connect(cluster.node(self.leader + 1))?.metrics().await?;
                 let value = metrics
                     .lines()
                     .find_map(|line| line.strip_prefix("ratoon_raft_log_syncs_total "));
@@ -179,7 +179,7 @@ impl Store {
             return Err(ended?.into());
         }
         self.leader = match &mut self.kind {
-            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => cluster.leader().await?,
+            Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => cluster.leader().await? - 1,
             Kind::Etcd(etcd) => etcd.leader().await?,
         };
         let node_count = self.pids().len();
@@ -198,23 +198,23 @@ impl Store {
             let share = (connection..clients).step_by(connections).len();
             match &self.kind {
                 Kind::Ratoon(cluster, Calls::Unary) => {
-                    let endpoint = &cluster.endpoints()[node];
+                    let endpoint = &cluster.profile()?.endpoints[node];
                     let client = unary::Client::connect(&cluster.launcher.profile()?, endpoint)?;
                     let session = || Session::Unary(client.clone());
                     sessions.extend(std::iter::repeat_with(session).take(share));
                 }
                 Kind::Ratoon(cluster, calls) => {
-                    let mut endpoints = cluster.endpoints();
-                    endpoints.rotate_left(node);
+                    let mut profile = cluster.profile()?;
+                    profile.endpoints.rotate_left(node);
                     let multiplexes = *calls == Calls::Multiplexed;
                     let options = ClientOptions { multiplexes, ..ClientOptions::default() };
-                    let client = cluster.new_client(&endpoints, options)?;
+                    let client = ratoon_client::Client::connect_with(&profile, options)?;
                     let session = || Session::Library(client.clone(), collection("records"));
                     sessions.extend(std::iter::repeat_with(session).take(share));
                 }
                 Kind::Http(cluster, access) => {
                     // Its pool has one connection with HTTP/2, and one for each open request with HTTP/1.1.
-                    let client = access.connect(&cluster.nodes[node])?;
+                    let client = access.connect(cluster.node(node + 1))?;
                     let session = || Session::Http(client.clone());
                     sessions.extend(std::iter::repeat_with(session).take(share));
                 }

@@ -1,7 +1,7 @@
 //! Watches by prefix, which stay open during all measurements.
 
 use bytes::Bytes;
-use ratoon_client::{ClientOptions, Failure, Scope, WatchOptions};
+use ratoon_client::{Client, Failure, Profile, Scope, WatchOptions};
 use tokio::task::JoinSet;
 
 use super::support::Failed;
@@ -20,8 +20,11 @@ pub enum Interest {
 
 /// Opens the watches, spread over all nodes. They run until the result is dropped, or until they fail.
 pub async fn open(cluster: &Cluster, interest: Interest) -> Result<JoinSet<Failure>, Failed> {
-    let connect = |endpoint| cluster.new_client(&[endpoint], ClientOptions::default());
-    let clients = cluster.endpoints().into_iter().map(connect).collect::<Result<Vec<_>, _>>()?;
+    let profile = cluster.profile()?;
+    let connect = |endpoint: &String| {
+        Client::connect(&Profile { endpoints: vec![endpoint.clone()], ..profile.clone() })
+    };
+    let clients = profile.endpoints.iter().map(connect).collect::<Result<Vec<_>, _>>()?;
     let scope: Scope = collection("records").to_string().parse()?;
     let mut watches = JoinSet::new();
     for (number, client) in (0..WATCHES).zip(clients.iter().cycle()) {

@@ -1,14 +1,12 @@
-//! Runs a `ratoon` binary: single commands, and nodes that run until they are stopped.
+//! Runs the commands of a `ratoon` binary.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use ratoon_client::Profile;
 use ratoon_core::types::Failure;
-
-use super::{Addresses, Node};
 
 /// The usual `Launcher::profile_name`.
 pub const PROFILE: &str = "test";
@@ -48,6 +46,11 @@ impl Launcher {
             config_directory,
             profile_name: PROFILE,
         }
+    }
+
+    /// Like `new`, with a hard link of the binary in `directory`; see [`own_program`].
+    pub fn linked(program: &Path, directory: &Path) -> Result<Launcher> {
+        Ok(Launcher::new(own_program(program, directory)?, directory))
     }
 
     /// The administrator's profile, which `init` wrote.
@@ -94,21 +97,6 @@ impl Launcher {
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         })
-    }
-
-    /// Creates a node without starting it. Its file names contain `number`.
-    pub fn node(&self, number: usize, addresses: Addresses, settings: &[String]) -> Node {
-        Node::new(self.clone(), number, addresses, settings)
-    }
-
-    /// Creates a new cluster with this node as its first member, without starting the node.
-    pub fn init(&self, node: &mut Node) -> Result<()> {
-        let arguments = [vec!["init".to_owned(), "--json".to_owned()], node.flags()].concat();
-        let outcome = self.run(&arguments, &[])?;
-        ensure!(outcome.code == Some(0), "`ratoon init` failed: {}", outcome.stderr);
-        let document = outcome.document().context("`ratoon init --json` printed no JSON")?;
-        node.id = document["node"].as_u64().context("`ratoon init --json` printed no node id")?;
-        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@
 //! Only processes that were started here are killed, by process id. No node outlives this process: a node
 //! is killed when it is dropped, and a watchdog kills it if this process itself is killed.
 
+use std::any::Any;
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Launcher, Ports};
+use super::{Launcher, Ports, SmallDisk};
 
 /// Pause between two checks of a condition for which a test waits.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,6 +24,9 @@ const LOG_TAIL_BYTES: usize = 2_000;
 /// Timeout of a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Nodes are numbered from 1 in the order in which they are added. Their ids may be different.
+pub type NodeNumber = usize;
 
 /// Addresses on which a node listens, and those that it advertises to other nodes.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +40,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Picks free ports for a node without a proxy: it advertises the addresses on which it listens.
+    /// Picks free ports for a node without relays: it advertises the addresses on which it listens.
     pub fn draw(ports: &mut Ports) -> Addresses {
         let raft = ports.draw();
         let bulk = ports.draw();
@@ -45,8 +49,8 @@ impl Addresses {
         Addresses { raft, raft_advertised: raft, bulk, bulk_advertised: bulk, api, http }
     }
 
-    /// Like `draw`, with two more ports for the proxies in front of the node.
-    pub fn draw_with_proxies(ports: &mut Ports) -> Addresses {
+    /// Like `draw`, with two more ports for the relays in front of the node.
+    pub fn draw_with_relays(ports: &mut Ports) -> Addresses {
         let addresses = Addresses::draw(ports);
         Addresses { raft_advertised: ports.draw(), bulk_advertised: ports.draw(), ..addresses }
     }
@@ -83,7 +87,7 @@ impl fmt::Display for Exit {
 
 pub struct Node {
     /// The number of the node, which is part of its file names.
-    pub number: usize,
+    pub number: NodeNumber,
     /// Node id; 0: not known yet.
     pub id: u64,
     pub addresses: Addresses,
@@ -100,6 +104,10 @@ pub struct Node {
     pub program: Option<PathBuf>,
     /// Additional environment variables for the next start.
     pub environment: Vec<(String, String)>,
+    /// The file system of `data`, if it has its own. It is dropped after the process has exited.
+    pub disk: Option<Box<dyn Any + Send + Sync>>,
+    /// An exit of the process is no error.
+    pub may_exit: bool,
     launcher: Launcher,
     log_start: usize,
     running: Option<Running>,
@@ -110,12 +118,13 @@ struct Running {
     /// shell, as in our container image; there, all processes die with PID 1.
     watchdog: Option<Child>,
     process: Child,
+    is_paused: bool,
 }
 
 impl Node {
     pub(crate) fn new(
         launcher: Launcher,
-        number: usize,
+        number: NodeNumber,
         addresses: Addresses,
         settings: &[String],
     ) -> Node {
@@ -130,6 +139,8 @@ impl Node {
             token: None,
             program: None,
             environment: Vec::new(),
+            disk: None,
+            may_exit: false,
             launcher,
             log_start: 0,
             running: None,
@@ -165,16 +176,28 @@ impl Node {
         flags
     }
 
+    /// Runs `ratoon init`, and stores the id of the node.
+    pub(crate) fn init(&mut self) -> Result<()> {
+        let arguments = [vec!["init".to_owned(), "--json".to_owned()], self.flags()].concat();
+        let outcome = self.launcher().run(&arguments, &[])?;
+        ensure!(outcome.code == Some(0), "`ratoon init` failed: {}", outcome.stderr);
+        let document = outcome.document().context("`ratoon init --json` printed no JSON")?;
+        self.id = document["node"].as_u64().context("`ratoon init --json` printed no node id")?;
+        Ok(())
+    }
+
+    fn launcher(&self) -> Launcher {
+        let program = self.program.as_ref().unwrap_or(&self.launcher.program).clone();
+        Launcher { program, ..self.launcher.clone() }
+    }
+
     pub fn start(&mut self) -> Result<()> {
-        assert!(self.running.is_none(), "node {} is already running", self.number);
+        ensure!(self.running.is_none(), "node {} is already running", self.number);
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("open {}", self.log.display()))?;
         self.log_start = usize::try_from(log.metadata()?.len())?;
-        let mut command = self.launcher.command();
-        if let Some(program) = &self.program {
-            let launcher = Launcher { program: program.clone(), ..self.launcher.clone() };
-            command = launcher.command();
-        }
+
+        let mut command = self.launcher().command();
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.arg("start").args(self.flags()).args(&self.start_flags);
         if let Some(token) = &self.token {
@@ -183,16 +206,16 @@ impl Node {
         let errors = log.try_clone()?;
         command.stdin(Stdio::null()).stdout(log).stderr(errors);
         let mut process = command.spawn().with_context(|| format!("start node {}", self.number))?;
-        match watchdog(process.id()) {
-            Ok(watchdog) => self.running = Some(Running { watchdog: Some(watchdog), process }),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.running = Some(Running { watchdog: None, process });
-            }
+
+        let watchdog = match watchdog(process.id()) {
+            Ok(watchdog) => Some(watchdog),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 end(&mut process);
                 return Err(error).context("start a watchdog");
             }
-        }
+        };
+        self.running = Some(Running { watchdog, process, is_paused: false });
         Ok(())
     }
 
@@ -235,7 +258,7 @@ impl Node {
 
     /// Kills the process if it runs.
     pub fn end(&mut self) {
-        let Some(Running { mut watchdog, mut process }) = self.running.take() else { return };
+        let Some(Running { mut watchdog, mut process, .. }) = self.running.take() else { return };
         // Kill the watchdog first: later it could kill a new process with the same id.
         watchdog.iter_mut().for_each(end);
         end(&mut process);
@@ -256,12 +279,33 @@ impl Node {
     }
 
     /// Sends SIGSTOP: the process keeps its connections but does not run until it is resumed.
-    pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+    pub fn pause(&mut self) -> Result<()> {
+        self.signal(Signal::STOP)?;
+        self.running.iter_mut().for_each(|running| running.is_paused = true);
+        Ok(())
     }
 
-    pub fn resume(&self) -> Result<()> {
+    /// Sends SIGCONT, if the process is paused.
+    pub fn resume(&mut self) -> Result<()> {
+        let Some(running) = self.running.as_mut().filter(|it| it.is_paused) else { return Ok(()) };
+        running.is_paused = false;
         self.signal(Signal::CONT)
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.is_paused)
+    }
+
+    /// The file system of the node. Fails unless it is a `D`.
+    pub fn disk<D: Any>(&self) -> Result<&D> {
+        let disk = self.disk.as_ref().and_then(|disk| disk.downcast_ref());
+        disk.with_context(|| format!("node {} has no such disk", self.number))
+    }
+
+    /// Puts the data directory on a tmpfs of this size, which requires root.
+    pub fn mount_small_disk(&mut self, bytes: u64) -> Result<()> {
+        self.disk = Some(Box::new(SmallDisk::mount(self.data.clone(), bytes)?));
+        Ok(())
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
@@ -272,7 +316,9 @@ impl Node {
 
     /// Log output since the last start.
     pub fn log_since_start(&self) -> String {
-        let text = fs::read(&self.log).unwrap_or_default();
+        // It may be a pipe, which has no end.
+        let text =
+            self.log.is_file().then(|| fs::read(&self.log).ok()).flatten().unwrap_or_default();
         String::from_utf8_lossy(&text[self.log_start.min(text.len())..]).into_owned()
     }
 
@@ -355,7 +401,7 @@ mod tests {
         fs::write(&program, format!("#!/bin/sh\necho started\n{script}\n")).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).unwrap();
         let addresses = Addresses::draw(&mut Ports::default());
-        Launcher::new(program, directory).node(1, addresses, &[])
+        Node::new(Launcher::new(program, directory), 1, addresses, &[])
     }
 
     fn process_exists(pid: u32) -> bool {

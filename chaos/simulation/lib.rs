@@ -15,9 +15,6 @@ mod trace;
 mod workloads;
 mod world;
 
-#[cfg(test)]
-mod tests;
-
 pub use figures::Figures;
 pub use run::{Options, Report, STEPS_DEFAULT, committed_logs, minimise, run};
 pub use trace::Listener;

@@ -1,7 +1,152 @@
-//! `ratoon-chaos`: injects faults into clusters of real processes and reports what they broke.
+//! `ratoon-chaos`: runs the scenarios of `ratoon chaos` against any build, and the scenarios that
+//! need root, FUSE or failpoints. None of this is in the binary `ratoon`.
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod power;
+mod scenarios;
+
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
-fn main() -> ExitCode {
-    ratoon_chaos::command_line::run()
+use anyhow::{Context, Result};
+use clap::Parser;
+use ratoon_harness::{TemporaryDirectory, own_program};
+use ratoon_runner::{Plan, Report, RunOptions, Verdict};
+use tokio::signal::unix::{SignalKind, signal};
+
+use scenarios::{AUDITED, SCRIPTS, Script, Selection};
+
+/// The build with failpoints, and with a feature level above that of `ratoon`.
+const FAULTY: &str = "ratoon-faulty";
+
+const EXAMPLES: &str = "\
+Examples:
+  ratoon-chaos --list
+  ratoon-chaos demo --picture demo.svg
+  ratoon-chaos cuts --duration 30s --seed 7
+  ratoon-chaos failpoints --only install.
+
+Exit codes: 0 passed, 1 a check failed, 2 usage error, 70 the run itself failed, 130 interrupted.";
+
+/// Run a cluster of real processes under faults, and check what its clients see.
+#[derive(Debug, Parser)]
+#[command(name = "ratoon-chaos", version, after_help = EXAMPLES, max_term_width = 100)]
+struct Arguments {
+    #[arg(required_unless_present = "list")]
+    scenario: Option<String>,
+    /// List the scenarios.
+    #[arg(long)]
+    list: bool,
+    /// For random faults: start no new round after this time [default: 3 or 10 minutes].
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    duration: Option<Duration>,
+    #[command(flatten)]
+    selection: Selection,
+    /// Seed of the faults and the load.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    seed: u64,
+    /// Write the report to this file as JSON.
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Draw the transfers, the faults and the latency of clients into this file, as SVG.
+    #[arg(long, value_name = "FILE")]
+    picture: Option<PathBuf>,
+    /// The `ratoon` binary to test [default: the one next to this binary].
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
+    /// Keep data and logs even if the run passes.
+    #[arg(long)]
+    keep: bool,
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let result = tokio::select! {
+        // The signal handlers must be installed before the run starts processes.
+        biased;
+        Ok(()) = wait_for_signal() => {
+            eprintln!("interrupted; all processes of the run have ended");
+            return ExitCode::from(130);
+        }
+        result = execute(Arguments::parse()) => result,
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::from(70)
+    })
+}
+
+/// Waits for Ctrl-C or SIGTERM.
+async fn wait_for_signal() -> std::io::Result<()> {
+    let mut terminated = signal(SignalKind::terminate())?;
+    tokio::select! {
+        interrupted = tokio::signal::ctrl_c() => interrupted,
+        _ = terminated.recv() => Ok(()),
+    }
+}
+
+fn plans() -> impl Iterator<Item = Plan> {
+    Plan::built_in().into_iter().chain(AUDITED.iter().map(Plan::of_rounds))
+}
+
+async fn execute(arguments: Arguments) -> Result<ExitCode> {
+    let Some(name) = &arguments.scenario else {
+        plans().for_each(|plan| println!("{:<16} {}", plan.name, plan.about));
+        SCRIPTS.iter().for_each(|script| println!("{:<16} {}", script.name, script.about));
+        return Ok(ExitCode::SUCCESS);
+    };
+
+    let programs = TemporaryDirectory::new()?;
+    let options = RunOptions {
+        seed: arguments.seed,
+        program: link_programs(arguments.program.as_deref(), programs.path())?,
+        keep: arguments.keep,
+        workload: Vec::new(),
+    };
+    let report = match SCRIPTS.iter().find(|script| script.name == name) {
+        Some(script) => Script::run(script, &options, &arguments.selection).await?,
+        None => run_plan(name, arguments.duration, &options).await?,
+    };
+
+    println!("{}", report.text());
+    if let Some(path) = &arguments.report {
+        write(path, &serde_json::to_string_pretty(&report)?)?;
+    }
+    if let Some(path) = &arguments.picture {
+        write(path, &report.picture())?;
+    }
+    Ok(if report.verdict == Verdict::Passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn run_plan(name: &str, duration: Option<Duration>, options: &RunOptions) -> Result<Report> {
+    let unknown = || format!("there is no scenario {name}; --list prints all of them");
+    let mut plan = plans().find(|plan| plan.name == name).with_context(unknown)?;
+    if let Some(duration) = duration {
+        plan.set_duration(duration).map_err(anyhow::Error::msg)?;
+    }
+    ratoon_runner::run(&plan, options, Box::new(|line| eprintln!("{line}"))).await
+}
+
+/// Links the binaries of the nodes into `directory`, so that a build during the run replaces none
+/// of them. Returns the path of the binary to test.
+fn link_programs(given: Option<&Path>, directory: &Path) -> Result<PathBuf> {
+    let this = std::env::current_exe().context("find the running binary")?;
+    let built = this.with_file_name("ratoon");
+    let program = given.unwrap_or(&built);
+    if this.with_file_name(FAULTY).is_file() && !program.ends_with(FAULTY) {
+        own_program(&this.with_file_name(FAULTY), directory)?;
+    }
+    own_program(program, directory)
+}
+
+/// The path of [`FAULTY`], for a run that tests `program`.
+fn faulty_beside(program: &Path) -> Result<PathBuf> {
+    let faulty = program.with_file_name(FAULTY);
+    anyhow::ensure!(faulty.is_file(), "this scenario needs {FAULTY}, which `make chaos` builds");
+    Ok(faulty)
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }

@@ -25,7 +25,7 @@ fn move_all(cluster: &mut Cluster, known: usize) {
 /// Waits until the replicated list contains the present address of every node.
 fn wait_until_listed(cluster: &mut Cluster) {
     let expected: Vec<String> =
-        cluster.nodes.iter().map(|node| node.addresses.raft.to_string()).collect();
+        cluster.nodes.values().map(|node| node.addresses.raft.to_string()).collect();
     cluster.wait_for("the cluster to list the new addresses", |cluster| {
         let listed = cluster.try_ok(&["node", "list"])?;
         let nodes = listed["nodes"].as_array()?;
@@ -139,7 +139,7 @@ fn a_copy_of_a_running_node_is_refused_and_takes_over_once_the_original_is_gone(
     assert!(exit.code == Some(3) && exit.log.contains(&error), "{exit}");
     let named = format!("kept: {kept}, refused: {refused}");
     cluster.wait_for("a peer to name both processes", |cluster| {
-        cluster.nodes.iter().any(|node| node.log_since_start().contains(&named)).then_some(())
+        cluster.nodes.values().any(|node| node.log_since_start().contains(&named)).then_some(())
     });
     cluster.ok(&["collection", "create", "default/t"]);
     cluster.wait_until_equal();

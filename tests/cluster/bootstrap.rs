@@ -9,7 +9,7 @@ pub fn machines() -> Cluster {
     std::fs::write(&secret, "0123456789abcdef".repeat(2)).unwrap();
     let numbers = [cluster.add(), cluster.add(), cluster.add()];
     let peers = numbers.map(|number| cluster.node(number).addresses.api.to_string()).join(",");
-    for node in &mut cluster.nodes {
+    for node in cluster.nodes.values_mut() {
         node.settings.push(format!("bootstrap.peers={peers}"));
         node.settings.push(format!("bootstrap.secret_file={}", secret.display()));
     }

@@ -1,27 +1,14 @@
-//! A bulk channel that is blocked, or slow and often cut. Proxies stand at the advertised addresses.
+//! A bulk channel that is blocked, or slow and often cut.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
-use tokio::runtime::Runtime;
+use ratoon_harness::Channel;
+use ratoon_harness::proxy::Link;
 
 use crate::data::files::run;
 use crate::support::Cluster;
 
 const KIB: u64 = 1 << 10;
-
-/// Starts a proxy at the bulk address that a node advertises.
-fn proxy_of(runtime: &Runtime, cluster: &Cluster, number: usize) -> Proxy {
-    let addresses = cluster.node(number).addresses;
-    let options =
-        ProxyOptions { listen: addresses.bulk_advertised, target: addresses.bulk, seed: 1 };
-    runtime.block_on(Proxy::start(options)).unwrap()
-}
-
-fn cut(proxy: &Proxy, client: SocketAddr, direction: Direction, cut: bool) {
-    proxy.set_link(client, direction, Link { cut, ..Link::default() });
-}
 
 fn wait_until_healthy(cluster: &mut Cluster) {
     cluster.wait_for("all channels to work", |cluster| {
@@ -38,20 +25,15 @@ fn wait_until_healthy(cluster: &mut Cluster) {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
-    let runtime = Runtime::new().unwrap();
-    let mut cluster = Cluster::of_one(&[]);
-    let second = cluster.add_behind_relay();
-    let proxy = proxy_of(&runtime, &cluster, second);
-    cluster.join_node(second);
-    cluster
-        .wait_for("a voter", |cluster| (cluster.status_of(2)["role"] == "follower").then_some(()));
+    let mut cluster = Cluster::with_relays(&[]).with_voters(2);
     run(&cluster, "random big 1M; ratoon collection create default/c");
     wait_until_healthy(&mut cluster);
 
     // Only one direction is blocked.
     let first = cluster.node(1).addresses;
-    cut(&proxy, first.bulk, Direction::ToClient, true);
-    let named = format!("the bulk channel to node 2 at UDP {}", proxy.local_address());
+    cluster.net.set(2, 1, Channel::Bulk, Link { cut: true, ..Link::default() });
+    let named =
+        format!("the bulk channel to node 2 at UDP {}", cluster.node(2).addresses.bulk_advertised);
     cluster.wait_for("the log line", |cluster| {
         cluster.node(1).log_since_start().contains(&named).then_some(())
     });
@@ -66,11 +48,11 @@ fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
     let noted = format!("until grep 'waiting: .*{named}' notes; do kill -0 $!; sleep 0.2; done");
     run(&cluster, &format!("{patient} {noted}; kill -9 $!"));
 
-    cut(&proxy, first.bulk, Direction::ToClient, false);
+    cluster.net.heal();
     wait_until_healthy(&mut cluster);
     cluster.ok(&put);
 
-    cluster.kill(second);
+    cluster.kill(2);
     cluster.wait_for("both channels to fail", |cluster| {
         let channels = cluster.status_of(1)["channels"].clone();
         (channels[0]["state"] == "unreachable" && channels[1]["state"] == "unreachable")
@@ -84,9 +66,7 @@ fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() {
-    let runtime = Runtime::new().unwrap();
-    let mut cluster = Cluster::of_one_behind_relay(&[]);
-    let proxy = proxy_of(&runtime, &cluster, 1);
+    let mut cluster = Cluster::with_relays(&[]).with_voters(1);
     run(
         &cluster,
         "random file 900K; random record 900K; ratoon collection create default/c
@@ -94,18 +74,17 @@ fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() 
          ratoon transfer limit 256KiB",
     );
     let second = cluster.add();
-    let client = cluster.node(second).addresses.bulk;
     let lasting = Link { cut_after_bytes: Some(500 * KIB), ..Link::default() };
-    proxy.set_link(client, Direction::ToClient, lasting.clone());
+    cluster.net.set(1, second, Channel::Bulk, lasting.clone());
     cluster.join_node(second);
 
     let mut cuts = 0;
     let mut states = Vec::new();
     let done = cluster.wait_for("the join", |cluster| {
-        if proxy.link(client, Direction::ToClient).cut {
+        if cluster.net.link(1, second, Channel::Bulk).cut {
             // Longer than the idle timeout.
             std::thread::sleep(Duration::from_millis(3_500));
-            proxy.set_link(client, Direction::ToClient, lasting.clone());
+            cluster.net.set(1, second, Channel::Bulk, lasting.clone());
             cuts += 1;
         }
         let transfer = cluster.try_ok(&["transfer", "list"])?["transfers"].get(0)?.clone();
@@ -115,7 +94,7 @@ fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() 
     });
     assert!(cuts >= 3 && states.contains(&"FetchingPacks".into()), "{cuts} {states:?}");
     let total = done["total_bytes"].as_u64().unwrap();
-    let crossed = proxy.counters(Direction::ToClient).payload_bytes;
+    let crossed = cluster.net.bulk_payload_to(second);
     assert!(crossed <= total + cuts * 128 * KIB, "{crossed} bytes for {total}, with {cuts} cuts");
     let api = cluster.node(second).addresses.api;
     run(&cluster, &format!("same default/c file file --stale --endpoint {api}"));

@@ -20,7 +20,7 @@ fn three_nodes_join_with_tokens_and_have_equal_content() {
         cluster.ok(&["put", "lab/notes", &key, &value, "--endpoint", &endpoint]);
     }
     cluster.wait_for("all nodes to be ready", |cluster| {
-        cluster.nodes.iter().all(|node| node.is_ready()).then_some(())
+        cluster.nodes.values().all(|node| node.is_ready()).then_some(())
     });
     cluster.wait_until_equal();
     for number in 1..=3 {
@@ -120,7 +120,7 @@ fn a_learner_without_voters_is_not_ready_and_tells_the_age_of_its_data() {
     cluster.put("default/notes", "key", "value");
     let learner = cluster.join(&[]);
     cluster.wait_for("the learner", |cluster| cluster.node(learner).is_ready().then_some(()));
-    cluster.node(1).pause().unwrap();
+    cluster.node_mut(1).pause().unwrap();
     let began = Instant::now();
     while cluster.node(learner).is_ready() {
         assert!(began.elapsed() < Duration::from_secs(30), "the learner stays ready");
@@ -140,7 +140,7 @@ fn a_learner_without_voters_is_not_ready_and_tells_the_age_of_its_data() {
     assert!(age >= Duration::from_secs(4) && age <= began.elapsed() + Duration::from_secs(3));
     assert!(status.nodes[0].data_age_ms >= Some(4_000), "{status:?}");
     assert_eq!(status.leader, 0);
-    cluster.node(1).resume().unwrap();
+    cluster.node_mut(1).resume().unwrap();
     cluster.wait_for("the learner", |cluster| cluster.node(learner).is_ready().then_some(()));
 }
 

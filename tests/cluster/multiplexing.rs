@@ -28,7 +28,7 @@ fn prepare(cluster: &Cluster, runtime: &Runtime) -> Client {
     let path = cluster.directory().join("app.toml").display().to_string();
     cluster.ok(&["client", "create", "app", "--grant", "default=write", "--output", &path]);
     let mut profile: Profile = toml::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
-    profile.endpoints = cluster.nodes.iter().map(|node| node.addresses.api.to_string()).collect();
+    profile.endpoints = cluster.nodes.values().map(|node| node.addresses.api.to_string()).collect();
     runtime.block_on(async { Client::connect(&profile).unwrap() })
 }
 
@@ -124,7 +124,7 @@ fn increments_are_executed_once_while_nodes_die_freeze_and_stop() {
         work();
         cluster.start(number);
     }
-    cluster.node(3).pause().unwrap();
+    cluster.node_mut(3).pause().unwrap();
     work();
     is_over.store(true, Ordering::Relaxed);
     for task in tasks {

@@ -1,7 +1,7 @@
 //! The quorum needs a voter behind a slow link. Writes take longer than the timeout of an attempt.
 
-use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
-use tokio::runtime::Runtime;
+use ratoon_harness::Channel;
+use ratoon_harness::proxy::Link;
 
 use crate::data::files::run;
 use crate::support::Cluster;
@@ -11,24 +11,11 @@ const PAYLOAD_BYTES: u64 = 2_400 << 10;
 
 /// Runs a script that writes the six files in `values/`. They must cross the link only once.
 fn writes_each_value_once(script: &str) {
-    let runtime = Runtime::new().unwrap();
-    let mut cluster = Cluster::of_one(&["raft.election_ticks=100"]);
-    let second = cluster.add_behind_relay();
-    let addresses = &mut cluster.node_mut(second).addresses;
-    // The spare port is for the Raft channel.
-    addresses.raft_advertised = std::mem::replace(&mut addresses.bulk_advertised, addresses.bulk);
-    let options =
-        ProxyOptions { listen: addresses.raft_advertised, target: addresses.raft, seed: 1 };
-    let proxy = runtime.block_on(Proxy::start(options)).unwrap();
-
-    cluster.join_node(second);
-    cluster.wait_for("a voter", |cluster| {
-        (cluster.status_of(second)["role"] == "follower").then_some(())
-    });
+    let mut cluster = Cluster::with_relays(&["raft.election_ticks=100"]).with_voters(2);
     cluster.ok(&["collection", "create", "default/c"]);
     run(&cluster, "mkdir values; for n in 1 2 3 4 5 6; do random values/$n 400K; done");
 
-    proxy.set_link(cluster.node(1).addresses.raft, Direction::ToTarget, Link::new(1.0, 100));
+    cluster.net.set(1, 2, Channel::Raft, Link::new(1.0, 100));
     run(&cluster, script);
 
     assert_eq!(cluster.ok(&["scan", "default/c", "--count"])["records"], 6);

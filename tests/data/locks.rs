@@ -16,7 +16,7 @@ fn jobs(cluster: &Cluster) -> CollectionName {
 
 fn connect(cluster: &Cluster, runtime: &Runtime) -> Client {
     let mut profile = cluster.launcher.profile().unwrap();
-    profile.endpoints = cluster.nodes.iter().map(|node| node.addresses.api.to_string()).collect();
+    profile.endpoints = cluster.nodes.values().map(|node| node.addresses.api.to_string()).collect();
     runtime.block_on(async { Client::connect(&profile).unwrap() })
 }
 
@@ -35,13 +35,13 @@ fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
         let leader = cluster.leader();
         match is_killed {
             true => cluster.kill(leader),
-            false => cluster.node(leader).pause().unwrap(),
+            false => cluster.node_mut(leader).pause().unwrap(),
         }
         // Longer than the cluster keeps a lock that is not renewed.
         std::thread::sleep(Duration::from_secs(12));
         match is_killed {
             true => cluster.start(leader),
-            false => cluster.node(leader).resume().unwrap(),
+            false => cluster.node_mut(leader).resume().unwrap(),
         }
         runtime.block_on(holder.write([lock.guard()])).unwrap();
     }

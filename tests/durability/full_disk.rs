@@ -14,14 +14,14 @@ pub const MIB: u64 = 1 << 20;
 pub const RESERVE: &str = "storage.disk_reserve_bytes=16777216";
 
 /// Starts one node with `bytes` of content. Adds a second node on a small disk, without joining it.
-fn with_small_disk(bytes: u64, disk_bytes: u64) -> (SmallDisk, Cluster, usize) {
+fn with_small_disk(bytes: u64, disk_bytes: u64) -> (Cluster, usize) {
     let mut cluster = Cluster::of_one(&[]);
     let input = tree::create_random(cluster.directory(), bytes, "full");
     cluster.import(&input, "lab/files");
     let second = cluster.add();
-    let disk = SmallDisk::mount(cluster.node(second).data.clone(), disk_bytes).unwrap();
+    cluster.node_mut(second).mount_small_disk(disk_bytes).unwrap();
     cluster.node_mut(second).settings.push(RESERVE.to_owned());
-    (disk, cluster, second)
+    (cluster, second)
 }
 
 /// Waits until the joining node reports a full disk, with the needed and the free space.
@@ -37,7 +37,7 @@ fn wait_until_full(cluster: &mut Cluster, joiner: usize) -> String {
 
 #[test]
 fn a_snapshot_that_does_not_fit_is_not_transferred_until_there_is_space() {
-    let (disk, mut cluster, second) = with_small_disk(40 * MIB, 40 * MIB);
+    let (mut cluster, second) = with_small_disk(40 * MIB, 40 * MIB);
     cluster.join_node(second);
     wait_until_full(&mut cluster, second);
     let pull = cluster.pull_of(second).expect("it was just reported");
@@ -45,23 +45,21 @@ fn a_snapshot_that_does_not_fit_is_not_transferred_until_there_is_space() {
     // The leader still accepts writes.
     cluster.put("lab/files", "written while the disk is full", "yes");
 
-    disk.resize(256 * MIB).unwrap();
+    cluster.disk(second).resize(256 * MIB).unwrap();
     let done = cluster.wait_until_installed(second);
     assert_eq!(done.number("resent_bytes"), 0, "{done:?}");
     cluster.wait_until_equal();
-    cluster.kill(second);
-    drop(disk);
 }
 
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_transfer_stops_when_the_disk_is_full_and_resumes_when_there_is_space() {
-    let (disk, mut cluster, second) = with_small_disk(40 * MIB, 96 * MIB);
+    let (mut cluster, second) = with_small_disk(40 * MIB, 96 * MIB);
     cluster.node_mut(second).settings.push("bulk.bytes_per_second_max=8388608".to_owned());
     cluster.join_node(second);
     cluster.wait_until_pulling(second, 4 * MIB);
     // Another file fills the disk.
-    disk.take_all_but(24 * MIB).unwrap();
+    cluster.disk(second).take_all_but(24 * MIB).unwrap();
     wait_until_full(&mut cluster, second);
     let before = cluster.pull_of(second).expect("it was just reported").number("done_bytes");
     assert!(before >= 4 * MIB, "{before}");
@@ -73,20 +71,18 @@ fn a_transfer_stops_when_the_disk_is_full_and_resumes_when_there_is_space() {
     wait_until_full(&mut cluster, second);
     cluster.node_mut(second).check().unwrap();
 
-    disk.resize(512 * MIB).unwrap();
+    cluster.disk(second).resize(512 * MIB).unwrap();
     let done = cluster.wait_until_installed(second);
     assert!(done.number("resumed_from_bytes") >= 4 * MIB, "{done:?}");
     assert!(done.number("resent_bytes") <= 4 * MIB, "{done:?}");
     assert_eq!(done.number("discarded_bytes"), 0, "{done:?}");
     cluster.wait_until_equal();
-    cluster.kill(second);
-    drop(disk);
 }
 
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
-    let (disk, mut cluster) = Cluster::of_one_on_small_disk(160 * MIB, &[RESERVE]);
+    let mut cluster = Cluster::on_small_disk(160 * MIB, &[RESERVE]);
     cluster.ok(&["collection", "create", "default/files"]);
     for key in ["one", "two", "three"] {
         cluster.put("default/files", key, "1");
@@ -95,7 +91,7 @@ fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
         cluster.node(1).data.join("RESERVE").exists().then_some(())
     });
     // The last bytes may not fit, because the node writes, too.
-    let _full = disk.take_all_but(0);
+    let _full = cluster.disk(1).take_all_but(0);
     cluster.ok(&["delete", "default/files", "one"]);
     cluster.kill(1);
     cluster.start(1);
@@ -104,7 +100,7 @@ fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
     cluster.ok(&["delete", "default/files", "two"]);
 
     // Others take the rest, too. The node waits until there is space.
-    let more = disk.path.join("more");
+    let more = cluster.disk(1).path.join("more");
     let _full = std::fs::write(&more, vec![1_u8; 160 << 20]);
     let refused = cluster.run(&["delete", "default/files", "three", "--timeout", "3s"]);
     assert_ne!(refused.code, Some(0), "{refused:?}");
@@ -113,13 +109,12 @@ fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
     assert!(cluster.node(1).log_since_start().contains("the disk is full"));
 
     std::fs::remove_file(more).unwrap();
-    std::fs::remove_file(disk.path.join("filler")).unwrap();
+    std::fs::remove_file(cluster.disk(1).path.join("filler")).unwrap();
     cluster.wait_for("the disk to have space", |cluster| {
         cluster.try_ok(&["put", "default/files", "after", "1"])
     });
     cluster.compact_log(1);
     cluster.stop(1);
-    drop(disk);
 }
 
 #[test]

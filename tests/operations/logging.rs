@@ -44,7 +44,7 @@ fn the_log_of_a_join_and_an_outage_has_no_empty_fields_and_no_debug_structures()
     cluster.kill(leader);
     cluster.leader();
 
-    for node in &cluster.nodes {
+    for node in cluster.nodes.values() {
         for line in node.log_since_start().lines() {
             let has_empty_field = line.contains(": ,") || line.trim_end().ends_with(':');
             let has_debug_text =

@@ -32,7 +32,7 @@ fn keyring_on_disk(cluster: &Cluster, number: usize) -> Keyring {
 fn application(cluster: &Cluster, name: &str) -> Profile {
     let created = cluster.ok(&["client", "create", name, "--grant", "default=write"]);
     let profile = Profile::read(created["profile_path"].as_str().unwrap().as_ref()).unwrap();
-    let endpoints = cluster.nodes.iter().map(|node| node.addresses.api.to_string()).collect();
+    let endpoints = cluster.nodes.values().map(|node| node.addresses.api.to_string()).collect();
     Profile { endpoints, ..profile }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ratoon_harness::files::{files_ending, flip_bit};
 
-use crate::support::relay::{Relay, RelayOptions};
+use super::tamperer::{Tamperer, TampererOptions};
 use crate::support::{Cluster, tree};
 
 const MIB: u64 = 1 << 20;
@@ -62,10 +62,13 @@ fn join_and_kill(cluster: &mut Cluster) -> usize {
 
 #[test]
 fn only_the_chunk_that_was_corrupt_in_transit_is_fetched_again() {
-    let mut cluster = Cluster::of_one_behind_relay(&[]);
+    let mut cluster = Cluster::empty(&[]);
+    let source = cluster.add();
+    cluster.node_mut(source).addresses.bulk_advertised = cluster.ports.draw();
+    let mut cluster = cluster.with_voters(1);
     fill(&cluster);
     let source = cluster.node(1);
-    let relay = Relay::start(RelayOptions {
+    let tamperer = Tamperer::start(TampererOptions {
         listen: source.addresses.bulk_advertised,
         source: source.addresses.bulk,
         source_identity: source.data.join("identity"),
@@ -76,7 +79,7 @@ fn only_the_chunk_that_was_corrupt_in_transit_is_fetched_again() {
     });
     let second = cluster.join(&[]);
     let done = cluster.wait_until_installed(second);
-    assert_eq!(relay.flips_left(), 0, "no bit was flipped");
+    assert_eq!(tamperer.flips_left(), 0, "no bit was flipped");
     let resent = done.number("resent_bytes");
     assert!(resent > 0 && resent <= MIB, "{done:?}");
     assert_eq!(done.number("resumes"), 0, "the transfer was interrupted: {done:?}");

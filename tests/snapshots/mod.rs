@@ -5,3 +5,4 @@ mod cuts;
 mod proxy;
 mod ranges;
 mod resume;
+mod tamperer;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use ratoon_client::Client;
 use serde_json::Value;
 
-use super::{Cluster, Outcome};
+use super::{Cluster, Outcome, complete};
 
 impl Cluster {
     /// Runs a command with `--json` and waits for it to exit.
@@ -79,10 +79,7 @@ impl Cluster {
 
     /// Compacts the log of a node. This uses the API because there is no command for it.
     pub fn compact_log(&self, number: usize) {
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
-        runtime.block_on(async {
-            self.client(number).compact_log().await.expect("the node compacts its log");
-        });
+        complete(async { Ok(self.client(number).compact_log().await?) });
     }
 
     /// Compacts the log of a node until a member that has missed its last entry needs a snapshot. A leader keeps

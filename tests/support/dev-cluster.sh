@@ -7,13 +7,8 @@ trap finish EXIT
 # start_cluster NODES: afterwards, all commands use the cluster. It stops when the script exits.
 start_cluster() {
   coproc DEV { exec "$RATOON" dev --json --until-eof --nodes "$1" --data "$directory/cluster" --config-dir "$directory/unused"; }
-  read -r announcement <&"${DEV[0]}"
+  read -r _ <&"${DEV[0]}"
   export RATOON_CONFIG_DIR=$directory/cluster/config
-}
-
-# of_node POSITION FIELD: a field of a node in the output of `ratoon dev --json`.
-of_node() {
-  python3 -c 'import json, sys; print(json.load(sys.stdin)["nodes"][int(sys.argv[1])][sys.argv[2]])' "$@" <<<"$announcement"
 }
 
 finish() {

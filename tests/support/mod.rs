@@ -1,5 +1,4 @@
-//! Clusters of real nodes for integration tests. Each cluster runs on loopback, in a temporary
-//! directory, and is controlled by commands of the binary that was just built.
+//! The test cluster of `chaos/harness`, for tests that block, and that panic if a step fails.
 //!
 //! Tests poll for a condition, with a generous deadline. They sleep for a fixed time only where
 //! time must pass, for example until a join token has expired. All nodes are killed when the
@@ -8,15 +7,17 @@
 
 mod commands;
 mod pull;
-pub mod relay;
 pub mod tree;
 
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use ratoon_harness::{Addresses, Exit, Launcher, Node, POLL_INTERVAL, Ports, SmallDisk};
+use ratoon_harness::{ClusterOptions, Exit, Launcher, NodeNumber, POLL_INTERVAL, Role, SmallDisk};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 pub use ratoon_harness::Outcome;
 
@@ -29,71 +30,75 @@ const LOG_LINES_PRINTED: usize = 40;
 const SETTINGS: &[&str] = &["storage.memtable_bytes=16777216", "storage.block_cache_bytes=8388608"];
 
 pub struct Cluster {
-    pub launcher: Launcher,
-    /// All nodes that were ever added. The node with number `n` is at index `n - 1`.
-    pub nodes: Vec<Node>,
-    settings: Vec<String>,
-    ports: Ports,
+    cluster: ratoon_harness::Cluster,
     /// The last field, so that the directory is removed after the processes have exited.
     directory: TempDir,
 }
 
+impl Deref for Cluster {
+    type Target = ratoon_harness::Cluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.cluster
+    }
+}
+
+/// Waits for a step of the harness, also within a test's own runtime. Panics if it fails.
+#[track_caller]
+fn complete<T>(step: impl Future<Output = anyhow::Result<T>>) -> T {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+    let _entered = RUNTIME.enter();
+    futures::executor::block_on(tokio::task::unconstrained(step)).unwrap()
+}
+
 impl Cluster {
-    /// Starts a cluster of one node.
-    pub fn of_one(settings: &[&str]) -> Cluster {
-        let mut cluster = Cluster::empty(settings);
-        let number = cluster.add();
-        cluster.init(number);
-        cluster
-    }
-
-    /// Starts a cluster of one node that advertises a bulk address on which it does not listen. The test can
-    /// run a relay there.
-    pub fn of_one_behind_relay(settings: &[&str]) -> Cluster {
-        let mut cluster = Cluster::empty(settings);
-        let number = cluster.add_behind_relay();
-        cluster.init(number);
-        cluster
-    }
-
-    /// Starts a cluster of one node with its data on a small disk. Drop the disk after the node has exited.
-    pub fn of_one_on_small_disk(bytes: u64, settings: &[&str]) -> (SmallDisk, Cluster) {
-        let mut cluster = Cluster::empty(settings);
-        let number = cluster.add();
-        let disk = SmallDisk::mount(cluster.node(number).data.clone(), bytes);
-        cluster.init(number);
-        (disk.expect("a tmpfs is mounted"), cluster)
-    }
-
+    /// A cluster without nodes.
     pub fn empty(settings: &[&str]) -> Cluster {
-        let directory = tempfile::tempdir().expect("a temporary directory is created");
-        Cluster {
-            launcher: Launcher::new(link_program(directory.path()), directory.path()),
-            nodes: Vec::new(),
-            settings: SETTINGS.iter().chain(settings).map(|&setting| setting.into()).collect(),
-            ports: Ports::default(),
-            directory,
-        }
+        Cluster::new(settings, None)
     }
 
-    /// Creates the cluster with this node as its first member, and starts the node.
-    pub fn init(&mut self, number: usize) {
-        self.launcher.init(&mut self.nodes[number - 1]).expect("the cluster is created");
-        self.start(number);
+    pub fn of_one(settings: &[&str]) -> Cluster {
+        Cluster::empty(settings).with_voters(1)
     }
 
-    /// Starts a cluster of three voters.
     pub fn of_three(settings: &[&str]) -> Cluster {
-        let mut cluster = Cluster::of_one(settings);
-        for _ in 0..2 {
-            cluster.join(&[]);
+        Cluster::empty(settings).with_voters(3)
+    }
+
+    /// A cluster without nodes, whose links `net` controls.
+    pub fn with_relays(settings: &[&str]) -> Cluster {
+        Cluster::new(settings, Some(1))
+    }
+
+    /// Starts a cluster of one node with its data on a small disk.
+    pub fn on_small_disk(bytes: u64, settings: &[&str]) -> Cluster {
+        let mut cluster = Cluster::empty(settings);
+        let number = cluster.add();
+        cluster.node_mut(number).mount_small_disk(bytes).unwrap();
+        cluster.with_voters(1)
+    }
+
+    fn new(settings: &[&str], relay_seed: Option<u64>) -> Cluster {
+        let directory = tempfile::tempdir().unwrap();
+        let launcher = Launcher::new(link_program(directory.path()), directory.path());
+        let options = ClusterOptions::with_settings(&[SETTINGS, settings].concat());
+        let options = ClusterOptions { relay_seed, ..options };
+        Cluster { cluster: ratoon_harness::Cluster::new(launcher, options), directory }
+    }
+
+    /// Adds nodes until there are `count`, starts all, and waits until they vote.
+    pub fn with_voters(mut self, count: usize) -> Cluster {
+        while self.nodes.len() < count {
+            self.add();
         }
-        cluster.wait_for("three voters", |cluster| {
-            let roles = cluster.roles()?;
-            let voters = roles.iter().filter(|role| *role == "leader" || *role == "follower");
-            (voters.count() == 3).then_some(())
-        });
-        cluster
+        complete(self.cluster.start_voters());
+        self
     }
 
     /// The temporary directory of the cluster. A test may create files there.
@@ -101,34 +106,52 @@ impl Cluster {
         self.directory.path()
     }
 
-    /// The node with this number, from 1.
-    pub fn node(&self, number: usize) -> &Node {
-        &self.nodes[number - 1]
+    /// The small disk of a node.
+    pub fn disk(&self, number: NodeNumber) -> &SmallDisk {
+        self.node(number).disk().unwrap()
     }
 
-    /// The node with this number, from 1.
-    pub fn node_mut(&mut self, number: usize) -> &mut Node {
-        &mut self.nodes[number - 1]
+    /// The harness, with a new client: the test may have changed the profile, or the addresses.
+    fn connected(&mut self) -> &mut ratoon_harness::Cluster {
+        complete(async { self.cluster.connect() });
+        &mut self.cluster
     }
 
-    /// Adds a node without enrolling or starting it. Returns its number.
-    pub fn add(&mut self) -> usize {
-        let number = self.nodes.len() + 1;
-        let addresses = Addresses::draw(&mut self.ports);
-        let node = self.launcher.node(number, addresses, &self.settings);
-        self.nodes.push(node);
-        number
+    /// Adds a node without enrolling or starting it.
+    pub fn add(&mut self) -> NodeNumber {
+        complete(self.cluster.add())
     }
 
-    /// Like `add`, for a node that advertises a bulk address on which it does not listen.
-    pub fn add_behind_relay(&mut self) -> usize {
+    /// Adds a node, and lets it join. `settings` are added to those of the cluster.
+    pub fn join(&mut self, settings: &[&str]) -> NodeNumber {
         let number = self.add();
-        self.node_mut(number).addresses.bulk_advertised = self.ports.draw();
+        self.node_mut(number).settings.extend(settings.iter().map(|&setting| setting.into()));
+        self.join_node(number);
         number
+    }
+
+    /// Starts an added node with a new join token, and waits until it is a member.
+    pub fn join_node(&mut self, number: NodeNumber) {
+        complete(self.connected().join(number, Role::Voter));
+        self.wait_until_alive(number);
+    }
+
+    /// Waits until the cluster lists a node, and stores its id.
+    pub fn look_up_id(&mut self, number: NodeNumber) {
+        complete(self.connected().wait_until_listed(number));
+    }
+
+    pub fn wait_until_voter(&mut self, number: NodeNumber) {
+        complete(self.connected().wait_until_voter(number));
+    }
+
+    /// Waits until a running node leads.
+    pub fn leader(&mut self) -> NodeNumber {
+        complete(self.connected().leader())
     }
 
     /// Gives a stopped node a new Raft address for its next start.
-    pub fn change_raft_address(&mut self, number: usize) {
+    pub fn change_raft_address(&mut self, number: NodeNumber) {
         let raft = self.ports.draw();
         let addresses = &mut self.node_mut(number).addresses;
         addresses.raft = raft;
@@ -136,67 +159,40 @@ impl Cluster {
     }
 
     /// Starts a node and waits until it answers HTTP requests.
-    pub fn start(&mut self, number: usize) {
+    pub fn start(&mut self, number: NodeNumber) {
         self.launch(number);
+        self.wait_until_alive(number);
+    }
+
+    fn wait_until_alive(&mut self, number: NodeNumber) {
         self.wait_for(&format!("node {number} to answer"), |cluster| {
             cluster.node(number).is_alive().then_some(())
         });
     }
 
     /// Starts a node without waiting.
-    pub fn launch(&mut self, number: usize) {
-        self.node_mut(number).start().expect("the program starts");
+    pub fn launch(&mut self, number: NodeNumber) {
+        self.node_mut(number).start().unwrap();
     }
 
     /// Sends SIGKILL.
-    pub fn kill(&mut self, number: usize) {
-        self.node_mut(number).kill().expect("the node runs");
+    pub fn kill(&mut self, number: NodeNumber) {
+        self.node_mut(number).kill().unwrap();
     }
 
     /// Sends SIGTERM. Fails the test unless the process then exits with code 0.
-    pub fn stop(&mut self, number: usize) {
-        self.node_mut(number).stop().expect("the node shuts down gracefully");
+    pub fn stop(&mut self, number: NodeNumber) {
+        self.node_mut(number).stop().unwrap();
     }
 
     /// Waits until a node exits by itself.
-    pub fn wait_for_exit(&mut self, number: usize) -> Exit {
-        let started = Instant::now();
-        loop {
-            if let Some(exit) = self.node_mut(number).take_exit().expect("it can be waited for") {
-                return exit;
-            }
-            assert!(started.elapsed() < DEADLINE, "node {number} did not exit");
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// Adds a node, joins it with a new join token, and looks up its id. `settings` are added to
-    /// those of the cluster.
-    pub fn join(&mut self, settings: &[&str]) -> usize {
-        let number = self.add();
-        self.node_mut(number).settings.extend(settings.iter().map(|&setting| setting.into()));
-        self.join_node(number);
-        number
-    }
-
-    /// Joins an added node with a new join token.
-    pub fn join_node(&mut self, number: usize) {
-        let token = self.token();
-        self.node_mut(number).token = Some(token);
-        self.start(number);
-        self.look_up_id(number);
-    }
-
-    /// Waits until the cluster lists a node, which is identified by its address, and stores its id.
-    pub fn look_up_id(&mut self, number: usize) {
-        let api = self.node(number).addresses.api.to_string();
-        let id = self.wait_for(&format!("the enrolment of node {number}"), |cluster| {
-            let listed = cluster.try_ok(&["node", "list"])?;
-            let is_it = |node: &&Value| node["addresses"]["api"] == api.as_str();
-            // A removed node may have had the same address; the newest id is the current one.
-            listed["nodes"].as_array()?.iter().filter(is_it).filter_map(|n| n["id"].as_u64()).max()
+    pub fn wait_for_exit(&mut self, number: NodeNumber) -> Exit {
+        self.node_mut(number).may_exit = true;
+        let exit = self.wait_for(&format!("node {number} to exit"), |cluster| {
+            cluster.node_mut(number).take_exit().unwrap()
         });
-        self.node_mut(number).id = id;
+        self.node_mut(number).may_exit = false;
+        exit
     }
 
     /// Creates a join token.
@@ -213,9 +209,7 @@ impl Cluster {
     ) -> T {
         let started = Instant::now();
         loop {
-            for node in &mut self.nodes {
-                node.check().expect("no node exits unexpectedly");
-            }
+            self.check().unwrap();
             if let Some(found) = probe(self) {
                 return found;
             }
@@ -242,38 +236,19 @@ impl Cluster {
             nodes.find(|node| node["id"] == id && node["reachable"] == true).cloned()
         })
     }
-
-    /// Roles of all nodes that are members.
-    fn roles(&self) -> Option<Vec<String>> {
-        let status = self.status()?;
-        let nodes = status["nodes"].as_array()?.iter();
-        nodes.map(|node| node["role"].as_str().map(str::to_owned)).collect()
-    }
-
-    /// Waits until there is a leader. Returns its number.
-    pub fn leader(&mut self) -> usize {
-        self.wait_for("a leader", |cluster| {
-            let id = cluster.status()?["leader"].as_u64().filter(|id| *id != 0)?;
-            cluster
-                .nodes
-                .iter()
-                .position(|node| node.id == id && node.pid().is_some())
-                .map(|at| at + 1)
-        })
-    }
 }
 
 impl Drop for Cluster {
     // The test runner shows the output of failed tests.
     #[allow(clippy::print_stderr)]
     fn drop(&mut self) {
-        for node in &mut self.nodes {
+        for node in self.nodes.values_mut() {
             node.end();
         }
         if !std::thread::panicking() {
             return;
         }
-        for node in &self.nodes {
+        for node in self.nodes.values() {
             eprintln!("--- last lines of {}", node.log.display());
             let log = std::fs::read(&node.log).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);

@@ -1,24 +1,21 @@
-"""Runs real nodes. Each has a loopback address of its own, so that all can use the same ports."""
+"""Real nodes and relays, which `ratoon dev --manual` runs on request."""
 
 from __future__ import annotations
 
 import contextlib
-import copy
 import http.client
 import itertools
 import json
 import os
 import random
 import re
-import socket
+import signal
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
-
-from relay import Link, TcpRelay, UdpRelay
 
 T = TypeVar("T")
 
@@ -29,10 +26,8 @@ DEADLINE_SECONDS = int(os.environ.get("DEADLINE_SECONDS", 180))
 MIB = 1 << 20
 DAY_SECONDS = 24 * 3600
 
-# All are below the ports that the system gives to outgoing connections.
-PORTS = {"raft": 24400, "bulk": 24401, "api": 24402, "http": 24403}
-RELAY_PORTS = {"raft": 24410, "bulk": 24411, "api": 24412}
-CLAIM_PORT, S3_PORT, PROMETHEUS_PORT = 24420, 24421, 24422
+LONG = bool(os.environ.get("LONG"))
+"""Whether the tests run in their long form."""
 
 SETTINGS = {"raft.election_ticks": 60}
 """A busy machine must not cause elections."""
@@ -42,7 +37,7 @@ COLLECTION = "prod/items"
 
 def wait_for(what: str, probe: Callable[[], T | None]) -> T:
     """Polls until the probe returns something true. A failed assertion or connection counts as not yet."""
-    deadline, pause_seconds, failure = time.monotonic() + DEADLINE_SECONDS, 0.1, None
+    deadline, pause_seconds, failure = time.monotonic() + DEADLINE_SECONDS, 0.02, None
     while time.monotonic() < deadline:
         try:
             if found := probe():
@@ -83,6 +78,11 @@ def call(address: str, request: str, body: bytes | None = None, token: str = "")
     return text
 
 
+def host_and_port(address: str) -> tuple[str, int]:
+    host, port = address.split(":")
+    return host, int(port)
+
+
 @contextlib.contextmanager
 def unusable(directory: Path) -> Iterator[None]:
     """Puts a file in the place of a directory. Permissions would not stop root."""
@@ -114,9 +114,9 @@ class Faults:
 
 
 class Lab:
-    """The directory, the addresses and the processes of one test."""
+    """The directory and the processes of one test. They end with its `with` block."""
 
-    def __init__(self, directory: Path, library: Path):
+    def __init__(self, directory: Path, library: Path | None = None):
         self.directory, self.library = directory, library
         self.cleanup = contextlib.ExitStack()
         self.clusters: list[Cluster] = []
@@ -125,15 +125,28 @@ class Lab:
         self.begun_codes: set[str] = set()
         self.proved_codes: set[str] = set()
         self.measurements: list[str] = []
+        self._asking = threading.Lock()
 
-    def new_host(self) -> str:
-        """A loopback address that no other test uses, not even one of another run."""
-        claim = self.cleanup.enter_context(socket.socket())
-        while True:
-            host = "127.{}.{}.{}".format(*(random.randint(1, 254) for _ in range(3)))
-            with contextlib.suppress(OSError):
-                claim.bind((host, CLAIM_PORT))
-                return host
+    def __enter__(self) -> Lab:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        dev = subprocess.Popen([PROGRAM, "dev", "--manual"], env={"PATH": os.environ["PATH"]}, **pipes)
+        self._dev = self.cleanup.enter_context(dev)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.cleanup.close()
+
+    def ask(self, request: str, **fields: object) -> Any:
+        """Sends a request of src/ratoon/commands/dev/manual.rs."""
+        with self._asking:
+            print(json.dumps({request: fields}, default=str), file=self._dev.stdin, flush=True)
+            response = json.loads(self._dev.stdout.readline())
+        assert "error" not in response, response["error"]
+        return response["ok"]
+
+    def new_address(self) -> str:
+        """A `host:port` that no other test uses, not even one of another run."""
+        return self.ask("address")
 
     def spawn(self, line: list, log: Path, environment: dict[str, str] | None = None) -> subprocess.Popen:
         with log.open("a") as output:
@@ -148,68 +161,71 @@ class Lab:
         cluster = Cluster(self, name, **options)
         self.clusters.append(cluster)
         for _ in range(nodes):
-            cluster.add_voter()
+            cluster.new_node()
+        cluster.start_voters()
+        cluster.token = cluster.new_token("admin")
         cluster.ok("namespace create prod")
         cluster.ok(f"collection create {COLLECTION}")
         return cluster
 
-    def centre_and_site(self) -> tuple[Cluster, Cluster, TcpRelay]:
+    def centre_and_site(self) -> tuple[Cluster, Cluster, Relay]:
         """The site has the remote `centre`, and reaches it through the relay."""
         centre, site = self.cluster(name="centre"), self.cluster(name="site")
         return centre, site, site.connect_to(centre)
 
 
-class Cluster:
-    """With `relayed`, nodes reach each other through relays. With `disk_bytes`, each has a disk of
-    this size. `program` runs the commands, and is the first binary of each new node."""
+class Relay:
+    """A TCP link in front of `target`. While it is cut, it closes all connections."""
 
-    def __init__(
-        self,
-        lab: Lab,
-        name: str,
-        settings: dict | None = None,
-        relayed: bool = False,
-        disk_bytes: int = 0,
-        program: str = PROGRAM,
-        has_s3: bool = False,
-    ):
-        self.has_s3 = has_s3
-        self.lab, self.name, self.relayed, self.disk_bytes = lab, name, relayed, disk_bytes
+    def __init__(self, lab: Lab, target: str, round_trip_ms: int = 0):
+        self.lab = lab
+        opened = lab.ask("new_relay", target=target, round_trip_ms=round_trip_ms)
+        self.address = opened["address"]
+        self._state = {"number": opened["number"], "is_cut": False, "client_bytes_max": None}
+
+    def set_cut(self, is_cut: bool) -> None:
+        self._change(is_cut=is_cut)
+
+    def client_bytes(self) -> int:
+        """What its clients have sent, including what it has not delivered."""
+        return self._change()
+
+    def deliver_up_to(self, client_bytes: int | None) -> None:
+        """Later bytes wait, and their connections stay open. None ends that."""
+        self._change(client_bytes_max=client_bytes)
+
+    def hang(self) -> None:
+        self.deliver_up_to(self.client_bytes())
+
+    def _change(self, **changes: object) -> int:
+        self._state |= changes
+        return self.lab.ask("relay", **self._state)
+
+
+class Cluster:
+    """With `disk_bytes`, each node has a disk of this size, which requires root."""
+
+    def __init__(self, lab: Lab, name: str, settings: dict | None = None, disk_bytes: int = 0, has_s3: bool = False):
+        self.lab, self.name, self.disk_bytes, self.has_s3 = lab, name, disk_bytes, has_s3
         self.settings = SETTINGS | (settings or {})
         self.directory = lab.directory / name
         self.directory.mkdir()
+        self.number = lab.ask("new_cluster", directory=self.directory)
         self.nodes: list[Node] = []
-        self.links: dict[str, dict[str, Link]] = {"raft": {}, "bulk": {}}
         self.token = ""
         self.numbers = itertools.count()
-        self.program = program
-        self.environment: dict[str, str] = {}
-        self.clock_seconds = 0
-
-    def shift_clock(self, seconds: int) -> None:
-        """Applies to all later commands and new nodes."""
-        faults = Faults(self.directory / "commands.faults", self.lab.library)
-        faults.set(clock_seconds=seconds)
-        self.environment, self.clock_seconds = faults.environment, seconds
-
-    def using(self, program: str) -> Cluster:
-        """The same cluster, for commands of another binary."""
-        other = copy.copy(self)
-        other.program = program
-        return other
 
     def run(self, command: str, *arguments: object) -> subprocess.CompletedProcess:
         """Runs ratoon as the administrator. `command` is split at spaces."""
         line = self._line(command, arguments)
-        environment = self.lab.environment | self.environment
-        return subprocess.run(line, env=environment, cwd=self.directory, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
+        return subprocess.run(line, env=self.lab.environment, cwd=self.directory, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
 
     def begin(self, command: str, *arguments: object) -> subprocess.Popen:
         """Does not wait for the command to exit."""
-        return self.lab.spawn(self._line(command, arguments), self.directory / "commands.log", self.environment)
+        return self.lab.spawn(self._line(command, arguments), self.directory / "commands.log")
 
     def _line(self, command: str, arguments: tuple) -> list[str]:
-        return [self.program, f"--config-dir={self.directory}/config", *command.split(), *map(str, arguments)]
+        return [PROGRAM, f"--config-dir={self.directory}/config", *command.split(), *map(str, arguments)]
 
     def ok(self, command: str, *arguments: object) -> str:
         done = self.run(command, *arguments)
@@ -224,19 +240,21 @@ class Cluster:
 
     def new_node(self) -> Node:
         """A node that has not joined yet."""
-        self.nodes.append(Node(self, len(self.nodes) + 1))
+        self.nodes.append(Node(self))
         return self.nodes[-1]
 
     def add_voter(self) -> Node:
         node = self.new_node()
-        node.enrol()
-        node.start()
-        self.token = self.token or self.new_token("admin")
-        node.wait_until_voter()
+        self.start_voters()
         return node
 
+    def start_voters(self) -> None:
+        for node in self.nodes:
+            node.configure()
+        self.lab.ask("start_voters", cluster=self.number)
+
     def running(self) -> list[Node]:
-        return [node for node in self.nodes if node.process and node.process.poll() is None]
+        return [node for node in self.nodes if node.pid]
 
     def leader(self) -> Node:
         def find() -> Node | None:
@@ -277,65 +295,61 @@ class Cluster:
     def wait_for_report_of_mirror(self) -> None:
         wait_for("a mirror to report", lambda: "ratoon_remote_mirror_lag_seconds{" in self.nodes[0].call("GET /metrics"))
 
-    def connect_to(self, remote: Cluster) -> TcpRelay:
+    def connect_to(self, remote: Cluster) -> Relay:
         """Adds a remote under its name. There, this cluster is a client under its own name."""
         profile = remote.directory / f"{self.name}.toml"
-        relay = TcpRelay((self.lab.new_host(), RELAY_PORTS["api"]), (remote.nodes[0].host, PORTS["api"]))
+        relay = Relay(self.lab, remote.nodes[0].api)
         remote.ok(f"client create {self.name} --grant admin --output", profile)
         self.ok(f"remote add {remote.name} --at {relay.address}", profile)
         return relay
 
 
 class Node:
-    def __init__(self, cluster: Cluster, number: int):
-        self.cluster, self.id, self.host = cluster, number, cluster.lab.new_host()
-        self.api, self.http = (f"{self.host}:{PORTS[port]}" for port in ("api", "http"))
-        self.data = cluster.directory / f"node{number}"
-        self.log = self.data.with_suffix(".log")
-        self.faults = Faults(self.data.with_suffix(".faults"), cluster.lab.library)
-        self.faults.set(clock_seconds=cluster.clock_seconds)
-        self.program, self.settings = cluster.program, dict(cluster.settings)
-        if cluster.has_s3:
-            self.settings["s3.listen"] = f"{self.host}:{S3_PORT}"
-        self.start_flags: list[str] = []
-        self.process: subprocess.Popen | None = None
-        self.raft_link = cluster.links["raft"][self.host] = Link()
-        self.bulk_link = cluster.links["bulk"][self.host] = Link()
-
-    def flags(self) -> list[str]:
+    def __init__(self, cluster: Cluster):
+        self.cluster = cluster
+        added = cluster.lab.ask("add_node", cluster=cluster.number)
+        self.id = added["number"]
+        self.data, self.log = Path(added["data"]), Path(added["log"])
+        self.raft, self.api, self.http = added["raft"], added["api"], added["http"]
+        self.flags: list[str] = added["flags"]
         """Its directory and its addresses."""
-        return [f"--data={self.data}", *(f"--listen-{name}={self.host}:{port}" for name, port in PORTS.items())]
+        self.address_flags = self.flags[2:]
+        self.faults = Faults(self.data.with_suffix(".faults"), cluster.lab.library)
+
+        self.settings = dict(cluster.settings)
+        if cluster.has_s3:
+            self.s3 = self.settings["s3.listen"] = cluster.lab.new_address()
+        if cluster.disk_bytes:
+            self._act("mount_small_disk", bytes=cluster.disk_bytes)
+
+    def _act(self, action: str, **fields: object) -> dict:
+        return self.cluster.lab.ask("node", cluster=self.cluster.number, number=self.id, action={action: fields})
+
+    @property
+    def pid(self) -> int | None:
+        """None unless it runs."""
+        return self._act("poll")["pid"]
 
     def enrol(self, *more_flags: object) -> None:
-        flags = [*self.flags(), *more_flags]
-        if self.cluster.relayed:
-            for channel, links in self.cluster.links.items():
-                UdpRelay((self.host, RELAY_PORTS[channel]), (self.host, PORTS[channel]), links)
-                flags.append(f"--advertise-{channel}={self.host}:{RELAY_PORTS[channel]}")
-        if self.id == 1:
-            flags += [f"--set={name}={value}" for name, value in self.settings.items() if name.startswith("bootstrap.")]
-            self.cluster.using(self.program).ok("init", *flags)
-        else:
-            self.cluster.using(self.program).ok("join", self.cluster.json("token create")["token"], *flags)
+        command = "init" if self.id == 1 else f"join {self.cluster.json('token create')['token']}"
+        self.cluster.ok(command, *self.flags, *more_flags)
+
+    def configure(self, *flags: str) -> None:
+        settings = [f"{name}={value}" for name, value in self.settings.items()]
+        environment = self.cluster.lab.environment | self.faults.environment
+        self._act("configure", settings=settings, flags=flags, environment=environment, log=self.log)
 
     def launch(self, *flags: str) -> None:
-        settings = [f"--set={name}={value}" for name, value in self.settings.items()]
-        line = [self.program, "start", *(self.start_flags or [f"--data={self.data}"]), *settings, *flags]
-        if self.cluster.disk_bytes:
-            line = [*self._on_small_disk(), *line]
-        self.process = self.cluster.lab.spawn(line, self.log, self.faults.environment)
+        self.configure(*flags)
+        self._act("start")
 
-    def _on_small_disk(self) -> list:
-        """Covers the data directory with a copy on a tmpfs, which only the node sees and which goes
-        away when it exits."""
-        script = f'cd "$0" && mount -t tmpfs -o size={self.cluster.disk_bytes},mode=700 disk "$0" && cp -a . "$0" && exec "$@"'
-        # unshare refuses to run with the thread of the library.
-        preload = f"LD_PRELOAD={self.cluster.lab.library}"
-        return ["env", "-u", "LD_PRELOAD", "unshare", "--map-root-user", "--mount", "sh", "-c", script, self.data, "env", preload]
+    def set_link(self, channel: str, is_cut: bool = False, loss: float = 0, delay_ms: int = 0) -> None:
+        """Sets the channel `raft` or `bulk` to all other nodes, in both directions."""
+        self._act("link", channel=channel, is_cut=is_cut, loss=loss, delay_ms=delay_ms)
 
     def leave_free(self, free_bytes: int) -> None:
         """Resizes a foreign file on the small disk."""
-        filler = Path(f"/proc/{self.process.pid}/root{self.data}/filler")
+        filler = self.data / "filler"
         with filler.open("w") as file:
             disk = os.fstatvfs(file.fileno())
             if (excess := disk.f_bavail * disk.f_frsize - free_bytes) > 0:
@@ -357,9 +371,20 @@ class Node:
 
         wait_for(f"node {self.id} to be one of {roles}", has_role)
 
-    def stop(self) -> None:
-        self.process.terminate()
-        self.process.wait(DEADLINE_SECONDS)
+    def signal(self, number: int) -> None:
+        """Does nothing if the node has exited."""
+        with contextlib.suppress(ProcessLookupError):
+            if pid := self.pid:
+                os.kill(pid, number)
+
+    def wait_for_exit(self) -> int:
+        """Returns the exit code, or the negative number of a signal."""
+        wait_for(f"node {self.id} to exit", lambda: not self.pid)
+        return self._act("poll")["exit_code"]
+
+    def stop(self) -> int:
+        self.signal(signal.SIGTERM)
+        return self.wait_for_exit()
 
     def restart_after(self, seconds: int) -> None:
         """The node sees this time pass while it is off."""
@@ -368,8 +393,8 @@ class Node:
         self.start()
 
     def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        self.signal(signal.SIGKILL)
+        self.wait_for_exit()
 
     def call(self, request: str, body: bytes | None = None) -> str:
         return call(self.http, request, body, self.cluster.token)

@@ -48,17 +48,6 @@ pub struct Losses {
 }
 
 impl PowerFs {
-    /// Whether this machine can mount it; the error is the reason.
-    pub fn is_available() -> Result<(), String> {
-        let attempt = || {
-            let directory = tempfile::tempdir()?;
-            let mount_point = directory.path().join("mount");
-            fs::create_dir(&mount_point)?;
-            PowerFs::mount(&directory.path().join("backing"), &mount_point).map(drop)
-        };
-        attempt().map_err(|error: io::Error| format!("FUSE cannot mount a file system: {error}"))
-    }
-
     /// Mounts an empty file system. `backing` is created or is an empty directory. Its files have
     /// no meaning after the unmount.
     pub fn mount(backing: &Path, mount_point: &Path) -> io::Result<PowerFs> {

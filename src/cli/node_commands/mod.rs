@@ -94,6 +94,9 @@ pub struct DevArguments {
     /// Also stop when stdin is closed, so that the cluster exits with the program that started it.
     #[arg(long)]
     pub until_eof: bool,
+    /// For ratoon's own tests: start nothing, and take requests on stdin.
+    #[arg(long, hide = true, exclusive = true)]
+    pub manual: bool,
 }
 
 const CHAOS_EXAMPLES: &str = "\

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ratoon_chaos::runner::{self, Plan, Report, RunOptions, UserData, Verdict, demo};
 use ratoon_cli::context::Context;
 use ratoon_cli::end::signal_with_grace;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::ChaosArguments;
 use ratoon_cli::text;
+use ratoon_runner::{self as runner, Plan, Report, RunOptions, UserData, Verdict, demo};
 use serde_json::json;
 
 use crate::config::{Config, ConfigError};

@@ -21,13 +21,13 @@ NO_ANSWER = (AssertionError, OSError, http.client.HTTPException)
 
 
 def has_ended(node: Node) -> bool:
-    return node.process.poll() is not None
+    return not node.pid
 
 
 def hint_of(node: Node) -> str:
     """The remedy that a node printed when it exited."""
     log = node.log.read_text()
-    assert node.process.returncode > 0 and "panicked" not in log, log
+    assert node.wait_for_exit() > 0 and "panicked" not in log, log
     return log.rpartition("\nhint: ")[2].strip()
 
 
@@ -76,8 +76,6 @@ class Scene:
             shutil.copytree(directory.with_suffix(".saved"), directory)
         for node in self.cluster.nodes:
             node.log.write_text("")
-            # Without its settings, a node would take the ports of other tests.
-            node.start_flags = node.flags()
         self.records = dict(self.saved_records)
         self.older_copies = list(self.saved_copies)
         self.cluster.token = self.saved_token
@@ -88,9 +86,9 @@ class Scene:
 
     @contextlib.contextmanager
     def victim_paused(self):
-        self.victim.process.send_signal(signal.SIGSTOP)
+        self.victim.signal(signal.SIGSTOP)
         yield
-        self.victim.process.send_signal(signal.SIGCONT)
+        self.victim.signal(signal.SIGCONT)
 
     def keep_older_copy(self) -> None:
         copy = self.cluster.directory / f"older-{len(self.older_copies)}"

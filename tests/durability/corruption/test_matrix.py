@@ -1,7 +1,7 @@
 """Corrupts the files of a real node in every way that docs/concepts/fault_model.md lists.
 
-CELLS is a regular expression for the names of the cells, such as `wal=older.*stopped`. SAMPLE=20 runs every
-twentieth of them.
+CELLS is a regular expression for the names of the cells, such as `wal=older.*stopped`. Without CELLS or LONG,
+only a sample runs.
 """
 
 import collections
@@ -16,11 +16,11 @@ from dataclasses import dataclass
 
 import pytest
 from files import CORRUPTIONS, KINDS, matching
-from nodes import call, wait_for
+from nodes import LONG, call, wait_for
 from scene import NO_ANSWER, Scene, has_ended, hint_of
 
-SAMPLE = int(os.environ.get("SAMPLE", 1))
-SHARDS = int(os.environ.get("SHARDS", 4))
+SAMPLE = 1 if LONG or "CELLS" in os.environ else 37
+SHARDS = 3
 """Number of clusters that run concurrently."""
 ELECTION_SECONDS = 4
 """Two nodes that can elect a leader usually do so in this time."""
@@ -112,7 +112,7 @@ def in_cluster(scene: Scene, cell: Cell) -> str:
         return "refilled" if "has refilled the Raft log" in victim.log.read_text() else "all writes"
     assert "ratoon node replace" in hint_of(victim), hint_of(victim)
     if len(cell.corruptions) == 1:
-        wait_for("the replacement", lambda: scene.cluster.ok("node replace 1 --endpoint", intact.api, *victim.flags()))
+        wait_for("the replacement", lambda: scene.cluster.ok("node replace 1 --endpoint", intact.api, *victim.flags))
         victim.launch()
         assert assert_complete(scene, victim)
     return "refusal: node replace"
@@ -205,10 +205,10 @@ def recover(scene: Scene, cell: Cell, needed: set[str]) -> str:
         shutil.rmtree(cluster.directory / "config")
     command = "recover --force --take-over" if takes_over else "recover"
     if "state_table" in cell.corruptions:
-        rehearsal = cluster.run("recover --take-over", *scene.victim.flags())
+        rehearsal = cluster.run("recover --take-over", *scene.victim.flags)
         assert rehearsal.returncode != 0 and "backup" in rehearsal.stderr, rehearsal
         return "refusal: restore a backup"
-    report = cluster.json(command, *scene.victim.flags())["survivor"]
+    report = cluster.json(command, *scene.victim.flags)["survivor"]
     scene.victim.start()
     cluster.token = cluster.new_token("admin")
     missing = scene.missing_records(scene.victim)

@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from relay import TcpRelay
+from nodes import Lab, Relay
 from support import DEADLINE_SECONDS, command, new_client, wait_for
 
 import ratoon
@@ -28,18 +28,24 @@ def run(coroutine):
     return asyncio.run(asyncio.wait_for(coroutine, DEADLINE_SECONDS))
 
 
-def behind_relay(cluster, *, can_fail_over):
+@pytest.fixture
+def relay_lab(tmp_path):
+    with Lab(tmp_path) as lab:
+        yield lab
+
+
+def behind_relay(lab, cluster, *, can_fail_over):
     """Returns a relay, and a client whose first endpoint it is."""
     name, _ = new_client(cluster, "admin")
     profile = Path(cluster.config_dir, f"{name}.toml")
-    listed = re.search(r'endpoints = \[\s*"([^"]+):(\d+)"[^]]*]', profile.read_text())
-    relays = [TcpRelay(("127.0.0.1", 0), (listed[1], int(listed[2]))) for _ in range(2 if can_fail_over else 1)]
+    listed = re.search(r'endpoints = \[\s*"([^"]+)"[^]]*]', profile.read_text())
+    relays = [Relay(lab, listed[1]) for _ in range(2 if can_fail_over else 1)]
     endpoints = [relay.address for relay in relays]
     profile.write_text(profile.read_text().replace(listed[0], f"endpoints = {endpoints}"))
     return relays[0], ratoon.aio.connect(profile)
 
 
-def test_a_cancelled_put_never_replaces_a_later_one(ratoon_cluster, items):
+def test_a_cancelled_put_never_replaces_a_later_one(relay_lab, ratoon_cluster, items):
     keys = [f"k{number}" for number in range(8)]
 
     async def put_twice(far, key):
@@ -49,15 +55,18 @@ def test_a_cancelled_put_never_replaces_a_later_one(ratoon_cluster, items):
         await far.put(key, "new")
 
     async def main():
-        relay, client = behind_relay(ratoon_cluster, can_fail_over=True)
+        relay, client = behind_relay(relay_lab, ratoon_cluster, can_fail_over=True)
         far = client[items.name]
         await asyncio.gather(*(far.put(key, "first", if_exists=False) for key in keys))
-        relay.is_hung = True
+        delivered = relay.client_bytes()
+        relay.hang()
         await asyncio.gather(*(put_twice(far, key) for key in keys))
         # Each request arrives well before the reset of its stream.
-        relay.delay_seconds = 0.1
-        relay.is_hung = False
-        await asyncio.sleep(2)
+        for client_bytes in range(delivered, relay.client_bytes(), 20):
+            relay.deliver_up_to(client_bytes)
+            await asyncio.sleep(0.02)
+        relay.deliver_up_to(None)
+        await asyncio.sleep(1)
 
     run(main())
     assert dict(items) == dict.fromkeys(keys, "new")
@@ -190,13 +199,13 @@ gevent.joinall(jobs, raise_error=True)
     assert items["count"] == 3
 
 
-def test_a_holder_that_is_cut_off_knows_it_before_the_next_one_begins(ratoon_cluster, async_items):
+def test_a_holder_that_is_cut_off_knows_it_before_the_next_one_begins(relay_lab, ratoon_cluster, async_items):
     """https://github.com/hashicorp/consul/issues/9788"""
 
     async def main():
-        relay, client = behind_relay(ratoon_cluster, can_fail_over=False)
+        relay, client = behind_relay(relay_lab, ratoon_cluster, can_fail_over=False)
         first = await client[async_items.name].lock("cron", ttl=1)
-        relay.is_hung = True
+        relay.hang()
         async with await async_items.lock("cron") as second:
             assert first.is_lost and not second.is_lost
             assert not await first.release()

@@ -13,12 +13,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from nodes import LONG
 from support import DEADLINE_SECONDS, PROGRAM, ROOT, Http, command, wait_for
 
 import ratoon.dev
 
 EXAMPLES = ROOT / "docs/examples"
-LONG = bool(os.environ.get("LONG"))
 """`make applications-long` sets it: more faults, a real browser, and schemathesis."""
 
 
@@ -168,7 +168,7 @@ def test_the_shop_keeps_every_order_while_leaders_die_and_the_authority_rotates(
         print(f"{len(stored)} orders, {faults} faults, {len(fences)} reports by {len(set(fences))} holders")
 
 
-@pytest.mark.skipif(not LONG, reason="takes ten minutes")
+@pytest.mark.long
 def test_schemathesis_finds_no_server_error_and_no_violation_of_the_document(tmp_path):
     # The document cannot say which names exist or which durations are valid, so a valid request may be refused.
     checks = ["--checks=all", "--exclude-checks=positive_data_acceptance"]

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from nodes import COLLECTION, DAY_SECONDS, MIB, PORTS, S3_PORT, Cluster, Faults, Lab, Node, repeating, unusable, wait_for
+from nodes import COLLECTION, DAY_SECONDS, MIB, Cluster, Faults, Lab, Node, host_and_port, repeating, unusable, wait_for
 from places import begins, ends, proves
 
 FOR_EVER_MS = 3_600_000
@@ -47,12 +47,12 @@ def test_a_cluster_grows_and_then_loses_its_nodes(lab):
 @pytest.mark.slow
 @proves("channel_blocked", "packs_missing", "job_failing")
 def test_a_voter_behind_a_blocked_bulk_port_gets_no_files(lab):
-    cluster = lab.cluster(3, relayed=True)
-    cluster.nodes[2].bulk_link.is_cut = True
+    cluster = lab.cluster(3)
+    cluster.nodes[2].set_link("bulk", is_cut=True)
     begins(cluster, "channel_blocked")
     cluster.put_file(MIB)
     begins(cluster, "packs_missing", "job_failing")
-    cluster.nodes[2].bulk_link.is_cut = False
+    cluster.nodes[2].set_link("bulk")
     ends(cluster, "channel_blocked", "packs_missing", "job_failing")
 
 
@@ -87,25 +87,24 @@ def test_two_survivors_take_over_and_the_operator_chooses_one(lab):
 
 @proves("transfer_stalled")
 def test_a_new_node_behind_a_blocked_bulk_port_gets_no_snapshot(lab):
-    cluster = lab.cluster(relayed=True)
+    cluster = lab.cluster()
     new = cluster.new_node()
-    new.bulk_link.is_cut = True
+    new.set_link("bulk", is_cut=True)
     new.enrol()
     new.launch()
     begins(cluster, "transfer_stalled")
-    new.bulk_link.is_cut = False
+    new.set_link("bulk")
     ends(cluster, "transfer_stalled")
 
 
 @pytest.mark.slow
 @proves("channel_lossy", "commits_slow")
 def test_a_long_link_loses_packets(lab):
-    cluster = lab.cluster(2, relayed=True)
-    link = cluster.nodes[1].raft_link
+    cluster = lab.cluster(2)
     with cluster.writing():
-        link.loss, link.delay_seconds = 0.1, 0.15
+        cluster.nodes[1].set_link("raft", loss=0.1, delay_ms=150)
         begins(cluster, "commits_slow", "channel_lossy")
-        link.loss, link.delay_seconds = 0, 0
+        cluster.nodes[1].set_link("raft")
         ends(cluster, "commits_slow", "channel_lossy")
 
 
@@ -153,8 +152,8 @@ def test_a_panic_while_a_request_is_read_ends_only_its_connection(lab):
     cluster = lab.cluster()
     node = cluster.nodes[0]
     # The HTTP port first reads three bytes alone, to learn the version.
-    for port, data in [("http", b"GETPANIC"), ("api", b"PANIC")]:
-        with socket.create_connection((node.host, PORTS[port]), timeout=10) as connection:
+    for address, data in [(node.http, b"GETPANIC"), (node.api, b"PANIC")]:
+        with socket.create_connection(host_and_port(address), timeout=10) as connection:
             connection.sendall(data)
             assert connection.recv(1) == b""
     begins(cluster, "request_panicked")
@@ -170,7 +169,7 @@ def send_unfinished_puts(node: Node, token: str) -> None:
     head += f"Authorization: Bearer {token}\r\nContent-Length: {4 * MIB}\r\n\r\n"
     with contextlib.ExitStack() as connections:
         for _ in range(16):
-            connection = connections.enter_context(socket.create_connection((node.host, PORTS["http"]), timeout=10))
+            connection = connections.enter_context(socket.create_connection(host_and_port(node.http), timeout=10))
             connection.sendall(head.encode() + bytes(4 * MIB - 1))
 
 
@@ -267,7 +266,7 @@ def issue_certificate(lab: Lab, age_days: int) -> None:
 def test_a_certificate_expires_and_is_renewed(lab):
     issue_certificate(lab, age_days=28)
     files = {"s3.certificate_file": lab.directory / "certificate.pem", "s3.key_file": lab.directory / "key.pem"}
-    cluster = lab.cluster(settings={"s3.listen": f"{lab.new_host()}:{S3_PORT}"} | files)
+    cluster = lab.cluster(has_s3=True, settings=files)
     begins(cluster, "certificate_expiring")
     issue_certificate(lab, age_days=31)
     begins(cluster, "certificate_expired")
@@ -350,14 +349,14 @@ def test_the_only_copy_of_a_pack_is_corrupt(lab):
 
 @proves("state_corrupt")
 def test_a_node_has_lost_its_state_and_waits_for_the_rows_of_the_others(lab):
-    cluster = lab.cluster(3, relayed=True)
+    cluster = lab.cluster(3)
     node = cluster.nodes[2]
     node.stop()
     largest(node.data / "state", "MANIFEST-*").unlink()
-    node.bulk_link.is_cut = True
+    node.set_link("bulk", is_cut=True)
     node.launch()
     begins(cluster, "state_corrupt")
-    node.bulk_link.is_cut = False
+    node.set_link("bulk")
     ends(cluster, "state_corrupt")
     node.wait_until_ready()
 
@@ -387,16 +386,16 @@ def used_heap(process: Path) -> list[range]:
 
 def replace_in_memory(node: Node, old: bytes, new: bytes) -> None:
     """Changes rows that are still in a memtable, where no checksum protects them."""
-    process = Path(f"/proc/{node.process.pid}")
+    process = Path(f"/proc/{node.pid}")
     # A running node could reuse a freed copy of the row between the read and the write.
-    node.process.send_signal(signal.SIGSTOP)
+    node.signal(signal.SIGSTOP)
     with (process / "mem").open("r+b", buffering=0) as memory:
         for offset in (offset for addresses in used_heap(process) for offset in addresses[::MIB]):
             # Not every mapping can be read.
             with contextlib.suppress(OSError):
                 for found in re.finditer(old, os.pread(memory.fileno(), MIB + len(old), offset)):
                     os.pwrite(memory.fileno(), new, offset + found.start())
-    node.process.send_signal(signal.SIGCONT)
+    node.signal(signal.SIGCONT)
 
 
 @proves("replicas_disputed")
@@ -464,10 +463,10 @@ def test_a_site_is_cut_off(lab):
     centre, site, relay = lab.centre_and_site()
     site.ok("mirror create centre:prod copy")
     centre.wait_for_report_of_mirror()
-    relay.is_cut = True
+    relay.set_cut(True)
     begins(site, "mirror_disconnected")
     begins(centre, "mirror_behind")
-    relay.is_cut = False
+    relay.set_cut(False)
     ends(site, "mirror_disconnected")
     ends(centre, "mirror_behind")
 
@@ -522,10 +521,10 @@ def test_a_mirror_begins_slowly_loses_its_grant_and_then_its_source(lab):
 def test_a_mirror_is_promoted_by_force_and_its_source_returns(lab):
     centre, site, relay = lab.centre_and_site()
     site.ok("mirror create centre:prod copy")
-    relay.is_cut = True
+    relay.set_cut(True)
     site.ok("mirror promote copy --force")
     begins(site, "source_unfenced")
-    relay.is_cut = False
+    relay.set_cut(False)
     ends(site, "source_unfenced")
     begins(centre, "source_fenced")
     centre.connect_to(site)

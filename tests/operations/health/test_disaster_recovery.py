@@ -7,7 +7,7 @@ import shutil
 import time
 from pathlib import Path
 
-from nodes import COLLECTION, MIB, PORTS, ROOT, Cluster, Lab, Node, repeating, wait_for
+from nodes import COLLECTION, MIB, ROOT, Cluster, Lab, Node, repeating, wait_for
 
 import ratoon
 
@@ -35,7 +35,7 @@ def lose_disk(node: Node) -> list[str]:
     """Returns the flags that give a new node its addresses."""
     node.kill()
     shutil.rmtree(node.data)
-    return [f"--listen-{name}={node.host}:{port}" for name, port in PORTS.items()]
+    return node.address_flags
 
 
 def exported(cluster: Cluster, collection: str) -> dict[str, bytes]:

@@ -6,12 +6,12 @@ import os
 import shutil
 
 import pytest
-from nodes import COLLECTION, PORTS, Cluster, Node, wait_for
+from nodes import COLLECTION, Cluster, Node, wait_for
 
 
 def add_learner(cluster: Cluster) -> Node:
     node = cluster.new_node()
-    flags = [f"--listen-{name}={node.host}:{port}" for name, port in PORTS.items()]
+    flags = node.address_flags
     cluster.ok("join", cluster.json("token create --learner")["token"], f"--data={node.data}", *flags)
     node.start()
     return node
@@ -132,7 +132,7 @@ def test_a_node_with_a_cut_log_and_no_witness_elects_no_node_that_is_behind(lab)
     founder, intact, behind = cluster.nodes
     behind.kill()
     put_many(cluster)
-    wait_for("the seeds", lambda: behind.host.encode() in (founder.data / "SEEDS").read_bytes())
+    wait_for("the seeds", lambda: behind.raft.encode() in (founder.data / "SEEDS").read_bytes())
     founder.kill()
     intact.kill()
     cut_log(founder, 2000)
@@ -156,7 +156,7 @@ def test_a_node_that_waits_for_a_refill_in_vain_recovers_its_old_log(lab):
     cluster = lab.cluster(3)
     put_many(cluster)
     leader = cluster.leader()
-    wait_for("the seeds", lambda: all(node.host.encode() in (leader.data / "SEEDS").read_bytes() for node in cluster.followers()))
+    wait_for("the seeds", lambda: all(node.raft.encode() in (leader.data / "SEEDS").read_bytes() for node in cluster.followers()))
     for node in cluster.nodes:
         node.kill()
     cut_log(leader, 20)

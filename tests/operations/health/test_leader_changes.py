@@ -12,6 +12,7 @@ import threading
 import time
 import tomllib
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 import boto3
 import botocore.config
@@ -19,13 +20,19 @@ import grpc
 import pytest
 import ratoon
 from grpc_tools import protoc
-from nodes import COLLECTION, DEADLINE_SECONDS, PORTS, ROOT, S3_PORT, Cluster, call, wait_for
+from nodes import COLLECTION, DEADLINE_SECONDS, LONG, ROOT, Cluster, call, host_and_port, wait_for
 
 NAMESPACE, NAME = COLLECTION.split("/")
-RESTARTS = 10
-KILLS = 5
+RESTARTS = 10 if LONG else 4
+KILLS = 5 if LONG else 2
 CLIENTS_PER_INTERFACE = 2
 GENERATING = threading.Lock()
+
+
+class Listeners(NamedTuple):
+    api: str
+    http: str
+    s3: str
 
 
 @functools.cache
@@ -41,8 +48,8 @@ def generated_grpc() -> list:
         return [importlib.import_module(f"ratoon.v1.records_{kind}") for kind in ("pb2", "pb2_grpc")]
 
 
-def http_client(cluster: Cluster, host: str) -> Callable[[], None]:
-    connection = http.client.HTTPConnection(host, PORTS["http"], timeout=DEADLINE_SECONDS)
+def http_client(cluster: Cluster, at: Listeners) -> Callable[[], None]:
+    connection = http.client.HTTPConnection(at.http, timeout=DEADLINE_SECONDS)
 
     def send(method: str, path: str) -> None:
         connection.request(method, path, headers={"Authorization": f"Bearer {cluster.token}"})
@@ -57,13 +64,13 @@ def http_client(cluster: Cluster, host: str) -> Callable[[], None]:
     return step
 
 
-def grpc_client(cluster: Cluster, host: str) -> Callable[[], None]:
+def grpc_client(cluster: Cluster, at: Listeners) -> Callable[[], None]:
     with GENERATING:
         messages, services = generated_grpc()
     profile = tomllib.loads((cluster.directory / "config/profiles/default.toml").read_text())
     keys = grpc.ssl_channel_credentials(*(profile[name].encode() for name in ("ca_pem", "key_pem", "certificate_pem")))
     options = [("grpc.ssl_target_name_override", profile["server_name"]), ("grpc.use_local_subchannel_pool", 1)]
-    records = services.RecordsStub(grpc.secure_channel(f"{host}:{PORTS['api']}", keys, options))
+    records = services.RecordsStub(grpc.secure_channel(at.api, keys, options))
     record = {"collection": {"namespace": NAMESPACE, "name": NAME}, "key": b"grpc"}
 
     def step() -> None:
@@ -79,11 +86,11 @@ def s3_key(cluster: Cluster) -> dict[str, str]:
     return dict(re.findall(r"(AWS_\w+)=(\S+)", cluster.ok("client s3-key admin")))
 
 
-def s3_client(cluster: Cluster, host: str) -> Callable[[], None]:
+def s3_client(cluster: Cluster, at: Listeners) -> Callable[[], None]:
     key = s3_key(cluster)
     config = botocore.config.Config(retries={"total_max_attempts": 1}, read_timeout=DEADLINE_SECONDS)
     session = boto3.Session(key["AWS_ACCESS_KEY_ID"], key["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
-    s3 = session.client("s3", endpoint_url=f"http://{host}:{S3_PORT}", config=config)
+    s3 = session.client("s3", endpoint_url=f"http://{at.s3}", config=config)
 
     def step() -> None:
         # The larger object is stored as a file.
@@ -98,8 +105,8 @@ CLIENTS = {"http": http_client, "grpc": grpc_client, "s3": s3_client}
 
 
 @contextlib.contextmanager
-def flawless_load(cluster: Cluster, host: str) -> Iterator[None]:
-    """Calls `host` through every interface. No request may fail, and each increment must count once."""
+def flawless_load(cluster: Cluster, at: Listeners) -> Iterator[None]:
+    """Calls these listeners through every interface. No request may fail, and each increment must count once."""
     done = threading.Event()
     steps: list[str] = []
     failures: list[str] = []
@@ -112,7 +119,7 @@ def flawless_load(cluster: Cluster, host: str) -> Iterator[None]:
             except Exception as error:
                 failures.append(f"{time.strftime('%X')} {interface}: {error!r}")
 
-    clients = [(name, connect(cluster, host)) for name, connect in CLIENTS.items() for _ in range(CLIENTS_PER_INTERFACE)]
+    clients = [(name, connect(cluster, at)) for name, connect in CLIENTS.items() for _ in range(CLIENTS_PER_INTERFACE)]
     threads = [threading.Thread(target=repeat, args=client, daemon=True) for client in clients]
     for thread in threads:
         thread.start()
@@ -130,19 +137,21 @@ def flawless_load(cluster: Cluster, host: str) -> Iterator[None]:
     cluster.lab.measurements.append(f"steps without a failure: {dict(counts)}")
 
 
-def start_haproxy(cluster: Cluster) -> str:
-    """Runs the documented configuration, with the addresses of this cluster. Returns its host."""
-    host = cluster.lab.new_host()
-    text = (ROOT / "docs/deploy/haproxy.cfg").read_text().replace("bind :", f"bind {host}:")
-    for node in cluster.nodes:
-        text = text.replace(f"10.0.0.{node.id}:", f"{node.host}:")
-    ports = {"7402": PORTS["api"], "7403": PORTS["http"], "7404": S3_PORT}
+def start_haproxy(cluster: Cluster) -> Listeners:
+    """Runs the documented configuration, with the addresses of this cluster."""
+    front = Listeners(*(cluster.lab.new_address() for _ in Listeners._fields))
+    text = (ROOT / "docs/deploy/haproxy.cfg").read_text()
+    for port, name in zip([7402, 7403, 7404], Listeners._fields):
+        text = text.replace(f"bind :{port}", f"bind {getattr(front, name)}")
+        for node in cluster.nodes:
+            check = f"port {host_and_port(node.http)[1]}"
+            text = text.replace(f"10.0.0.{node.id}:{port}", f"{getattr(node, name)} {check}")
     config = cluster.directory / "haproxy.cfg"
-    config.write_text(re.sub(r"\b740[234]\b", lambda port: str(ports[port[0]]), text))
+    config.write_text(text)
 
     cluster.lab.spawn(["/usr/sbin/haproxy", "-db", "-f", config], cluster.directory / "haproxy.log")
-    wait_for("HAProxy", lambda: call(f"{host}:{PORTS['http']}", "GET /readyz"))
-    return host
+    wait_for("HAProxy", lambda: call(front.http, "GET /readyz"))
+    return front
 
 
 @pytest.mark.slow
@@ -163,7 +172,7 @@ def test_a_surviving_node_fails_no_request_when_the_leader_is_killed(lab):
     survivor = cluster.nodes[2]
     cluster.ok(f"node priority {survivor.id} -- -1")
 
-    with flawless_load(cluster, survivor.host):
+    with flawless_load(cluster, Listeners(survivor.api, survivor.http, survivor.s3)):
         for _ in range(KILLS):
             leader = wait_for("another node to lead", lambda: (found := cluster.leader()) is not survivor and found)
             time.sleep(2)

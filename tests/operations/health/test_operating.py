@@ -61,19 +61,20 @@ def test_an_entry_that_waits_long_for_its_commit_is_no_wrong_clock(lab):
 
 
 def test_a_new_node_that_is_cut_off_is_not_told_to_recover_or_to_remove_a_node(lab):
-    new = lab.cluster(relayed=True).new_node()
+    new = lab.cluster().new_node()
     new.enrol()
-    new.raft_link.is_cut = new.bulk_link.is_cut = True
+    new.set_link("raft", is_cut=True)
+    new.set_link("bulk", is_cut=True)
     new.launch()
     wait_for("its conditions", lambda: all(is_open_in_log(new, code) for code in ("no_leader", "node_unreachable")))
     assert not re.search("ratoon (recover|node remove)", new.log.read_text())
 
 
 def test_the_lists_come_from_a_node_that_is_not_cut_off(lab):
-    cluster = lab.cluster(3, relayed=True)
+    cluster = lab.cluster(3)
     first = cluster.nodes[0]
     cluster.ok("node list")
-    first.raft_link.is_cut = True
+    first.set_link("raft", is_cut=True)
     wait_for("it to lose its leader", lambda: is_open_in_log(first, "no_leader"))
     cluster.leader()
 
@@ -89,10 +90,9 @@ def test_a_node_ends_although_nobody_reads_its_log(lab):
     with node.log.open("r+b", buffering=0) as pipe:
         pipe.write(bytes(fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ)))
         node.start()
-        node.stop()
-        assert node.process.returncode == 0
+        assert node.stop() == 0
         node.launch("--set=raft.tick_ms=wrong")
-        assert node.process.wait(DEADLINE_SECONDS) > 0
+        assert node.wait_for_exit() > 0
 
 
 def test_the_hint_of_a_full_quota_frees_what_replacing_imports_have_left(lab):

@@ -8,7 +8,7 @@ import time
 from urllib.parse import urlencode
 
 import pytest
-from nodes import COLLECTION, DAY_SECONDS, MIB, PROMETHEUS_PORT, ROOT, Lab, call, repeating, unusable, wait_for
+from nodes import COLLECTION, DAY_SECONDS, MIB, ROOT, Lab, call, repeating, unusable, wait_for
 
 RULES = ROOT / "docs/monitoring/alerts.yml"
 RULE_TESTS = ROOT / "docs/monitoring/alerts_test.yml"
@@ -20,7 +20,7 @@ class Prometheus:
     """Scrapes each cluster of the lab as the job ratoon-NAME."""
 
     def __init__(self, lab: Lab, interval: str):
-        self.address = f"{lab.new_host()}:{PROMETHEUS_PORT}"
+        self.address = lab.new_address()
         directory = lab.directory / "prometheus"
         directory.mkdir()
         jobs = [
@@ -102,7 +102,7 @@ def test_faults_fire_alerts_and_a_night_without_power_does_not(lab):
     prometheus = Prometheus(lab, interval="15s")
 
     with unusable(store), small.writing(pause_seconds=2):
-        relay.is_cut = True
+        relay.set_cut(True)
         small.nodes[0].leave_free(48 * MIB)
         shop.nodes[0].restart_after(DAY_SECONDS // 2)
         three.nodes[2].kill()

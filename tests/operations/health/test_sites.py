@@ -39,9 +39,9 @@ class Site:
             self.cluster.running()[0].call(f"DELETE /v1/records/{COLLECTION}/{key}")
 
     def flap(self) -> None:
-        self.relay.is_cut = True
+        self.relay.set_cut(True)
         time.sleep(random.uniform(0.5, 4))
-        self.relay.is_cut = False
+        self.relay.set_cut(False)
 
     def missing(self) -> set[str]:
         lines = self.centre.ok(f"--json scan {self.target}").splitlines()
@@ -92,7 +92,7 @@ def test_three_sites_lose_no_sale_and_every_stall_shows_at_both_ends(lab):
 
         online_at = time.monotonic() + OFFLINE_SECONDS
         with lyon.stalling("offline"):
-            lyon.relay.is_cut = True
+            lyon.relay.set_cut(True)
         lyon.cluster.put_file(2 * MIB)
         lyon.cluster.ok(f"delete {COLLECTION} file")
 
@@ -108,7 +108,7 @@ def test_three_sites_lose_no_sale_and_every_stall_shows_at_both_ends(lab):
         time.sleep(max(0, online_at - time.monotonic()))
         assert lyon.ends_that_warn() == {"site", "centre"}
         lab.measurements.append(lyon.cluster.ok("mirror list") + centre.ok("mirror list"))
-        lyon.relay.is_cut = False
+        lyon.relay.set_cut(False)
 
         with oslo.stalling("lost grant"):
             centre.ok("client set oslo --grant sales-oslo=read")
@@ -158,6 +158,6 @@ def test_a_cluster_before_its_finalize_refuses_a_pushed_mirror_and_says_why(lab)
 
 def test_an_offline_push_names_the_centre(lab):
     _, site, relay = lab.centre_and_site()
-    relay.is_cut = True
+    relay.set_cut(True)
     failed = site.run(f"push {COLLECTION} centre:prod/copy --timeout 10s")
     assert "error: remote centre" in failed.stderr, failed

@@ -6,7 +6,7 @@ import signal
 import subprocess
 
 import pytest
-from nodes import COLLECTION, PORTS, wait_for
+from nodes import COLLECTION, wait_for
 
 
 def test_every_report_shows_what_the_lost_time_may_have_changed(lab):
@@ -37,7 +37,7 @@ def test_a_node_that_does_not_answer_in_time_does_not_count_as_stopped(lab):
     cluster = lab.cluster(2)
     survivor, frozen = cluster.nodes
     survivor.stop()
-    frozen.process.send_signal(signal.SIGSTOP)
+    frozen.signal(signal.SIGSTOP)
     refused = cluster.run("recover --take-over --data", survivor.data)
     forced = cluster.run("recover --take-over --force --data", survivor.data)
     frozen.kill()
@@ -54,7 +54,7 @@ def test_an_old_node_is_stopped_at_the_address_of_a_new_member(lab):
     old_data = reused.data.rename(cluster.directory / "old")
     cluster.ok("recover --take-over --data", survivor.data)
     survivor.start()
-    flags = [f"--listen-{name}={reused.host}:{port}" for name, port in PORTS.items()]
+    flags = reused.address_flags
     cluster.ok("join", cluster.json("token create --learner")["token"], f"--data={reused.data}", *flags)
     shutil.rmtree(reused.data)
     old_data.rename(reused.data)
@@ -75,7 +75,7 @@ def test_a_take_over_is_corrected_from_its_backup(lab):
     wait_for("the marker", lambda: list(store.glob("epochs/*/*")))
     node.stop()
     shutil.rmtree(node.data)
-    flags = [f"--listen-{name}={node.host}:{port}" for name, port in PORTS.items()]
+    flags = node.address_flags
     second_operator = cluster.run("init --take-over --key-file backup.key --data other --from", store, *flags)
     assert "has taken over already" in second_operator.stderr
     cluster.ok(f"init --take-over --force --at {before} --key-file backup.key --from", store, "--data", node.data, *flags)

@@ -1,4 +1,6 @@
 import shutil
+import subprocess
+from pathlib import Path
 
 import pytest
 from nodes import Lab
@@ -10,10 +12,10 @@ from servers import SERVERS  # noqa: E402
 
 @pytest.fixture(scope="session", autouse=True)
 def running_servers(tmp_path_factory: pytest.TempPathFactory):
-    lab = Lab(tmp_path_factory.mktemp("servers"), library=None)
-    with lab.cleanup:
-        for server in SERVERS:
-            server.launch(lab)
+    programs = subprocess.check_output(Path(__file__).with_name("install"), text=True).splitlines()
+    with Lab(tmp_path_factory.mktemp("servers")) as lab:
+        for server, program in zip(SERVERS, programs):
+            server.launch(lab, program)
         for server in SERVERS:
             server.wait_until_ready()
         yield

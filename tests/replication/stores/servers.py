@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import os
 import random
 import secrets
 import socket
@@ -17,10 +16,8 @@ import boto3
 import botocore.config
 import pytest
 from azure.storage.blob import BlobServiceClient
-from nodes import COLLECTION, Cluster, Lab, call, wait_for
-from relay import TcpRelay
+from nodes import COLLECTION, Cluster, Lab, Relay, call, host_and_port, wait_for
 
-PORT = 24430
 USER = "tester"
 SECRET = base64.b64encode(secrets.token_bytes(24)).decode()
 
@@ -29,9 +26,9 @@ class Minio:
     name = "minio"
     scheme = "s3"
 
-    def launch(self, lab: Lab) -> None:
-        self.host = lab.new_host()
-        line = [os.environ["MINIO"], "server", "--quiet", f"--address={self.host}:{PORT}", lab.directory / self.name]
+    def launch(self, lab: Lab, program: str) -> None:
+        self.address = lab.new_address()
+        line = [program, "server", "--quiet", f"--address={self.address}", lab.directory / self.name]
         environment = {
             "HOME": str(lab.directory),
             "MINIO_ROOT_USER": USER,
@@ -42,7 +39,7 @@ class Minio:
         lab.spawn(line, lab.directory / "minio.log", environment)
         self.client = boto3.client(
             "s3",
-            endpoint_url=f"http://{self.host}:{PORT}",
+            endpoint_url=f"http://{self.address}",
             region_name="us-east-1",
             aws_access_key_id=USER,
             aws_secret_access_key=SECRET,
@@ -50,7 +47,7 @@ class Minio:
         )
 
     def wait_until_ready(self) -> None:
-        wait_for("MinIO", lambda: call(f"{self.host}:{PORT}", "GET /minio/health/cluster") == "")
+        wait_for("MinIO", lambda: call(f"{self.address}", "GET /minio/health/cluster") == "")
 
     def environment(self, address: str) -> dict[str, str]:
         return {
@@ -85,18 +82,19 @@ class Azurite:
     name = "azurite"
     scheme = "az"
 
-    def launch(self, lab: Lab) -> None:
-        self.host = lab.new_host()
+    def launch(self, lab: Lab, program: str) -> None:
+        self.address = lab.new_address()
         data = lab.directory / self.name
         data.mkdir()
-        line = [os.environ["AZURITE"], "--silent", "--disableTelemetry", "--location", data]
-        line += ["--blobHost", self.host, "--blobPort", str(PORT)]
+        line = [program, "--silent", "--disableTelemetry", "--location", data]
+        host, port = self.address.split(":")
+        line += ["--blobHost", host, "--blobPort", port]
         lab.spawn(line, lab.directory / "azurite.log", {"AZURITE_ACCOUNTS": f"{USER}:{SECRET}"})
         credential = {"account_name": USER, "account_key": SECRET}
-        self.client = BlobServiceClient(f"http://{self.host}:{PORT}/{USER}", credential, use_env_settings=False)
+        self.client = BlobServiceClient(f"http://{self.address}/{USER}", credential, use_env_settings=False)
 
     def wait_until_ready(self) -> None:
-        wait_for("Azurite", lambda: socket.create_connection((self.host, PORT))).close()
+        wait_for("Azurite", lambda: socket.create_connection(host_and_port(self.address))).close()
 
     def environment(self, address: str) -> dict[str, str]:
         return {
@@ -133,11 +131,11 @@ on_each_server = pytest.mark.parametrize("server", SERVERS, ids=lambda server: s
 class Bucket:
     """Create it before the clusters of the lab, which then get its credentials."""
 
-    def __init__(self, lab: Lab, server: Minio | Azurite):
+    def __init__(self, lab: Lab, server: Minio | Azurite, round_trip_ms: int = 0):
         self.server = server
         self.name = f"bucket-{secrets.token_hex(8)}"
         self.url = f"{server.scheme}://{self.name}"
-        self.relay = TcpRelay((lab.new_host(), PORT), (server.host, PORT))
+        self.relay = Relay(lab, server.address, round_trip_ms)
         self.key_file = lab.directory / "backup.key"
         self.backups = f"{self.url}/backups --key-file {self.key_file}"
         """The arguments of the commands for backups."""
@@ -159,11 +157,13 @@ class Bucket:
 
     @contextlib.contextmanager
     def outage(self, kind: str) -> Iterator[None]:
-        self.relay.is_cut = kind == "down"
-        self.relay.is_hung = kind == "hung"
+        if kind == "down":
+            self.relay.set_cut(True)
+        else:
+            self.relay.hang()
         yield
-        self.relay.is_cut = False
-        self.relay.is_hung = False
+        self.relay.set_cut(False)
+        self.relay.deliver_up_to(None)
 
 
 def put_file(cluster: Cluster, key: str, size: int = 300_000) -> bytes:

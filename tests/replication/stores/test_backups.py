@@ -25,10 +25,9 @@ def shorten_requests(lab: Lab) -> None:
     lab.environment |= {"AWS_TIMEOUT": "10s", "AZURE_TIMEOUT": "10s"}
 
 
-@pytest.mark.parametrize("delay_seconds", [0, 0.05], ids=["fast", "slow"])
-def test_a_backup_gives_a_collection_a_cluster_and_a_node(lab, server, delay_seconds):
-    bucket = Bucket(lab, server)
-    bucket.relay.delay_seconds = delay_seconds
+@pytest.mark.parametrize("round_trip_ms", [0, 100], ids=["fast", "slow"])
+def test_a_backup_gives_a_collection_a_cluster_and_a_node(lab, server, round_trip_ms):
+    bucket = Bucket(lab, server, round_trip_ms)
     cluster = lab.cluster()
     content = put_file(cluster, "file", MIB)
     cluster.ok(f"backup schedule {bucket.backups}")

@@ -4,7 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from servers import PORT, SERVERS
+from servers import SERVERS
 
 MINIO = SERVERS[0]
 MIB = 2**20
@@ -13,7 +13,7 @@ MIB = 2**20
 def test_a_pull_from_a_bucket_resumes_after_a_kill(tmp_path: Path) -> None:
     program = Path(os.environ["RATOON_PROGRAM"]).with_name("examples") / "bucket"
     MINIO.create("library")
-    environment = MINIO.environment(f"{MINIO.host}:{PORT}") | {"AWS_BUCKET": "library"}
+    environment = MINIO.environment(MINIO.address) | {"AWS_BUCKET": "library"}
     files = {"large": os.urandom(40 * MIB), "deep/small": b"small", "empty": b""}
     for name, content in files.items():
         (tmp_path / "state" / name).parent.mkdir(parents=True, exist_ok=True)

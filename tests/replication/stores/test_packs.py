@@ -1,7 +1,9 @@
 """Files whose only copy is in an object store."""
 
+import time
+
 import pytest
-from nodes import COLLECTION, MIB, Cluster, Lab, wait_for
+from nodes import COLLECTION, DEADLINE_SECONDS, MIB, Cluster, Lab, wait_for
 from places import begins, ends, proves
 from servers import Bucket, assert_fails, assert_has_file, assert_same, on_each_server, put_file
 
@@ -32,14 +34,28 @@ def test_packs_are_written_read_and_deleted(lab, server):
 def test_a_deletion_is_repeated_after_a_reset_of_its_connection(lab, server):
     """`file store` tries the store with an object, and deletes that."""
     bucket = Bucket(lab, server)
-    bucket.relay.resets_once_at = (b"DELETE ", b"POST ")
-    cluster_with_store(lab, bucket)
-    assert not bucket.relay.resets_once_at
+    cluster = lab.cluster()
+    relay = bucket.relay
+    relay.hang()
+    delivered = resets = 0
+    command = cluster.begin(f"file store prod {bucket.url}/files --timeout {DEADLINE_SECONDS}s")
+    is_reset = False
+    while command.poll() is None:
+        time.sleep(0.3)
+        if relay.client_bytes() == delivered:
+            continue
+        # While the object exists, the first attempt of each request is reset.
+        is_reset = bool(bucket.keys()) and not is_reset
+        relay.set_cut(is_reset)
+        resets += is_reset
+        delivered = relay.client_bytes()
+        relay.set_cut(False)
+        relay.deliver_up_to(delivered)
+    assert command.returncode == 0 and resets > 0 and not bucket.keys()
 
 
 def test_a_slow_store_works_and_raises_no_alarm(lab, server):
-    bucket = Bucket(lab, server)
-    bucket.relay.delay_seconds = 0.5
+    bucket = Bucket(lab, server, round_trip_ms=1000)
     cluster = cluster_with_store(lab, bucket)
     content = put_file(cluster, "file")
     cluster.ok(f"file get {COLLECTION} file {bucket.url}/copy")

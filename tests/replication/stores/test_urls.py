@@ -56,15 +56,16 @@ def test_an_unfinished_export_leaves_the_old_object(lab, server):
 
     cluster.try_put("last", b"two\nlines")
     assert_fails(cluster, export, "newline")
-    assert bucket.relay.relayed_bytes > PART_BYTES
+    assert bucket.relay.client_bytes() > PART_BYTES
     assert bucket.read("out") == b"old\n"
     assert not server.keeps_parts(bucket.name, "out")
 
     cluster.ok(f"delete {COLLECTION} last")
     for number in [signal.SIGINT, signal.SIGKILL]:
-        bucket.relay.bytes_max = bucket.relay.relayed_bytes + PART_BYTES + MIB
+        in_second_part = bucket.relay.client_bytes() + PART_BYTES + MIB
+        bucket.relay.deliver_up_to(in_second_part)
         process = cluster.begin(export)
-        wait_for("the second part", lambda: bucket.relay.relayed_bytes >= bucket.relay.bytes_max)
+        wait_for("the second part", lambda: bucket.relay.client_bytes() >= in_second_part)
         process.send_signal(number)
         assert process.wait(DEADLINE_SECONDS) == -number
         assert bucket.read("out") == b"old\n"

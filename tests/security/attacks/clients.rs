@@ -156,10 +156,10 @@ fn read_bytes(cluster: &Cluster) -> u64 {
 
 /// Sends calls while the node is paused, so that they arrive together.
 async fn at_once<F: Future>(cluster: &Cluster, calls: impl Iterator<Item = F>) -> Vec<F::Output> {
-    cluster.node(1).pause().unwrap();
+    cluster.node_mut(1).pause().unwrap();
     let resume = async {
         tokio::time::sleep(QUIET / 4).await;
-        cluster.node(1).resume().unwrap();
+        cluster.node_mut(1).resume().unwrap();
     };
     tokio::join!(join_all(calls), resume).0
 }

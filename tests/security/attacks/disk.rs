@@ -23,7 +23,7 @@ fn fill(cluster: &Cluster, collection: &CollectionName) -> (u64, Failure) {
 
 #[test]
 fn a_node_refuses_records_before_its_disk_is_full_and_still_starts_and_deletes() {
-    let (disk, mut cluster) = Cluster::of_one_on_small_disk(160 * MIB, &[RESERVE]);
+    let mut cluster = Cluster::on_small_disk(160 * MIB, &[RESERVE]);
     let files = CollectionName::parse("default", "files").unwrap();
     cluster.ok(&["collection", "create", "default/files"]);
     let (stored, failure) = fill(&cluster, &files);
@@ -44,10 +44,9 @@ fn a_node_refuses_records_before_its_disk_is_full_and_still_starts_and_deletes()
     cluster.ok(&["delete", "default/files", "--prefix", "1"]);
     cluster.ok(&["collection", "drop", "default/files"]);
 
-    disk.resize(512 * MIB).unwrap();
+    cluster.disk(1).resize(512 * MIB).unwrap();
     cluster.wait_for("the disk to have space", |cluster| {
         cluster.try_ok(&["collection", "create", "default/other"])
     });
     cluster.stop(1);
-    drop(disk);
 }

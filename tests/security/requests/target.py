@@ -5,7 +5,7 @@ import ssl
 import tomllib
 from pathlib import Path
 
-from nodes import MIB, PORTS, S3_PORT, Lab
+from nodes import MIB, Lab, host_and_port
 from wire import Answer, Http, Identity, ask
 
 MEMORY_BYTES = 512 * MIB
@@ -15,13 +15,10 @@ class Target:
     """One node with the least memory, and with S3."""
 
     def __init__(self, lab: Lab):
-        self.cluster = lab.cluster(settings={"memory.bytes_max": MEMORY_BYTES})
+        self.cluster = lab.cluster(settings={"memory.bytes_max": MEMORY_BYTES}, has_s3=True)
         self.node = self.cluster.nodes[0]
-        self.node.stop()
-        self.node.settings["s3.listen"] = f"{self.node.host}:{S3_PORT}"
-        self.node.start()
-        ports = {"grpc": PORTS["api"], "http": PORTS["http"], "s3": S3_PORT}
-        self.addresses = {protocol: (self.node.host, port) for protocol, port in ports.items()}
+        addresses = {"grpc": self.node.api, "http": self.node.http, "s3": self.node.s3}
+        self.addresses = {protocol: host_and_port(address) for protocol, address in addresses.items()}
         self.honest = self.client("honest", "admin")
         self.stranger = Identity("honest", self.addresses, tls_context(), "ratoon_honest_" + "0" * 40, "guessed")
 
@@ -42,13 +39,13 @@ class Target:
 
     def take_peak_bytes(self) -> int:
         """The most resident memory since the last call."""
-        process = Path(f"/proc/{self.node.process.pid}")
+        process = Path(f"/proc/{self.node.pid}")
         peak_kib = int(re.search(r"VmHWM:\s*(\d+)", (process / "status").read_text())[1])
         (process / "clear_refs").write_text("5")
         return peak_kib * 1024
 
     def assert_no_panic(self) -> None:
-        assert self.node.process.poll() is None, "the node has exited"
+        assert self.node.pid, "the node has exited"
         panics = [line for line in self.node.log.read_text().splitlines() if "panic" in line]
         assert self.cluster.json("status")["nodes"][0]["request_panics"] == 0, panics
 

@@ -43,7 +43,7 @@ def hold(lab, request: Http, identity, count: int) -> list[Call]:
 
 def test_watches_leave_a_node_with_few_descriptors_enough_for_its_files(lab):
     target = Target(lab)
-    resource.prlimit(target.node.process.pid, resource.RLIMIT_NOFILE, (256, 256))
+    resource.prlimit(target.node.pid, resource.RLIMIT_NOFILE, (256, 256))
     watcher = target.client("watcher", "prod=read")
     watch = Http("", "GET", f"/v1/watch/{COLLECTION}", {"prefix": "z"})
     statuses = [hold(lab, watch, watcher, 1)[0].read(head_only=True).status for _ in range(260)]

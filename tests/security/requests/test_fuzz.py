@@ -14,11 +14,13 @@ from random import Random
 
 import pytest
 from corpus import Corpus
-from nodes import MIB
+from nodes import LONG, MIB
 from target import MEMORY_BYTES, Target
 from wire import BROKEN, Call, Grpc, Http, Identity, Message, ask
 
-SECONDS = float(os.environ.get("FUZZ_SECONDS", 10))
+pytestmark = pytest.mark.heavy
+
+SECONDS = float(os.environ.get("FUZZ_SECONDS", 300 if LONG else 10))
 SEED = os.environ.get("FUZZ_SEED", "1")
 # A request may wait for an index or a body that never comes.
 ANSWER_SECONDS = 0.3

@@ -1,15 +1,22 @@
-"""Every method of every protocol, with the largest request and response, from 16 callers at once."""
+"""Every method of every protocol, with the largest request and response, from 16 callers at once.
+
+METHODS is a regular expression for their names. Without METHODS or LONG, only a sample runs.
+"""
 
 import os
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
+import pytest
 from corpus import Corpus
-from nodes import MIB, wait_for
+from nodes import LONG, MIB, wait_for
 from target import MEMORY_BYTES, Target
 from wire import S3, Answer, Call, Grpc, Http, Identity
 
+pytestmark = pytest.mark.heavy
+
+SAMPLE = 1 if LONG or "METHODS" in os.environ else 5
 CALLERS = 16
 # A client gets half of each budget. These callers of a second client take the rest, until the peak is reached.
 ACCOMPLICES = 8
@@ -25,7 +32,7 @@ def test_no_method_takes_a_node_beyond_its_memory_or_excludes_another_client(lab
     requests = [*corpus.grpc(), *corpus.grpc_lists(), *corpus.http(), *corpus.s3()]
     peaks = []
     with ThreadPoolExecutor(len(hostile)) as pool:
-        for request in requests:
+        for request in requests[::SAMPLE]:
             if not re.search(os.environ.get("METHODS", ""), request.name):
                 continue
             began = time.monotonic()

@@ -10,7 +10,7 @@ const BLOCK: usize = 4096;
 
 #[test]
 fn synced_bytes_survive_every_power_loss() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let bytes = pattern(1, 10 * BLOCK + 17);
     mounted.write_durably("file", &bytes);
     for seed in 0..SEEDS {
@@ -22,7 +22,7 @@ fn synced_bytes_survive_every_power_loss() {
 
 #[test]
 fn unsynced_appended_bytes_are_lost_kept_or_torn() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let head = pattern(2, 3 * BLOCK + 100);
     let tail = pattern(3, 6 * BLOCK);
     let whole = [&head[..], &tail].concat();
@@ -54,7 +54,7 @@ fn unsynced_appended_bytes_are_lost_kept_or_torn() {
 
 #[test]
 fn bytes_written_in_place_revert_block_by_block() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let old = pattern(4, 8 * BLOCK);
     let new = pattern(5, 8 * BLOCK);
     let mut mixed = 0;
@@ -82,7 +82,7 @@ fn bytes_written_in_place_revert_block_by_block() {
 
 #[test]
 fn an_unsynced_truncation_may_be_undone_and_a_synced_one_is_kept() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let bytes = pattern(6, 6 * BLOCK);
     let mut undone = 0;
     let mut done = 0;
@@ -112,7 +112,7 @@ fn an_unsynced_truncation_may_be_undone_and_a_synced_one_is_kept() {
 
 #[test]
 fn a_file_opened_for_synchronous_writing_needs_no_sync() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     mounted.write_durably("file", b"");
     let bytes = pattern(7, 2 * BLOCK);
     for flag in [rustix::fs::OFlags::DSYNC, rustix::fs::OFlags::SYNC] {
@@ -130,7 +130,7 @@ fn a_file_opened_for_synchronous_writing_needs_no_sync() {
 
 #[test]
 fn a_handle_from_before_the_power_loss_fails() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     mounted.write_durably("file", b"before");
     let mut file = File::options().append(true).open(mounted.path("file")).unwrap();
     mounted.power.lose_power(0).unwrap();

@@ -25,7 +25,7 @@ fn durable_writes_of_the_databases_survive_kills_and_power_losses() {
     if let Some(directory) = child::directory() {
         return write_until_killed(&directory);
     }
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let mut kept = Durable::default();
     let mut blocks_lost = 0;
     let mut unsynced_survivors = 0;

@@ -8,7 +8,7 @@ use super::{mount, pattern, sync};
 
 #[test]
 fn a_directory_with_many_entries_is_listed_completely() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     for number in 0..2_000 {
         File::create(mounted.path(&format!("a name of some length {number:05}"))).unwrap();
     }
@@ -20,7 +20,7 @@ fn a_directory_with_many_entries_is_listed_completely() {
 
 #[test]
 fn a_large_file_is_unchanged() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     const BYTES: usize = 128 << 20;
     let chunk = pattern(8, 4 << 20);
     let start = Instant::now();
@@ -43,7 +43,7 @@ fn a_large_file_is_unchanged() {
 
 #[test]
 fn unmounting_succeeds_although_a_file_is_open() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let mut file = File::create(mounted.path("file")).unwrap();
     let mount_point = mounted.mount_point.clone();
     drop(mounted.power);

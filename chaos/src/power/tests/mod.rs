@@ -1,5 +1,4 @@
-//! What survives a power loss, on a mounted file system. Where FUSE is not available, these tests
-//! print the reason and pass.
+//! What survives a power loss, on a mounted file system. These tests need FUSE.
 #![allow(clippy::unwrap_used)]
 
 mod child;
@@ -28,17 +27,12 @@ pub struct Mounted {
     _directory: TempDir,
 }
 
-/// Returns None, and prints the reason, if FUSE is not available.
-pub fn mount() -> Option<Mounted> {
-    if let Err(reason) = PowerFs::is_available() {
-        println!("skipped: {reason}");
-        return None;
-    }
+pub fn mount() -> Mounted {
     let directory = tempfile::tempdir().unwrap();
     let mount_point = directory.path().join("mount");
     fs::create_dir(&mount_point).unwrap();
     let power = PowerFs::mount(&directory.path().join("backing"), &mount_point).unwrap();
-    Some(Mounted { power, mount_point, _directory: directory })
+    Mounted { power, mount_point, _directory: directory }
 }
 
 impl Mounted {

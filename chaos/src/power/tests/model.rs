@@ -282,7 +282,7 @@ proptest! {
 
     #[test]
     fn the_file_system_matches_a_model_before_and_after_power_losses(operations in operations()) {
-        let Some(mounted) = mount() else { return Ok(()) };
+        let mounted = mount();
         for directory in DIRECTORIES {
             fs::create_dir(mounted.path(directory)).unwrap();
         }

@@ -22,7 +22,7 @@ fn is_sometimes(count: u64) -> bool {
 
 #[test]
 fn a_new_file_may_be_lost_until_its_directory_is_synced() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let remove = || {
         if mounted.has("new") {
             fs::remove_file(mounted.path("new")).unwrap();
@@ -49,7 +49,7 @@ fn a_new_file_may_be_lost_until_its_directory_is_synced() {
 
 #[test]
 fn a_replaced_file_has_either_the_old_or_the_new_content() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let replace = |content: &[u8]| {
         write_synced(&mounted.path("file.tmp"), content);
         fs::rename(mounted.path("file.tmp"), mounted.path("file")).unwrap();
@@ -73,7 +73,7 @@ fn a_replaced_file_has_either_the_old_or_the_new_content() {
 
 #[test]
 fn a_rename_to_another_directory_is_atomic() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     fs::create_dir(mounted.path("from")).unwrap();
     fs::create_dir(mounted.path("to")).unwrap();
     mounted.sync_root();
@@ -102,7 +102,7 @@ fn a_rename_to_another_directory_is_atomic() {
 
 #[test]
 fn a_deleted_file_may_return_until_its_directory_is_synced() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let change = || {
         mounted.write_durably("file", b"durable");
         fs::remove_file(mounted.path("file")).unwrap();
@@ -123,7 +123,7 @@ fn a_deleted_file_may_return_until_its_directory_is_synced() {
 
 #[test]
 fn lost_directory_changes_are_counted() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let mut lost = 0;
     let mut returned = 0;
     for seed in 0..SEEDS {
@@ -148,7 +148,7 @@ fn lost_directory_changes_are_counted() {
 
 #[test]
 fn hard_links_share_their_content_and_survive_with_their_entries() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     mounted.write_durably("one", b"shared bytes");
     fs::create_dir(mounted.path("copy")).unwrap();
     fs::hard_link(mounted.path("one"), mounted.path("copy/other")).unwrap();
@@ -170,7 +170,7 @@ fn hard_links_share_their_content_and_survive_with_their_entries() {
 
 #[test]
 fn a_directory_without_a_durable_entry_is_lost_with_its_files() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let change = || {
         if mounted.has("directory") {
             fs::remove_dir_all(mounted.path("directory")).unwrap();
@@ -189,7 +189,7 @@ fn a_directory_without_a_durable_entry_is_lost_with_its_files() {
 
 #[test]
 fn a_file_moved_out_of_a_removed_directory_is_never_lost() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     fs::create_dir(mounted.path("safe")).unwrap();
     mounted.sync_root();
     for seed in 0..SEEDS {
@@ -214,7 +214,7 @@ fn a_file_moved_out_of_a_removed_directory_is_never_lost() {
 
 #[test]
 fn directory_operations_return_the_usual_errors() {
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     fs::create_dir(mounted.path("directory")).unwrap();
     fs::write(mounted.path("file"), b"bytes").unwrap();
     let kind = |result: std::io::Result<()>| result.unwrap_err().kind();

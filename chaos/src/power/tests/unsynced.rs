@@ -12,7 +12,7 @@ fn unsynced_writes_survive_a_kill_but_not_a_power_loss() {
     if let Some(directory) = child::directory() {
         return write_until_killed(&directory);
     }
-    let Some(mounted) = mount() else { return };
+    let mounted = mount();
     let mut lost = 0;
     for seed in 0..8 {
         let directory = mounted.path(&format!("database-{seed}"));

@@ -10,10 +10,9 @@ use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use ratoon_chaos::runner::NodeSetup;
 use ratoon_cli::failure::CliError;
 use ratoon_client::Profile;
-use ratoon_harness::{Addresses, Ports, TemporaryDirectory};
+use ratoon_harness::{Addresses, Node, Ports, TemporaryDirectory};
 use serde::{Deserialize, Serialize};
 
 use crate::commands::settings::config_error;
@@ -49,7 +48,7 @@ pub struct Credentials {
     pub gateway: Option<SocketAddr>,
 }
 
-pub fn data_of(root: &Path, number: usize) -> PathBuf {
+fn data_of(root: &Path, number: usize) -> PathBuf {
     root.join(format!("node-{number}"))
 }
 
@@ -151,10 +150,11 @@ pub fn config(data: &Path, settings: &[(String, String)]) -> Result<Config, CliE
 /// Prepares the settings of a node. A new node gets free ports, and an existing node keeps the
 /// ports in its file.
 pub fn set_up(
-    data: &Path,
+    node: &mut Node,
     user_settings: &[(String, String)],
     ports: &mut Ports,
-) -> Result<NodeSetup, CliError> {
+) -> Result<(), CliError> {
+    let data = &node.data;
     let mut settings = Vec::new();
     if !data.join(FILE_NAME).exists() {
         settings.extend(SMALL.map(|(key, value)| (key.to_owned(), value.to_owned())));
@@ -164,7 +164,7 @@ pub fn set_up(
     let Config { listen, advertise, .. } = config(data, &settings)?;
     // The nodes of earlier releases had no proxies.
     let mut proxy = |advertised: &str| advertised.parse().unwrap_or_else(|_| ports.draw());
-    let addresses = Addresses {
+    node.addresses = Addresses {
         raft: on_this_machine(listen.raft),
         raft_advertised: proxy(&advertise.raft),
         bulk: on_this_machine(listen.bulk),
@@ -178,8 +178,8 @@ pub fn set_up(
         ("listen.http".to_owned(), listen.http.to_string()),
         ("advertise.api".to_owned(), advertise.api),
     ]);
-    let settings = settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    Ok(NodeSetup { addresses, settings })
+    node.settings = settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    Ok(())
 }
 
 pub fn on_this_machine(listen: SocketAddr) -> SocketAddr {

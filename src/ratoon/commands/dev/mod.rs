@@ -11,13 +11,13 @@
 
 mod directory;
 mod gateway;
+mod manual;
 mod remote;
 mod session;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use ratoon_chaos::runner::{ChaosCluster, ClusterOptions, Timeline};
 use ratoon_cli::console;
 use ratoon_cli::context::Context;
 use ratoon_cli::end::signal_with_grace;
@@ -27,7 +27,8 @@ use ratoon_client::{Client, Profile};
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
 use ratoon_core::proto::v1::CreateAccessTokenRequest;
 use ratoon_core::types::{Code, Failure, Name};
-use ratoon_harness::Launcher;
+use ratoon_harness::{ClusterOptions, Launcher};
+use ratoon_runner::{ChaosCluster, Timeline};
 use serde_json::json;
 
 use self::directory::{Credentials, Directory, ProfileLink};
@@ -43,6 +44,9 @@ const RESERVED_SETTINGS: [&str; 2] = ["advertise.raft", "advertise.bulk"];
 pub async fn run(context: &Context, arguments: DevArguments) -> Result<(), CliError> {
     if let Some(verb) = arguments.verb {
         return remote::run(context, verb).await;
+    }
+    if arguments.manual {
+        return manual::run(context).await;
     }
     let signal = signal_with_grace(TIDYING_MAX);
     if let Some((key, _)) =
@@ -88,7 +92,7 @@ async fn serve(
     let mut cluster = start_cluster(directory, count, settings.clone()).await?;
     let output = context.output;
     cluster.timeline = Arc::new(Timeline::new(Box::new(move |line| output.note(line))));
-    let mut credentials = prepare(&cluster.admin, directory.saved_credentials()).await?;
+    let mut credentials = prepare(cluster.client(), directory.saved_credentials()).await?;
     let (gateway, requests) = Gateway::open(&credentials).await?;
     credentials.gateway = Some(gateway.address);
     directory.save_credentials(&credentials)?;
@@ -111,26 +115,21 @@ async fn start_cluster(
     nodes: usize,
     settings: Vec<(String, String)>,
 ) -> Result<ChaosCluster, CliError> {
-    let program = own_program()?;
-    let root = directory.root().to_owned();
     let launcher = Launcher {
         config_directory: directory.config_directory(),
         profile_name: "default",
-        ..Launcher::new(program.clone(), &root)
+        ..Launcher::new(own_program()?, directory.root())
     };
     let options = ClusterOptions {
-        launcher,
-        program,
-        nodes,
-        set_up: Box::new(move |number, ports| {
-            Ok(directory::set_up(&directory::data_of(&root, number), &settings, ports)?)
-        }),
-        seed: rand::random(),
-        can_lose_power: false,
-        is_shared_with_user: true,
+        set_up: Box::new(move |node, ports| Ok(directory::set_up(node, &settings, ports)?)),
+        ..ClusterOptions::default()
     };
+
     let silent = Arc::new(Timeline::new(Box::new(|_| {})));
-    ChaosCluster::start(options, silent).await.map_err(could_not_run)
+    let started = ChaosCluster::start(launcher, options, nodes, rand::random(), silent).await;
+    let mut cluster = started.map_err(could_not_run)?;
+    cluster.is_shared_with_user = true;
+    Ok(cluster)
 }
 
 /// Prints how to connect.

@@ -1,11 +1,11 @@
 //! The subcommands of `dev`: each sends one request to the gateway of the running cluster.
 
-use ratoon_chaos::runner::Report;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::DevVerb;
 use ratoon_client::Profile;
 use ratoon_core::types::{Code, Failure};
+use ratoon_runner::Report;
 use serde_json::Value;
 
 use super::directory::{Credentials, credentials_of};

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use ratoon_chaos::runner::{
-    Audit, ChaosCluster, Check, Controls, Finding, NodeState, Report, Scope, StepError, Unchecked,
-};
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::steps::Step;
 use ratoon_harness::POLL_INTERVAL;
+use ratoon_runner::{
+    Audit, ChaosCluster, Check, Controls, Finding, NodeState, Report, Scope, StepError, Unchecked,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -70,8 +70,7 @@ impl<'a> Session<'a> {
         let mut urls = self.urls.lock().await;
         let mut nodes = Vec::new();
         for state in states {
-            let Some(node) = cluster.nodes.get(&state.number) else { continue };
-            let process = &node.process;
+            let Some(process) = cluster.nodes.get(&state.number) else { continue };
             if state.id == 0 || !process.is_enrolled() {
                 continue;
             }
@@ -169,7 +168,7 @@ impl<'a> Session<'a> {
 
     async fn start_clients(&self, audit: &mut Option<Audit>) -> Result<(), StepError> {
         if audit.is_none() {
-            let admin = self.controls.cluster().await.admin.clone();
+            let admin = self.controls.cluster().await.client().clone();
             Audit::prepare(&admin).await.map_err(|error| {
                 StepError::Refused(format!("the test clients cannot start: {error:#}"))
             })?;
@@ -200,7 +199,7 @@ impl<'a> Session<'a> {
         };
         let report =
             audit.take().expect("the clients have started").finish(&mut cluster, scope).await;
-        if let Err(failure) = Audit::clean_up(&cluster.admin).await {
+        if let Err(failure) = Audit::clean_up(cluster.client()).await {
             cluster
                 .timeline
                 .note(format!("the data of the test clients stays until the next step: {failure}"));

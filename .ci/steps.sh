@@ -1,0 +1,47 @@
+# shellcheck shell=bash
+# Runs make targets as steps, for `run` and `release-check`. A step that fails does not stop the later ones.
+# Set `results` to a directory first. A step that has passed there is not run again.
+
+export CARGO_TERM_COLOR=never
+export MAKEFLAGS=--no-print-directory
+rm -f "$results/failed"
+trap 'jobs -pr | xargs -r kill' EXIT
+
+# usage: step TARGET [VARIABLE=VALUE...]
+step() {
+  local name=$* started=$SECONDS verdict=passed
+  local file=$results/${name//[^A-Za-z0-9]/-}
+  if [ -e "$file.passed" ]; then
+    echo "=== $name: has passed before"
+    return
+  fi
+
+  printf '\n=== %s\n' "$name"
+  # A step that hangs fails.
+  if timeout --foreground --kill-after=30 "$STEP_SECONDS_MAX" make "$@" 2>&1 | tee "$file.log"; then
+    touch "$file.passed"
+  else
+    verdict=FAILED
+    echo "$file.log" >>"$results/failed"
+  fi
+  printf '=== %s: %s in %d s, at minute %d\n' "$name" $verdict $((SECONDS - started)) $((SECONDS / 60)) \
+    | tee -a "$results/verdicts"
+}
+
+steps() {
+  local name
+  for name; do step "$name"; done
+}
+
+# Repeats the end of each failed step, because the cause is otherwise thousands of lines above. Then prints
+# all verdicts, and the summaries of the test runners. Fails if a step has failed.
+finish() {
+  [ ! -e "$results/failed" ] || xargs -d '\n' tail --verbose -n 50 <"$results/failed"
+  echo
+  cat "$results/verdicts"
+  echo
+  cat "$results"/pytest*.log | grep -E '^[0-9]+ (passed|failed)'
+  cat "$results"/test*.log | grep -E '^ *(Summary|FAIL|TIMEOUT|SIG[A-Z]+) \[' | awk '!seen[$0]++' | grep . \
+    || echo 'no tests ran: see the errors above'
+  [ ! -e "$results/failed" ]
+}
