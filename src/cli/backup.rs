@@ -243,21 +243,16 @@ async fn request(
         "written_bytes": bytes,
     });
     if action == BackupAction::Prune {
-        if progress.points == 0 {
-            // The feature level of the cluster is too low to count them.
-            shown += "\ndeleted the expired restore points, if any; `ratoon backup list URL --key-file FILE` shows the rest";
-        } else {
-            let deleted = progress.deleted_points.saturating_sub(before.deleted_points);
-            shown += &format!(
-                "\ndeleted {} and kept {}; the oldest is from {}",
-                text::counted(deleted, "restore point"),
-                progress.points,
-                text::time(progress.oldest_unix_ms)
-            );
-            document["deleted_points"] = deleted.into();
-            document["points"] = progress.points.into();
-            document["oldest_unix_ms"] = progress.oldest_unix_ms.into();
-        }
+        let deleted = progress.deleted_points.saturating_sub(before.deleted_points);
+        shown += &format!(
+            "\ndeleted {} and kept {}; the oldest is from {}",
+            text::counted(deleted, "restore point"),
+            progress.points,
+            text::time(progress.oldest_unix_ms)
+        );
+        document["deleted_points"] = deleted.into();
+        document["points"] = progress.points.into();
+        document["oldest_unix_ms"] = progress.oldest_unix_ms.into();
     }
     context.output.result(document, &shown)
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use ratoon_api::types::Code;
 use ratoon_api::v1;
 use serde_json::json;
 
@@ -41,19 +40,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         None => client.status(true).await?.nodes.first().map(reachable_url).unwrap_or_default(),
     };
     let ttl_ms = parse::milliseconds(arguments.ttl);
-    let create = |grants| {
-        let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms, grants };
-        client.create_access_token_with(request)
-    };
-    let (created, is_read_only) = match create(READ_ONLY.map(String::from).into()).await {
-        Err(failure) if failure.code == Code::Incompatible => {
-            context.output.note(
-                "warning: until the upgrade of the cluster is finalized, the token can also write",
-            );
-            (create(Vec::new()).await?, false)
-        }
-        created => (created?, true),
-    };
+    let grants = READ_ONLY.map(String::from).into();
+    let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms, grants };
+    let created = client.create_access_token_with(request).await?;
     context.output.note(&format!(
         "token {} expires {}",
         created.id,
@@ -65,7 +54,6 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         "link": link,
         "id": created.id,
         "expires_unix_ms": created.expires_unix_ms,
-        "read_only": is_read_only,
     });
     context.output.result(document, &link)
 }

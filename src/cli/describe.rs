@@ -52,7 +52,7 @@ fn cell(inexact: bool, figure: String) -> String {
     if inexact { format!("~{figure}") } else { figure }
 }
 
-/// The bytes charged against quotas. Nodes of earlier releases do not report them.
+/// The bytes charged against quotas.
 pub fn charged(bytes: Option<u64>) -> String {
     bytes.map(text::size).unwrap_or_default()
 }

@@ -9,7 +9,7 @@
 //! {"key":"b",...}\t \t
 //! ```
 //!
-//! JSON ignores white space, so earlier releases and other programs read a marked export as before. They
+//! JSON ignores white space, so other programs read a marked export like any other. They
 //! would refuse or misread an extra line or field. Their own files have no marks.
 
 use crate::format::Format;

@@ -1,7 +1,7 @@
 //! An in-memory fake for tests: one collection behind the real API, so that commands are tested
-//! including the wire protocol. Its loads are those of feature level 2.
+//! including the wire protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 use self::grpc::changes_server::{Changes, ChangesServer};
 use self::grpc::collections_server::{Collections, CollectionsServer};
 use self::grpc::records_server::{Records, RecordsServer};
+use ratoon_api::proto::Removals;
 use ratoon_api::types::{Code, Failure};
 use ratoon_api::v1;
 use ratoon_client::Profile;
@@ -46,12 +47,44 @@ pub struct Store {
     /// How far the clock advances each time the collection is described.
     pub clock_step_ms: u64,
     clock_ahead_ms: u64,
-    /// The writes of the last load.
-    staged: Vec<v1::Write>,
+    load: Load,
     version: u64,
 }
 
+/// The last load.
+#[derive(Default)]
+struct Load {
+    replace: Option<v1::Replacement>,
+    staged: Vec<v1::Write>,
+    /// The keys that the input has named.
+    kept: BTreeSet<Vec<u8>>,
+    removed: u64,
+}
+
+impl Load {
+    fn stage(&mut self, key: Bytes, action: v1::write::Action) {
+        self.kept.insert(key.to_vec());
+        self.staged.push(v1::Write { key, action: Some(action), ..Default::default() });
+    }
+}
+
 impl Store {
+    /// Deletes what the input of a replacement lacks, within its limits.
+    fn stage_removals(&mut self) -> Result<(), Failure> {
+        let Some(replacement) = self.load.replace.take() else { return Ok(()) };
+        replacement.check_input(self.load.kept.len() as u64)?;
+
+        let mut existing = 0;
+        for key in self.records.keys().filter(|key| key.starts_with(&replacement.prefix)) {
+            existing += 1;
+            if !self.load.kept.contains(key) {
+                self.load.removed += 1;
+                self.load.stage(key.clone().into(), v1::write::Action::Delete(Default::default()));
+            }
+        }
+        replacement.check_removals(Removals { existing, removed: self.load.removed })
+    }
+
     fn vanish(&mut self) {
         if let Some(path) = self.vanishing.take() {
             fs::remove_file(path).unwrap();
@@ -267,11 +300,9 @@ impl Changes for FakeNode {
         &self,
         request: Request<v1::BeginLoadRequest>,
     ) -> Result<Response<v1::BeginLoadResponse>, Status> {
-        if request.get_ref().replace.is_some() {
-            return Err(refusal(Code::Incompatible));
-        }
-        self.0.lock().unwrap().staged.clear();
-        Ok(Response::new(v1::BeginLoadResponse { index: 1, accepts_packed: false }))
+        let mut store = self.0.lock().unwrap();
+        store.load = Load { replace: request.into_inner().replace, ..Load::default() };
+        Ok(Response::new(v1::BeginLoadResponse { index: 1 }))
     }
 
     async fn load(
@@ -279,9 +310,20 @@ impl Changes for FakeNode {
         request: Request<v1::LoadRequest>,
     ) -> Result<Response<v1::LoadResponse>, Status> {
         let run = request.into_inner();
-        assert!(!run.is_packed());
         let mut store = self.0.lock().unwrap();
         store.vanish();
+        store.load.kept.extend(run.kept_keys.iter().flat_map(|keys| keys.iter()).map(Vec::from));
+        for (key, value) in
+            run.keys.unwrap_or_default().iter().zip(run.values.unwrap_or_default().iter())
+        {
+            let value = Bytes::copy_from_slice(value);
+            let put = v1::PutAction {
+                value,
+                content_type: run.content_type.clone(),
+                ..Default::default()
+            };
+            store.load.stage(Bytes::copy_from_slice(key), v1::write::Action::Put(put));
+        }
         for v1::LoadedRecord { key, action } in run.records {
             let action = match action.unwrap() {
                 v1::loaded_record::Action::Put(mut put) => {
@@ -292,7 +334,7 @@ impl Changes for FakeNode {
                 }
                 v1::loaded_record::Action::Delete(delete) => v1::write::Action::Delete(delete),
             };
-            store.staged.push(v1::Write { key, action: Some(action), ..Default::default() });
+            store.load.stage(key, action);
         }
         Ok(Response::new(v1::LoadResponse::default()))
     }
@@ -301,8 +343,12 @@ impl Changes for FakeNode {
         &self,
         request: Request<v1::EndLoadRequest>,
     ) -> Result<Response<v1::EndLoadResponse>, Status> {
-        let writes = self.0.lock().unwrap().staged.clone();
-        if !request.get_ref().cancel && !writes.is_empty() {
+        if request.get_ref().cancel {
+            return Ok(Response::new(v1::EndLoadResponse::default()));
+        }
+        self.0.lock().unwrap().stage_removals().map_err(|failure| failure_to_status(&failure))?;
+        let writes = self.0.lock().unwrap().load.staged.clone();
+        if !writes.is_empty() {
             self.batch(Request::new(v1::BatchRequest { writes, ..Default::default() })).await?;
         }
         Ok(Response::new(v1::EndLoadResponse::default()))
@@ -312,8 +358,14 @@ impl Changes for FakeNode {
         &self,
         _: Request<v1::DescribeMergeRequest>,
     ) -> Result<Response<v1::MergeResponse>, Status> {
-        let changed = self.0.lock().unwrap().staged.len() as u64;
-        Ok(Response::new(v1::MergeResponse { index: 1, changed, ..Default::default() }))
+        let Load { staged, removed, .. } = &self.0.lock().unwrap().load;
+        let changed = staged.len() as u64;
+        Ok(Response::new(v1::MergeResponse {
+            index: 1,
+            changed,
+            removed: *removed,
+            ..Default::default()
+        }))
     }
 
     async fn log_import(

@@ -137,7 +137,7 @@ async fn a_replacement_writes_exactly_the_changes_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_keeps_the_limits_of_a_replacement_where_the_cluster_does_not() {
+async fn a_replacement_keeps_its_limits_with_and_without_a_load() {
     let lines = |from: u32| -> String {
         (from..from + 10).map(|at| format!("{{\"id\":{at}}}\n")).collect()
     };

@@ -124,7 +124,7 @@ async fn count(context: &Context, pages: &mut Pages) -> Result<(), CliError> {
     let mut index = 0;
     while let Some(page) = pages.next(u64::MAX).await? {
         records += page.count;
-        bytes += page.counted_bytes();
+        bytes += page.count_content_bytes;
         index = page.index;
     }
     let document = json!({"records": records, "bytes": bytes, "index": index});

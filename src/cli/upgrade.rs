@@ -144,7 +144,7 @@ mod tests {
             reachable: highest > 0,
             version: highest.to_string(),
             feature_level: level,
-            supported_levels: Some(FeatureLevels { lowest: 1, highest }),
+            supported_levels: Some(FeatureLevels { lowest: 4, highest }),
             ..NodeStatus::default()
         };
         Progress::of(&(1..).zip(highest).map(node).collect::<Vec<_>>()).next_step()

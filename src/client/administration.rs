@@ -229,7 +229,7 @@ impl Client {
     /// Sets a node's leader priority, from -100 to 100; the default is 0. A leader hands over to a
     /// voter with a higher priority. Returns the log index.
     ///
-    /// Fails with `node_not_found`, and with `incompatible` below feature level 3.
+    /// Fails with `node_not_found`.
     pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<Index, Failure> {
         let request = v1::SetPriorityRequest { id: node.0, priority };
         Ok(self.call_in_order(Kind::Session, request, rpc::cluster::set_priority).await?.index)

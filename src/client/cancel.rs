@@ -54,10 +54,6 @@ impl Client {
     /// Cancels the merge, reset or load that is writing to a collection; it then changes nothing.
     /// Returns false if there is none. Cancelling another client's operation needs the permission
     /// `own`.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::Incompatible`] below feature level 3.
     pub async fn cancel_merge(&self, target: &CollectionName) -> Result<bool, Failure> {
         self.send_cancellation(&target.namespace, Which::Target(target.name.to_string())).await
     }

@@ -18,9 +18,6 @@ use crate::status::failure_in_status;
 
 /// A watch without a heartbeat for this time continues on a new stream.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// A cursor that every node refuses, for the events of a node before 0.4.0, which sends no cursors.
-/// An empty cursor would be unsafe: a watch would resume at the latest revision, and skip changes.
-const UNUSABLE_CURSOR: Bytes = Bytes::from_static(&[0]);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -69,10 +66,7 @@ impl Watch {
                     Some(self.client.call(Kind::Read, request, rpc::changes::watch).await?);
                 continue;
             };
-            if let Some(mut response) = next_message(stream).await? {
-                for event in response.events.iter_mut().filter(|event| event.cursor.is_empty()) {
-                    event.cursor = UNUSABLE_CURSOR;
-                }
+            if let Some(response) = next_message(stream).await? {
                 self.request.cursor = response.cursor.clone();
                 return Ok(response);
             }

@@ -88,9 +88,7 @@ impl RemoteChunks {
         let mut found = self.transfer.call(request.clone(), rpc::files::find_chunks).await?;
         let mut turn = None;
         let mut unsent_before = chunks.len();
-        let mut accepts_zstd = true;
         loop {
-            accepts_zstd &= found.accepts_zstd;
             let unsent = unsent(&chunks, found)?;
             remainder.set(unsent.iter().map(Unsent::bytes).sum());
             if unsent.is_empty() {
@@ -102,14 +100,8 @@ impl RemoteChunks {
             if turn.is_none() && unsent.iter().any(|unsent| !unsent.chunk.reference.is_list()) {
                 turn = Some(self.turn.lock().await);
             }
-            match self.send(unsent, accepts_zstd, &mut turn, &mut remainder).await {
+            match self.send(unsent, &mut turn, &mut remainder).await {
                 Ok(()) => return Ok(()),
-                // During an upgrade, the pieces may reach an older node than the preceding query did.
-                Err(Interruption::Refused(Failure { code: Code::Incompatible, .. }))
-                    if accepts_zstd =>
-                {
-                    accepts_zstd = false;
-                }
                 Err(interruption) => self.transfer.tolerate(interruption, &mut retries)?,
             }
             sleep(RESEND_PAUSE).await;
@@ -121,10 +113,10 @@ impl RemoteChunks {
     async fn send(
         &self,
         unsent: Vec<Unsent>,
-        accepts_zstd: bool,
         turn: &mut Option<MutexGuard<'_, ()>>,
         remainder: &mut Remainder<'_>,
     ) -> Result<(), Interruption> {
+        let accepts_zstd = true;
         let mut messages = Vec::new();
         for Unsent { chunk, offset } in unsent {
             let is_list = chunk.reference.is_list();

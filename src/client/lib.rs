@@ -218,7 +218,6 @@ pub mod import;
 mod load;
 mod lock;
 mod multiplexer;
-mod newer_fields;
 mod pages;
 mod profile;
 mod put_groups;
@@ -269,7 +268,6 @@ pub use self::files::Download;
 pub use self::load::Load;
 pub use self::lock::Lock;
 #[doc(hidden)]
-pub use self::newer_fields::NEWER_FIELDS;
 pub use self::pages::Pages;
 pub use self::profile::Profile;
 pub use self::remote_pages::{PackedPages, PageReader, PageWriter};

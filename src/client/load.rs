@@ -37,7 +37,6 @@ const HEARTBEATS: u32 = 6;
 /// ```
 pub struct Load {
     target: Target,
-    accepts_packed: bool,
     guard: CancelOnDrop,
     /// The records of all runs that the cluster has accepted.
     records: AtomicU64,
@@ -89,15 +88,14 @@ impl Client {
             idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
             ..v1::BeginLoadRequest::default()
         };
-        let v1::BeginLoadResponse { index: began_index, accepts_packed } =
-            self.write_in_session(request, rpc::changes::begin_load).await?;
+        let began_index = self.write_in_session(request, rpc::changes::begin_load).await?.index;
         let namespace = collection.namespace.clone();
         let target = Target { client: self.clone(), namespace, began_index };
         let keeping_alive = tokio::spawn(target.clone().keep_alive(idle / HEARTBEATS));
         let _keeping_alive = AbortOnDropHandle::new(keeping_alive);
         let abandoned = target.clone();
         let guard = CancelOnDrop::new(move || abandoned.cancel());
-        Ok(Load { target, accepts_packed, guard, records: AtomicU64::new(0), _keeping_alive })
+        Ok(Load { target, guard, records: AtomicU64::new(0), _keeping_alive })
     }
 }
 
@@ -120,8 +118,7 @@ impl Load {
     ///
     /// The errors of [`Load::write`].
     pub async fn write_run(&self, run: Run) -> Result<(), Failure> {
-        let request =
-            if self.accepts_packed { run.into_packed_request() } else { run.into_request() };
+        let request = run.into_packed_request();
         if request.record_count() == 0 {
             return Ok(());
         }
@@ -133,12 +130,6 @@ impl Load {
         self.target.send(run).await?;
         self.records.fetch_add(count, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Whether a concurrent write to one of its keys fails the load. Below feature level 3, that
-    /// write wins instead.
-    pub(super) fn is_checked(&self) -> bool {
-        self.accepts_packed
     }
 
     /// Makes all runs visible to readers, and adds an import to the commit history of the collection.

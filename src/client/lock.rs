@@ -3,8 +3,6 @@
 //! Only an acknowledged renewal counts, and only from the time at which it was sent. [`LockTtl`]
 //! shows why the lock then expires for the holder first. Guarded writes do not depend on any clock.
 
-mod record_lock;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -57,17 +55,10 @@ struct Target {
 /// What a lock shares with its tasks.
 struct Holder {
     target: Target,
-    form: Form,
     fence: Index,
     /// When the last successful request was sent.
     renewed: Mutex<Stopwatch>,
     lost: CancellationToken,
-}
-
-#[derive(Clone, Copy)]
-enum Form {
-    Cluster,
-    Records,
 }
 
 /// Measures elapsed time with both the monotonic clock and the wall clock, because the monotonic
@@ -88,7 +79,6 @@ impl Client {
     /// # Errors
     ///
     /// [`Code::InvalidArgument`] if `ttl` is shorter than a second or longer than a day.
-    /// [`Code::AlreadyExists`] if a record without an expiry has this key.
     pub async fn lock(
         &self,
         collection: &CollectionName,
@@ -167,10 +157,9 @@ impl Lock {
 
     async fn acquire(target: Target) -> Result<Option<Lock>, Failure> {
         let sent = Stopwatch::start();
-        let Some((form, fence)) = target.acquire().await? else { return Ok(None) };
+        let Some(fence) = target.acquire().await? else { return Ok(None) };
         let holder = Arc::new(Holder {
             target,
-            form,
             fence,
             renewed: Mutex::new(sent),
             lost: CancellationToken::new(),
@@ -216,16 +205,11 @@ impl Drop for Lock {
 }
 
 impl Target {
-    /// Tries once to acquire the lock. Returns its form and fencing token, or `None` if it is held.
-    async fn acquire(&self) -> Result<Option<(Form, Index)>, Failure> {
+    /// Tries once to acquire the lock. Returns its fencing token, or `None` if it is held.
+    async fn acquire(&self) -> Result<Option<Index>, Failure> {
         let request = self.name.acquire_request(self.ttl);
-        match self.client.write_in_session(request, rpc::records::acquire_lock).await {
-            // The request is valid, so the cluster lacks the feature level, or the node lacks the method.
-            Err(Failure { code: Code::Incompatible | Code::InvalidArgument, .. }) => {
-                Ok(record_lock::acquire(self).await?.map(|fence| (Form::Records, fence)))
-            }
-            answer => unless_refused(answer.map(|answer| (Form::Cluster, answer.fence))),
-        }
+        let answer = self.client.write_in_session(request, rpc::records::acquire_lock).await;
+        unless_refused(answer.map(|answer| answer.fence))
     }
 }
 
@@ -269,18 +253,13 @@ impl Holder {
     /// Renews the lock once, with the timeouts of `target`.
     async fn renew(&self, target: &Target) -> Result<(), Failure> {
         let sent = Stopwatch::start();
-        match self.form {
-            Form::Cluster => {
-                let request = target.name.renew_request(self.fence);
-                // A slow quorum may take longer than the timeout, and still be in time.
-                let expires = std::time::Instant::now() + self.time_left();
-                let times = target.client.usual_times(Kind::Session).prolonged_to(expires);
-                let send =
-                    |choice: Choice, request| rpc::records::renew_lock(choice.channel, request);
-                target.client.call_within(Kind::Session, request, times, send).await?;
-            }
-            Form::Records => record_lock::renew(target, self.fence).await?,
-        }
+        let request = target.name.renew_request(self.fence);
+        // A slow quorum may take longer than the timeout, and still be in time.
+        let expires = std::time::Instant::now() + self.time_left();
+        let times = target.client.usual_times(Kind::Session).prolonged_to(expires);
+        let send = |choice: Choice, request| rpc::records::renew_lock(choice.channel, request);
+        target.client.call_within(Kind::Session, request, times, send).await?;
+
         *self.renewed.lock() = sent;
         Ok(())
     }
@@ -289,13 +268,8 @@ impl Holder {
     /// so no cancelled write of the holder can follow it.
     async fn release(self: Arc<Self>) -> Result<bool, Failure> {
         let Target { client, name, .. } = &self.target;
-        let released = match self.form {
-            Form::Cluster => {
-                let request = name.release_request(self.fence);
-                client.write_in_session(request, rpc::records::release_lock).await.map(drop)
-            }
-            Form::Records => record_lock::release(&self.target, self.fence).await,
-        };
+        let request = name.release_request(self.fence);
+        let released = client.write_in_session(request, rpc::records::release_lock).await;
         Ok(unless_refused(released)?.is_some())
     }
 }
@@ -337,7 +311,7 @@ mod tests {
         };
         let renewed = Mutex::new(Stopwatch::start());
         let lost = CancellationToken::new();
-        let holder = Holder { target, form: Form::Cluster, fence: 1, renewed, lost };
+        let holder = Holder { target, fence: 1, renewed, lost };
         let mut renewing = std::pin::pin!(holder.renew_until_lost());
         assert!(futures::poll!(&mut renewing).is_pending());
         holder.renewed.lock().time_of_day -= 2 * hour;

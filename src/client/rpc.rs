@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::newer_fields::{newest_in, require_known};
+use super::status::explain_earlier_release;
 
 /// A request in flight.
 pub type Sending<'a, Answer> = BoxFuture<'a, Result<Response<Answer>, Status>>;
@@ -39,9 +39,7 @@ fn unary<Answer: Message + Default>(
     path: &'static str,
     request: Request<impl Message + 'static>,
 ) -> Sending<'static, Answer> {
-    let field = newest_in(request.get_ref());
     let sending = send_unary(channel, path, request.map(|message| Box::new(message) as _));
-    let sending = require_known(field, sending);
     Box::pin(async move {
         let (headers, bytes, extensions) = sending.await?.into_parts();
         match Answer::decode(bytes) {
@@ -57,7 +55,10 @@ fn send_unary(
     request: Request<Box<dyn AnyMessage>>,
 ) -> Sending<'static, Bytes> {
     let path = PathAndQuery::from_static(path);
-    Box::pin(async move { ready(channel).await?.unary(request, path, AnyCodec).await })
+    Box::pin(async move {
+        let answer = ready(channel).await?.unary(request, path, AnyCodec).await;
+        answer.map_err(explain_earlier_release)
+    })
 }
 
 fn server_streaming<Answer: Message + Default + 'static>(
@@ -65,8 +66,7 @@ fn server_streaming<Answer: Message + Default + 'static>(
     path: &'static str,
     request: Request<impl Message + 'static>,
 ) -> Sending<'static, Streaming<Answer>> {
-    let field = newest_in(request.get_ref());
-    require_known(field, streaming(channel, path, request.map(tokio_stream::once)))
+    streaming(channel, path, request.map(tokio_stream::once))
 }
 
 fn streaming<Sent: Message + 'static, Answer: Message + Default + 'static>(
@@ -75,9 +75,10 @@ fn streaming<Sent: Message + 'static, Answer: Message + Default + 'static>(
     request: Request<impl futures::Stream<Item = Sent> + Send + 'static>,
 ) -> Sending<'static, Streaming<Answer>> {
     let path = PathAndQuery::from_static(path);
-    Box::pin(
-        async move { ready(channel).await?.streaming(request, path, ProstCodec::default()).await },
-    )
+    Box::pin(async move {
+        let answer = ready(channel).await?.streaming(request, path, ProstCodec::default()).await;
+        answer.map_err(explain_earlier_release)
+    })
 }
 
 async fn ready(channel: Channel) -> Result<Grpc<Channel>, Status> {

@@ -32,8 +32,8 @@ use super::rpc::{self, Method, Sending};
 use super::status::SESSION_HEADER;
 
 /// The id of a retention hold that cannot exist. Closing it is the no-op that serves as a fence,
-/// because every release lets every client try that, even on a full disk.
-const NO_LEASE: u64 = u64::MAX;
+/// because every client may try that, even on a full disk.
+const NO_HOLD: u64 = u64::MAX;
 
 /// Starts one attempt of a write, with its sequence number.
 type StartWrite<'a> =
@@ -302,7 +302,7 @@ impl Client {
 
     async fn fence(&self, doubtful: SessionSequence, deadline: Instant) -> Result<(), Failure> {
         let fence = SessionSequence { sequence: doubtful.sequence + 1, ..doubtful };
-        let request = v1::CloseHoldRequest { hold: NO_LEASE, session: Some(fence) };
+        let request = v1::CloseHoldRequest { hold: NO_HOLD, session: Some(fence) };
         match self.call_before_write(request, rpc::collections::close_hold, deadline).await {
             // Only these responses come from the session.
             Ok(_)

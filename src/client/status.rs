@@ -9,6 +9,7 @@ use tonic::Status;
 
 use ratoon_api::proto::{failure_from_proto, failure_to_proto, v1};
 use ratoon_api::types::{Code, Failure};
+use ratoon_api::types::{FIRST_LEVEL, from_earlier_release};
 
 /// Response header: the time since the node's state contained everything that was committed, in
 /// milliseconds.
@@ -16,12 +17,11 @@ pub const DATA_AGE_HEADER: &str = "ratoon-data-age-ms";
 /// Response header for registered clients: the API addresses that the nodes advertise, separated by
 /// commas.
 pub const ENDPOINTS_HEADER: &str = "ratoon-endpoints";
-/// Response header, since 0.4.0: the highest feature level that the node supports.
+/// Response header: the highest feature level that the node supports.
 pub const HIGHEST_LEVEL_HEADER: &str = "ratoon-highest-level";
 /// Response header that is present if the caller should renew its certificate.
 pub const RENEW_HEADER: &str = "ratoon-renew";
-/// Request header for a write whose message has no session field: `SESSION/SEQUENCE`. Nodes before
-/// 0.4.0 would refuse a new field, but ignore a header.
+/// Request header for a write whose message has no session field: `SESSION/SEQUENCE`.
 pub const SESSION_HEADER: &str = "ratoon-session";
 
 const FAILURE_TYPE_URL: &str = "type.googleapis.com/ratoon.v1.Failure";
@@ -76,6 +76,15 @@ pub fn failure_in_status(status: &Status) -> Option<Failure> {
     let detail = rich.details.iter().find(|detail| detail.type_url == FAILURE_TYPE_URL)?;
     let message = v1::Failure::decode(detail.value.as_ref()).ok()?;
     Some(failure_from_proto(message))
+}
+
+/// Replaces the refusal of a node before 0.5, which does not know why the request makes no sense.
+pub(crate) fn explain_earlier_release(status: Status) -> Status {
+    let header = status.metadata().get(HIGHEST_LEVEL_HEADER);
+    match header.and_then(|value| value.to_str().ok()?.parse().ok()) {
+        Some(..FIRST_LEVEL) => failure_to_status(&from_earlier_release("the called node")),
+        _ => status,
+    }
 }
 
 /// The gRPC status code of a failure.

@@ -86,12 +86,6 @@ pub trait View: Send + Sync {
         self.cursor(Family::Records)
     }
 
-    /// Whether the reader is a log entry that is being applied. How far such a read gets with a
-    /// budget must be the same in every release.
-    fn is_applying(&self) -> bool {
-        false
-    }
-
     /// The client whose permissions limit the history that clones inherit; see
     /// `state/read/sources.rs`. `None` means that there is no limit.
     fn reader(&self) -> Option<&RegisteredClient> {

@@ -5,7 +5,7 @@
 //! | version | entry | written |
 //! |---|---|---|
 //! | 1 | digest, size | if no chunk is compressed |
-//! | 2 | digest, size, stored size | from feature level 2 on; a chunk that is stored in fewer bytes is a zstd frame |
+//! | 2 | digest, size, stored size | otherwise; a chunk that is stored in fewer bytes is a zstd frame |
 
 use std::fmt;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use ratoon_api::files::compression::{compress, decompress, is_compressible};
 use ratoon_api::files::{Chunk, ChunkRef};
 
 use crate::limits::{CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX};
-use crate::types::{COMPRESSED_PACKS, Digest, FeatureLevel};
+use crate::types::Digest;
 
 const HEAD_BYTES: usize = 5;
 
@@ -93,11 +93,9 @@ pub struct StoredChunk {
 }
 
 impl StoredChunk {
-    /// Converts a chunk to its stored form. The chunk is compressed if the feature level of the
-    /// cluster permits that, and if compression saves enough space.
-    pub fn new(chunk: Chunk, level: FeatureLevel) -> StoredChunk {
-        let may_pay = level >= COMPRESSED_PACKS && is_compressible(&chunk.bytes);
-        let compressed = may_pay.then(|| compress(&chunk.bytes)).flatten();
+    /// Converts a chunk to its stored form. The chunk is compressed if that saves enough space.
+    pub fn new(chunk: Chunk) -> StoredChunk {
+        let compressed = is_compressible(&chunk.bytes).then(|| compress(&chunk.bytes)).flatten();
         StoredChunk { reference: chunk.reference, bytes: compressed.unwrap_or(chunk.bytes) }
     }
 }
@@ -242,10 +240,10 @@ mod tests {
         }
     }
 
-    fn stored(level: FeatureLevel) -> (Vec<Chunk>, Pack) {
+    fn stored() -> (Vec<Chunk>, Pack) {
         let contents = [Bytes::from("text ".repeat(100)), "short".into()];
         let chunks = contents.map(|content| Chunk::new(content, false).unwrap()).to_vec();
-        let stored = chunks.iter().map(|chunk| StoredChunk::new(chunk.clone(), level));
+        let stored = chunks.iter().map(|chunk| StoredChunk::new(chunk.clone()));
         let pack = Pack::of_stored(7, stored.collect());
         (chunks, pack)
     }
@@ -257,17 +255,16 @@ mod tests {
     }
 
     #[test]
-    fn only_from_its_feature_level_on_a_pack_is_compressed() {
-        let (chunks, plain) = stored(COMPRESSED_PACKS - 1);
-        assert_eq!(plain, Pack::new(7, chunks.clone()));
-        let (_, compressed) = stored(COMPRESSED_PACKS);
+    fn a_compressed_pack_is_smaller_and_has_the_same_chunks() {
+        let (chunks, compressed) = stored();
+        let plain = Pack::new(7, chunks.clone());
         assert!(compressed.size() < plain.size() / 4);
         assert_eq!(unpacked(&compressed), Some(chunks));
     }
 
     #[test]
     fn no_corruption_of_a_compressed_pack_gives_other_content() {
-        let (chunks, pack) = stored(COMPRESSED_PACKS);
+        let (chunks, pack) = stored();
         let intact = pack.pieces.concat();
         assert_eq!(Pack::verify(pack.id, &intact.clone().into()).as_ref(), Some(&pack));
         for bit in 0..8 * intact.len() {

@@ -17,9 +17,6 @@ pub enum NetError {
     /// The operator: the identity cannot be used; enrol the machine as a new node.
     #[error("{} is corrupt: {problem}", path.display())]
     IdentityCorrupt { path: PathBuf, problem: String },
-    /// The operator: export the data with the build that wrote it.
-    #[error("{} was written by an earlier build of ratoon", path.display())]
-    IdentityOutdated { path: PathBuf },
     /// The operator: an identity is never overwritten.
     #[error("{} already exists; this machine is a node of a cluster", path.display())]
     IdentityExists { path: PathBuf },
@@ -138,7 +135,7 @@ impl NetError {
             | NetError::IdentityCorrupt { .. }
             | NetError::CaKeyUndecryptable => Code::Corrupt,
             NetError::Io { cause, .. } if is_full(cause) => Code::DiskFull,
-            NetError::Io { .. } | NetError::IdentityOutdated { .. } => Code::LocalFault,
+            NetError::Io { .. } => Code::LocalFault,
             _ => Code::Unavailable,
         }
     }

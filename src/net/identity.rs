@@ -25,8 +25,6 @@ use ratoon_core::types::{ClusterId, Keyring, NodeId, NodeKey};
 
 const CERTIFICATE_FILE: &str = "node.pem";
 const KEY_FILE: &str = "node.key.pem";
-/// A file that only identities of an earlier format have.
-const OUTDATED_FILE: &str = "cluster-secret";
 
 #[derive(Clone)]
 pub struct Identity {
@@ -121,9 +119,6 @@ impl Identity {
     /// Loads the identity from `directory`. Rejects files that do not match each other.
     pub fn load(directory: &Path) -> Result<Self, NetError> {
         check_kind(directory, fs::Metadata::is_dir)?;
-        if directory.join(OUTDATED_FILE).exists() {
-            return Err(NetError::IdentityOutdated { path: directory.to_owned() });
-        }
         let chain = read_pem::<CertificateDer<'static>>(directory, CERTIFICATE_FILE)?;
         let keys = read_pem::<PrivatePkcs8KeyDer<'static>>(directory, KEY_FILE)?;
         PrivateKey::from_der(keys[0].secret_pkcs8_der())

@@ -49,7 +49,7 @@ use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
 };
-use ratoon_core::state::{self, Genesis, State, StateError};
+use ratoon_core::state::{self, Genesis, State, StateError, load_supported};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
 use ratoon_core::types::{
     Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Release, ShownDuration,
@@ -207,7 +207,7 @@ pub fn make_first(
     db: StateDb,
     options: &ratoon_storage::Options,
 ) -> Result<(), NodeError> {
-    let state = State::load(&*db.view())?;
+    let state = load_supported(&*db.view(), &Release::THIS)?;
     let index = state.applied();
     let term = state.applied_term();
     db.flush()?;

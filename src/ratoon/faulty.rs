@@ -2,6 +2,8 @@
 //!
 //! `RATOON_FAULT` names the failpoint and the fault to inject; see `fault::Plan`. This is a
 //! separate binary so that `ratoon` contains no failpoints.
+//!
+//! It also supports `TEST_LEVEL`, so tests can upgrade a cluster from `ratoon` to this binary.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};

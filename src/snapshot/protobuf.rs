@@ -82,8 +82,6 @@ pub struct Source {
 pub struct Request {
     #[prost(oneof = "RequestBody", tags = "1, 2, 3")]
     pub body: Option<RequestBody>,
-    #[prost(bool, tag = "7")]
-    pub accepts_zstd: bool,
 }
 
 #[derive(Clone, PartialEq, Oneof)]

@@ -135,6 +135,8 @@ impl DataDir {
             .mode(0o700)
             .create(path)
             .map_err(StorageError::io_at("creating", path))?;
+        // A refused directory must stay as it is, without a new lock file.
+        DataDir::unlocked(path).require_supported()?;
         let lock_path = path.join("LOCK");
         let lock = OpenOptions::new()
             .write(true)
@@ -158,6 +160,7 @@ impl DataDir {
             return Err(StorageError::InUse { path: path.to_owned() });
         }
         let directory = DataDir { _locks: vec![itself, lock], ..DataDir::unlocked(path) };
+        // The last holder of the lock may have raised the level meanwhile.
         directory.require_supported()?;
         super::recovery::swap(path)?;
         directory.adopt_new_log()?;
@@ -316,7 +319,7 @@ impl DataDir {
         if new.exists() && !self.raft().exists() {
             return durable_file::rename(&new, &self.raft());
         }
-        // An earlier release may have written to the log since it was copied.
+        // If the process crashed before it moved the old log away, that log stays.
         durable_file::remove_directory(&new)
     }
 

@@ -548,7 +548,6 @@ fn verify(database: &DB, witness: Option<u64>) -> Result<LogBounds, StorageError
                 "write {synced} was synced, but the log ends with write {found}"
             )));
         }
-        None if found == FIRST_SEQUENCE && Witness::was_never_written(database.path())? => {}
         None => {
             return Err(corrupt("both copies of its witness are lost, so its end may be missing"));
         }

@@ -59,14 +59,6 @@ impl Witness {
         Ok(highest)
     }
 
-    /// Whether the log has no witness yet because an old release created it. Releases up to 0.3.0
-    /// have only the inner copy, and leave it empty until the node first starts.
-    pub fn was_never_written(log: &Path) -> Result<bool, StorageError> {
-        let [inner, outer] = places(log)?;
-        let is_empty = fs::metadata(inner.path).is_ok_and(|file| file.len() == 0);
-        Ok(is_empty && !outer.path.exists())
-    }
-
     /// Writes both copies durably, for a log that is known to be complete.
     pub fn create(log: &Path, sequence: u64) -> Result<Witness, StorageError> {
         let mut copies = Vec::new();

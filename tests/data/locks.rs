@@ -81,25 +81,3 @@ fn a_lock_never_overwrites_another_record() {
     let refused = runtime.block_on(connect(&cluster, &runtime).lock(&jobs, "report", TTL));
     assert_eq!(refused.err().map(|failure| failure.code), Some(Code::AlreadyExists));
 }
-
-#[test]
-fn a_lock_from_before_an_upgrade_stays_exclusive() {
-    let cluster = Cluster::of_one(&["bootstrap.feature_level=2"]);
-    let runtime = Runtime::new().unwrap();
-    let jobs = jobs(&cluster);
-    let client = connect(&cluster, &runtime);
-    runtime.block_on(async {
-        let try_lock = async || client.try_lock(&jobs, "cron", TTL).await.unwrap();
-        let has_record = async || client.get(&jobs, "cron").await.unwrap().is_some();
-        let old = try_lock().await.unwrap();
-        assert!(has_record().await);
-        assert!(try_lock().await.is_none());
-        client.finalize_upgrade().await.unwrap();
-        assert!(try_lock().await.is_none());
-        client.write([old.guard()]).await.unwrap();
-        assert!(old.release().await.unwrap());
-        let new = try_lock().await.unwrap();
-        assert!(new.fence() > old.fence());
-        assert!(!has_record().await);
-    });
-}

@@ -1,4 +1,5 @@
 //! What an operator sees and installs.
 
+mod earlier_releases;
 mod logging;
 mod outages;

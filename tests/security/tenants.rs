@@ -94,21 +94,6 @@ fn the_token_of_the_console_and_one_with_a_grant_to_read_can_only_read_and_revok
 }
 
 #[test]
-fn below_level_3_a_client_is_not_enabled_with_its_old_secrets() {
-    let cluster = Cluster::of_one(&["bootstrap.feature_level=2"]);
-    script(
-        &cluster,
-        "ratoon client create app; ratoon client disable app; ratoon client enable app",
-    );
-    for secret in ["token create", "s3-key"] {
-        script(&cluster, &format!("ratoon client {secret} app; ratoon client disable app"));
-        let printed = cluster.script("ratoon client enable app").stdout;
-        assert!(printed.contains("would be valid again"), "{secret}: {printed}");
-        script(&cluster, "ratoon client renew app; ratoon client enable app");
-    }
-}
-
-#[test]
 fn a_take_over_names_the_administrators_that_it_brings_back() {
     let mut cluster = Cluster::of_one(&[]);
     script(

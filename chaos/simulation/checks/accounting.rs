@@ -8,30 +8,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
 use ratoon_core::codec::stored::{
-    self, Account, AtIndex, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record,
-    Upload,
+    self, Account, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record, Upload,
 };
 use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::files::{ChunkRef, chunks_of};
 use ratoon_core::kv::{Batch, Family, KeyWrites, View};
-use ratoon_core::proto::internal::v1::{ChunkClaim, ChunkRow, RaiseFeatureLevel, Replication};
+use ratoon_core::proto::internal::v1::{ChunkClaim, ChunkRow, Replication};
 use ratoon_core::proto::v1::{ChunkList, SetQuotaRequest};
 use ratoon_core::state::{State, applied_key, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{
-    Command, Committed, EXACT_QUOTAS, Index, Name, NamespacePattern, Payload, Request,
-};
+use ratoon_core::types::{Command, Committed, Name, NamespacePattern, Payload, Request};
 
 /// The number of entries between two comparisons. An accounting error persists, so infrequent
 /// comparisons suffice.
 const COMPARE_EVERY: usize = 16;
-/// The number of entries after which this replica finalizes the upgrade itself, because some
-/// clusters never do.
-const FINALIZE_AFTER: usize = 8 * COMPARE_EVERY;
 
 const VERSION_OVERHEAD_BYTES: u64 = 64;
 const INCLUDED_TYPE_BYTES: usize = 32;
@@ -43,7 +37,6 @@ const LAYER: u8 = 0x13;
 const TAG: u8 = 0x16;
 const REPLICATION: u8 = 0x1d;
 const LOCK: u8 = 0x3d;
-const UPGRADE: u8 = 0x2c;
 const CHUNK: u8 = 0x45;
 const CHUNK_LIST: u8 = 0x46;
 const COLLECTED_EXPIRY: u8 = 0xa3;
@@ -56,26 +49,14 @@ pub struct Accounting {
     state: State,
     db: MemoryState,
     followed: usize,
-    inherited: Inherited,
     pub compared: u64,
-}
-
-/// Data that may have been written below feature level 3, which did not charge everything.
-#[derive(Default)]
-struct Inherited {
-    index: Index,
-    time_ms: u64,
-    /// The digests of the lists that are charged only the size of their content.
-    free_lists: BTreeSet<Vec<u8>>,
 }
 
 impl Accounting {
     pub fn begin(first: &MemoryState) -> Result<Accounting> {
         let db = MemoryState::from_checkpoint(&first.checkpoint()?);
         let state = State::load(&db.latest())?;
-        let inherited = Inherited::default();
-        let mut accounting = Accounting { state, db, followed: 0, inherited, compared: 0 };
-        accounting.note_inherited()?;
+        let mut accounting = Accounting { state, db, followed: 0, compared: 0 };
         accounting.add_quotas()?;
         Ok(accounting)
     }
@@ -91,59 +72,19 @@ impl Accounting {
 
     pub fn finish(&mut self, entries: &[Committed]) -> Result<()> {
         self.follow(entries)?;
-        self.finalize()?;
         self.compare()
             .with_context(|| format!("the accounting after entry {}", self.state.applied()))
     }
 
     fn apply(&mut self, entry: &Committed) -> Result<()> {
-        let was_exact = self.is_exact();
         let mut batch = Batch::default();
         self.state.apply(&self.db.latest(), &mut batch, entry)?;
         self.db.write(&batch)?;
         self.followed += 1;
-        for key in batch.family(Family::Meta).deletions.keys() {
-            if let [CHUNK_LIST, digest @ ..] = &key[..] {
-                self.inherited.free_lists.remove(digest);
-            }
-        }
-        if self.is_exact() && !was_exact {
-            self.note_inherited()?;
-        }
-        if self.followed == FINALIZE_AFTER {
-            self.finalize()?;
-        }
         if self.followed.is_multiple_of(COMPARE_EVERY) {
             self.add_quotas()?;
             self.compare()?;
         }
-        Ok(())
-    }
-
-    fn is_exact(&self) -> bool {
-        self.state.feature_level() >= EXACT_QUOTAS
-    }
-
-    fn finalize(&mut self) -> Result<()> {
-        if self.is_exact() {
-            return Ok(());
-        }
-        let confirmed = self.state.nodes().iter().map(|node| node.id.0).collect();
-        self.insert(RaiseFeatureLevel { level: EXACT_QUOTAS, confirmed }.into())?;
-        self.note_inherited()
-    }
-
-    fn note_inherited(&mut self) -> Result<()> {
-        let mut free_lists = BTreeSet::new();
-        for_each_row(&self.db.latest(), Family::Meta, &[CHUNK], |digest, row| {
-            let chunk: ChunkRow = message(row)?;
-            if chunk.level > 0 && chunk.excess_bytes == 0 {
-                free_lists.insert(digest.to_vec());
-            }
-            Ok(())
-        })?;
-        let time_ms = self.state.time().monotonic_ms;
-        self.inherited = Inherited { index: self.state.applied(), time_ms, free_lists };
         Ok(())
     }
 
@@ -155,9 +96,7 @@ impl Accounting {
         }
         let namespaces = read::list_namespaces(&self.db.latest())?;
         let mut missing: BTreeSet<_> = namespaces.into_iter().map(|found| found.name).collect();
-        if self.is_exact() {
-            missing.insert("*".to_owned());
-        }
+        missing.insert("*".to_owned());
         for (pattern, _) in read::list_quotas(&self.db.latest(), 0)? {
             missing.remove(&pattern.to_string());
         }
@@ -185,11 +124,8 @@ impl Accounting {
     }
 
     fn compare(&mut self) -> Result<()> {
-        if !self.is_exact() {
-            return Ok(());
-        }
         let view = &self.db.latest();
-        let new_count = || Count { view, inherited: &self.inherited, bytes: BTreeMap::new() };
+        let new_count = || Count { view, bytes: BTreeMap::new() };
         let mut data = new_count();
         data.add_versions()?;
         data.add_uploads()?;
@@ -223,7 +159,6 @@ impl Accounting {
 /// The bytes of each namespace, by the rows of one state.
 struct Count<'a> {
     view: &'a dyn View,
-    inherited: &'a Inherited,
     bytes: BTreeMap<Name, u64>,
 }
 
@@ -250,25 +185,18 @@ impl Count<'_> {
             // Its deadline of 16 bytes is free.
             self.add(&namespace, key.len() as u64 - 16)
         })?;
-        self.add_layers(Family::Changes, |count, index_and_key, row| {
+        self.add_layers(Family::Changes, |_, index_and_key, row| {
             let ChangeGroup { earlier_keys: mut keys, change } = stored::decode(row)?;
-            let (index, last) =
-                index_and_key.split_first_chunk().context("a change has no index")?;
+            let (_, last) =
+                index_and_key.split_first_chunk::<8>().context("a change has no index")?;
             keys.push(last);
             // Each key counts with a layer and an index.
             let mut bytes: usize = keys.iter().map(|key| 16 + key.len()).sum();
-            if let Change::DeleteRange { end: Some(end) } = change
-                && count.follows_upgrade(u64::from_be_bytes(*index))?
-            {
+            if let Change::DeleteRange { end: Some(end) } = change {
                 bytes += end.len();
             }
             Ok(bytes as u64)
         })
-    }
-
-    fn follows_upgrade(&self, version: Index) -> Result<bool> {
-        let Some(row) = self.row(UPGRADE, &[])? else { return Ok(true) };
-        Ok(version >= stored::decode::<AtIndex>(&row)?.index)
     }
 
     fn add_metadata(&mut self) -> Result<()> {
@@ -321,8 +249,7 @@ impl Count<'_> {
             let layer: Layer = stored::decode(&row)?;
             match self.namespace_of(layer.collection_id)? {
                 Some(namespace) => self.add(&namespace, bytes)?,
-                None => ensure!(
-                    layer.closed_at.is_some_and(|index| index <= self.inherited.index),
+                None => bail!(
                     "nobody is charged the {bytes} bytes of collection {}",
                     layer.collection_id
                 ),
@@ -350,10 +277,7 @@ impl Count<'_> {
         let mut bytes = VERSION_OVERHEAD_BYTES + key_bytes;
         if let (Record::Value { content_type, value, .. }, _) = stored::decode_record(row)? {
             bytes += value.len() as u64;
-            let version = !u64::from_be_bytes(*key.last_chunk().context("a row has no version")?);
-            if content_type.len() > INCLUDED_TYPE_BYTES && self.follows_upgrade(version)? {
-                bytes += (content_type.len() - INCLUDED_TYPE_BYTES) as u64;
-            }
+            bytes += content_type.len().saturating_sub(INCLUDED_TYPE_BYTES) as u64;
             for chunk in chunks_of(content_type, value)? {
                 bytes += self.chunk_bytes(&chunk)?;
             }
@@ -364,7 +288,7 @@ impl Count<'_> {
     /// The bytes charged for a chunk: the content below it, plus what each of its lists takes
     /// beyond 1/1,024 of the content that the list covers.
     fn chunk_bytes(&self, chunk: &ChunkRef) -> Result<u64> {
-        if !chunk.is_list() || self.inherited.free_lists.contains(&chunk.digest[..]) {
+        if !chunk.is_list() {
             return Ok(chunk.size);
         }
         let row = self.row(CHUNK_LIST, &chunk.digest)?.context("a list is missing")?;
@@ -387,14 +311,8 @@ impl Count<'_> {
             self.add(std::str::from_utf8(namespace)?, bytes)
         })?;
         for_each_row(self.view, Family::Meta, &[CHUNK], |digest, row| {
-            let ChunkRow { size, level, references, is_uploaded, since_ms, claims, .. } =
-                message(row)?;
-            let is_upload = if claims.is_empty() {
-                references == 0 && is_uploaded && since_ms > self.inherited.time_ms
-            } else {
-                claims.values().any(|claim| is_unheld(claim) && claim.is_uploaded)
-            };
-            if is_upload {
+            let ChunkRow { size, level, claims, .. } = message(row)?;
+            if claims.values().any(|claim| is_unheld(claim) && claim.is_uploaded) {
                 let stored =
                     self.chunk_bytes(&ChunkRef { digest: digest.to_vec().into(), size, level })?;
                 let charged = paid.get(digest).copied().unwrap_or(0);
@@ -480,7 +398,7 @@ mod tests {
             keyring: Keyring::of_node((id, [0; 32])),
             created_unix_ms: 1,
             client: RegisteredClient::first([0; 32]),
-            feature_level: EXACT_QUOTAS,
+            feature_level: ratoon_core::types::FIRST_LEVEL,
         }))?;
         let mut accounting = Accounting::begin(&first)?;
         accounting.insert(Command::create_collection(CollectionName::parse("default", "c")?))?;
@@ -488,7 +406,8 @@ mod tests {
 
         let mut batch = Batch::default();
         let key = [&1_u64.to_be_bytes()[..], b"key\x00\x01", &[0xff; 8]].concat();
-        batch.put(Family::Records, key, stored::encode(&Record::Tombstone));
+        let stamp = stored::Stamp { visible: stored::Visible::AtOnce, unix_ms: 1 };
+        batch.put(Family::Records, key, stored::encode_record(Record::Tombstone, stamp));
         accounting.db.write(&batch)?;
         let violation = accounting.compare().err().context("it was not found")?;
         assert_eq!(violation.to_string(), "* stores 67 bytes of data, but is charged 0");

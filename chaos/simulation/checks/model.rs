@@ -10,11 +10,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::codec;
-use ratoon_core::kv::{Batch, View};
-use ratoon_core::state::{Genesis, State, genesis};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{Command, Committed, Failure, Index, Payload, Release, Reply};
+use ratoon_core::kv::View;
+use ratoon_core::types::{Command, Committed, Failure, Index, Payload, Reply};
 
 use crate::cluster::{EPOCH_MS, changes, collection};
 use crate::model::draw::Draw;
@@ -32,9 +29,6 @@ pub struct Model {
     /// workloads change collections too; they have their own checks.
     pub is_limited_to_clients: bool,
     reference: Reference,
-    /// A real state machine that applies the log until the highest feature level is reached. The
-    /// model knows no nodes, so it cannot tell by itself whether an upgrade is finalized.
-    upgrading: Option<(MemoryState, State)>,
     /// The model's response to each entry; None: it does not model the command.
     answers: Vec<Option<Answer>>,
     /// Requests that were acknowledged to a caller, with their responses, by index.
@@ -46,7 +40,6 @@ impl Default for Model {
         Model {
             is_limited_to_clients: false,
             reference: Reference::new(EPOCH_MS),
-            upgrading: None,
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
         }
@@ -54,36 +47,13 @@ impl Default for Model {
 }
 
 impl Model {
-    /// Begins at the feature level of a new cluster.
-    pub fn found(&mut self, founded: &Genesis) -> Result<()> {
-        let db = MemoryState::new();
-        db.write(&genesis(founded))?;
-        let state = State::load(&*db.view())?;
-        self.reference.set_feature_level(founded.feature_level);
-        self.upgrading = Some((db, state));
-        Ok(())
-    }
-
     /// Applies the entries committed since the last call.
     pub fn follow(&mut self, entries: &[Committed]) -> Result<&Reference> {
         for entry in &entries[self.answers.len()..] {
             let answer = self.apply(entry).with_context(|| format!("entry {}", entry.index))?;
             self.answers.push(answer);
-            self.follow_upgrade(entry)?;
         }
         Ok(&self.reference)
-    }
-
-    fn follow_upgrade(&mut self, entry: &Committed) -> Result<()> {
-        if let Some((db, state)) = &mut self.upgrading
-            && state.feature_level() < Release::THIS.levels.highest
-        {
-            let mut batch = Batch::default();
-            state.apply(&db.latest(), &mut batch, entry)?;
-            db.write(&batch)?;
-            self.reference.set_feature_level(state.feature_level());
-        }
-        Ok(())
     }
 
     fn apply(&mut self, entry: &Committed) -> Result<Option<Answer>> {

@@ -54,7 +54,7 @@ impl Cluster {
             keyring: keys::first_keyring(),
             created_unix_ms: EPOCH_MS,
             client: ratoon_core::types::RegisteredClient::first([0; 32]),
-            feature_level: self.releases.first_level(),
+            feature_level: ratoon_core::types::FIRST_LEVEL,
         }
     }
 
@@ -63,7 +63,6 @@ impl Cluster {
         let state = MemoryState::new();
         let genesis = self.genesis();
         state.write(&state::genesis(&genesis)).expect("memory does not fail");
-        self.checks.model.found(&genesis).expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
     }

@@ -273,14 +273,14 @@ impl Cluster {
             (Step::RedeemToken { .. }, Code::TokenExpired) => {}
             (Step::RedeemToken { .. }, Code::TokenUnknown) if self.operator.has_rotated => {}
             (Step::RedeemToken { .. }, Code::Incompatible)
-                if self.releases.joiner() != Release::THIS =>
+                if self.settings.upgrade_ms > 0 && self.releases.joiner() == Release::THIS =>
             {
                 self.figures.old_joiners_refused += 1;
             }
             (Step::FinalizeUpgrade, Code::Incompatible | Code::ConditionFailed) => {
                 self.figures.finalizations_refused += 1;
             }
-            (Step::SetPriority(..), Code::Incompatible | Code::NodeNotFound) => {}
+            (Step::SetPriority(..), Code::NodeNotFound) => {}
             (Step::Remove(node), _) if is_impossible => {
                 // The log of some node may still contain an earlier attempt.
                 self.operator.removal_in_doubt |= !self.machine(*node).is_lost;

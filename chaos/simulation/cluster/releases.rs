@@ -1,17 +1,14 @@
-//! A rolling upgrade among all other faults. The cluster begins with the previous release, and the
-//! operator restarts its nodes with this release, rolls some back, and asks to finalize, often too
-//! early.
+//! A rolling upgrade among all other faults. The cluster begins with this release, and the operator
+//! restarts its nodes with the next release, rolls some back, and asks to finalize, often too early.
 //!
-//! Both releases are this build. The previous release differs only in its version and its feature
-//! levels, so a node halts if the cluster gets a level that it lacks.
-//! `tests/compatibility/fixtures` checks that real releases write the same bytes.
+//! Both releases are this build. The next release differs only in its version, and in that it
+//! supports `TEST_LEVEL`. A node of this release halts if the cluster gets that level.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{FeatureLevel, FeatureLevels, NodeId, Release};
+use ratoon_core::types::{FIRST_LEVEL, FeatureLevel, NodeId, Release};
 
-use super::boot::FOUNDER;
 use super::{Cluster, Event};
 use ratoon_history::random::Random;
 
@@ -26,11 +23,11 @@ pub struct Releases {
     random: Random,
     /// Mean time between two steps of the upgrade; 0: there is none.
     step_ms: u64,
-    previous: Release,
-    with_previous: BTreeSet<NodeId>,
+    /// The machines with the next release.
+    upgraded: BTreeSet<NodeId>,
     /// The release of the machine that joins next.
     joiner: Release,
-    /// The last machine with the previous release, while it is down and the operator overlooks it.
+    /// The last machine with the old release, while it is down and the operator overlooks it.
     forgotten: Option<NodeId>,
     /// Whether the operator has asked to finalize the upgrade. The request may be executed at any
     /// later time, so no node is rolled back any more.
@@ -39,55 +36,41 @@ pub struct Releases {
 
 impl Releases {
     pub fn new(step_ms: u64, random: Random) -> Releases {
-        let with_previous = (step_ms > 0).then_some(FOUNDER).into_iter().collect();
-        let joiner = Release::THIS;
         Releases {
-            previous: earlier_release(random.clone().fork()),
             random,
             step_ms,
-            with_previous,
-            joiner,
+            upgraded: BTreeSet::new(),
+            joiner: Release::THIS,
             forgotten: None,
             has_asked_to_finalize: false,
         }
     }
 
-    pub fn first_level(&self) -> FeatureLevel {
-        if self.step_ms > 0 { self.previous.levels.highest } else { Release::THIS.levels.highest }
-    }
-
     pub fn of(&self, node: NodeId) -> Release {
-        if self.is_previous(node) { self.previous } else { Release::THIS }
+        if self.is_old(node) { Release::THIS } else { Release::NEXT }
     }
 
-    fn is_previous(&self, node: NodeId) -> bool {
-        self.with_previous.contains(&node)
+    fn is_old(&self, node: NodeId) -> bool {
+        !self.upgraded.contains(&node)
     }
 
     pub fn joiner(&self) -> Release {
         self.joiner
     }
 
-    /// Chooses the release of the next joining machine. Some joiners have the previous release even
+    /// Chooses the release of the next joining machine. Some joiners have the old release even
     /// after the upgrade, and must be refused.
     pub fn choose_joiner(&mut self) {
         let permille = if self.has_asked_to_finalize { 200 } else { 600 };
-        let is_old = self.step_ms > 0 && self.random.chance(permille);
-        self.joiner = if is_old { self.previous } else { Release::THIS };
+        let is_old = self.step_ms == 0 || self.random.chance(permille);
+        self.joiner = if is_old { Release::THIS } else { Release::NEXT };
     }
 
     pub fn add_joiner(&mut self, node: NodeId) {
-        if self.joiner == self.previous {
-            self.with_previous.insert(node);
+        if self.joiner == Release::NEXT {
+            self.upgraded.insert(node);
         }
     }
-}
-
-/// Draws an earlier release. An upgrade may skip releases, so every supported level is simulated.
-fn earlier_release(mut random: Random) -> Release {
-    let FeatureLevels { lowest, highest } = Release::THIS.levels;
-    let highest = *random.pick(&Vec::from_iter(lowest..highest));
-    Release { version: "previous", levels: FeatureLevels { lowest, highest } }
 }
 
 impl Cluster {
@@ -111,18 +94,18 @@ impl Cluster {
             return Ok(());
         }
         let (old, new): (Vec<NodeId>, Vec<NodeId>) =
-            self.members().into_iter().partition(|node| self.releases.is_previous(*node));
+            self.members().into_iter().partition(|node| self.releases.is_old(*node));
         let Releases { random, has_asked_to_finalize, .. } = &mut self.releases;
         match random.below(8) {
             0 | 1 if !new.is_empty() && !*has_asked_to_finalize => {
                 let node = *random.pick(&new);
                 self.figures.downgrades += 1;
-                self.restart_with(node, self.releases.previous)
+                self.restart_with(node, Release::THIS)
             }
             2 | 3 if old.len() == 1 && new.len() > 1 => self.forget(old[0]),
             0..=6 if !old.is_empty() => {
                 let node = *random.pick(&old);
-                self.restart_with(node, Release::THIS)
+                self.restart_with(node, Release::NEXT)
             }
             // Once the level is raised, further requests would only take events from the rest of the run.
             _ if self.figures.upgrades_finalized == 0 && old.len() + new.len() > 1 => {
@@ -139,7 +122,7 @@ impl Cluster {
     }
 
     /// Crashes a node that the operator overlooks, and asks to finalize the upgrade. All reachable
-    /// nodes then have this release, yet the upgrade must not be finalized.
+    /// nodes then have the next release, yet the upgrade must not be finalized.
     fn forget(&mut self, node: NodeId) -> Result<()> {
         self.trace.describe(self.now_us, node, || "is forgotten in the upgrade".to_owned());
         self.releases.forgotten = Some(node);
@@ -159,7 +142,7 @@ impl Cluster {
                 "level {level} is finalized, but node {node} does not support it"
             );
         }
-        self.figures.upgrades_finalized += u64::from(level > self.releases.first_level());
+        self.figures.upgrades_finalized += u64::from(level > FIRST_LEVEL);
         Ok(())
     }
 
@@ -172,16 +155,17 @@ impl Cluster {
         };
         let mut nodes = self.members();
         let is_needed = nodes.iter().copied().any(waits);
-        nodes.retain(|node| waits(*node) || (is_needed && self.releases.is_previous(*node)));
-        nodes.into_iter().try_for_each(|node| self.restart_with(node, Release::THIS))
+        nodes.retain(|node| waits(*node) || (is_needed && self.releases.is_old(*node)));
+        nodes.into_iter().try_for_each(|node| self.restart_with(node, Release::NEXT))
     }
 
     fn restart_with(&mut self, node: NodeId, release: Release) -> Result<()> {
         self.trace.describe(self.now_us, node, || format!("gets the release {}", release.version));
-        match release == self.releases.previous {
-            true => self.releases.with_previous.insert(node),
-            false => self.releases.with_previous.remove(&node),
-        };
+        if release == Release::NEXT {
+            self.releases.upgraded.insert(node);
+        } else {
+            self.releases.upgraded.remove(&node);
+        }
         if self.is_running(node) {
             self.crash(node)?;
             let absence_us = self.releases.random.between(1, RESTART_US_MAX);

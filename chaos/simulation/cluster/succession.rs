@@ -13,7 +13,7 @@ use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch};
 use ratoon_core::state::{files, read};
 use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::storage::{Generations, StateStorage, Storage};
-use ratoon_core::types::{Keyring, Node, NodeId, RIVAL_TAKE_OVERS, Role};
+use ratoon_core::types::{Keyring, Node, NodeId, Role};
 
 use super::boot::addresses;
 use super::operator::Operator;
@@ -84,10 +84,8 @@ impl Cluster {
         let now_unix_ms = self.machine(survivor).now(self.now_us).unix_ms;
         let epoch = epochs::first_index(replayed.index, now_unix_ms) + offset;
         let id = epochs::first_node(old.last_node);
-        let mut take_over = take_over(epoch, super::EPOCH_MS + self.now_us / 1_000, &authorities);
-        if read::feature_level(&*view)? >= RIVAL_TAKE_OVERS {
-            take_over = take_over.with_lineage(&authorities, &BTreeSet::new());
-        }
+        let take_over = take_over(epoch, super::EPOCH_MS + self.now_us / 1_000, &authorities)
+            .with_lineage(&authorities, &BTreeSet::new());
         let keyring = old.taken_over(Keyring::of_node((id, keys::key(0))), take_over);
         let packs = self.environment.packs(self.site, survivor).content().clone();
         let is_lost =

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use ratoon_core::proto::internal::v1::CreateAccessToken;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{
-    Code, Command, FeatureLevel, Grants, Index, Name, Permission, RegisteredClient, Reply,
-    STRICT_IDENTITY, TokenId,
+    Code, Command, Grants, Index, Name, Permission, RegisteredClient, Reply, TokenId,
 };
 
 use super::fields::{collection_in, name_of, valid};
@@ -76,18 +75,14 @@ impl Reference {
     /// The first index of an existing namespace that a client may reach.
     pub(super) fn first_reachable(&self, client: Option<&Name>, namespace: &Name) -> Index {
         let is_admin = client.is_none_or(|client| self.clients[client].grants.admin);
-        if is_admin || self.feature_level < STRICT_IDENTITY {
-            0
-        } else {
-            self.namespaces[namespace]
-        }
+        if is_admin { 0 } else { self.namespaces[namespace] }
     }
 
     /// Whether the running command may use the history that a clone inherits from this collection.
     pub(super) fn may_read_source(&self, source: u64) -> bool {
         let Some(sender) = &self.sender else { return true };
         let grants = &self.clients[sender].grants;
-        if grants.admin || self.feature_level < STRICT_IDENTITY {
+        if grants.admin {
             return true;
         }
         let mut names = self.collections[&source].names.iter().rev();
@@ -96,13 +91,6 @@ impl Reference {
             grants.namespaces.contains_key(namespace)
                 && self.namespaces.get(namespace).is_some_and(|created| *created <= since)
         })
-    }
-
-    pub fn set_feature_level(&mut self, level: FeatureLevel) {
-        if self.feature_level < STRICT_IDENTITY && level >= STRICT_IDENTITY {
-            self.access_tokens.retain(|(name, _)| !self.clients[name].disabled);
-        }
-        self.feature_level = level;
     }
 
     /// Whether the retention hold exists, and the client may change it.
@@ -171,10 +159,8 @@ impl Reference {
         };
         self.access_tokens
             .retain(|(name, _)| key_in(&changed, name) == key_in(&self.clients, name));
-        if self.feature_level >= STRICT_IDENTITY {
-            self.access_tokens
-                .retain(|(name, _)| !changed[name].disabled || self.clients[name].disabled);
-        }
+        self.access_tokens
+            .retain(|(name, _)| !changed[name].disabled || self.clients[name].disabled);
         self.clients = changed;
         Ok(Reply::Done)
     }

@@ -7,8 +7,7 @@ use ratoon_core::codec;
 use ratoon_core::limits::{CLONE_DEPTH_MAX, HOLD_TTL_MS_MAX, SESSIONS_MAX, TTL_MS_MAX};
 use ratoon_core::types::{
     CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
-    Name, OWNED_COPIES, OpenHold, Reply, Request, Revision, SessionSequence, SettingsChange,
-    TokenId,
+    Name, OpenHold, Reply, Request, Revision, SessionSequence, SettingsChange, TokenId,
 };
 
 use super::fields::{collection_in, name_of, revision_in, valid};
@@ -319,9 +318,7 @@ impl Reference {
         let mut direct = clones.clone();
         direct
             .retain(|clone| !layers.iter().any(|layer| era_of(clone).through.contains_key(layer)));
-        if self.feature_level >= OWNED_COPIES {
-            self.require_owner(client, &direct)?;
-        }
+        self.require_owner(client, &direct)?;
         for clone in &direct {
             let Some(collection) = self.collections.get_mut(clone) else { continue };
             collection.era_mut().want_copies(true);

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ratoon_core::types::{
-    Code, CollectionName, FeatureLevel, Index, Name, Record, RegisteredClient, Release, Reply,
-    Revision, SettingsChange, TokenId,
+    Code, CollectionName, Index, Name, Record, RegisteredClient, Reply, Revision, SettingsChange,
+    TokenId,
 };
 use serde_json::Value as Json;
 
@@ -150,7 +150,6 @@ pub struct Reference {
     pub times_from: u64,
     /// The lowest GC horizon that a deletion of commit times has found.
     pub times_floor_ms: u64,
-    pub feature_level: FeatureLevel,
     /// The namespaces, each with the index of its creation.
     pub namespaces: BTreeMap<Name, Index>,
     pub collections: BTreeMap<u64, Collection>,
@@ -315,7 +314,6 @@ impl Reference {
             steps: Steps::default(),
             times_from: founded_ms,
             times_floor_ms: 0,
-            feature_level: Release::THIS.levels.highest,
             namespaces: BTreeMap::from([(default.expect("the constant is a name"), 1)]),
             collections: BTreeMap::new(),
             next_id: 1,

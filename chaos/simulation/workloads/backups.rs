@@ -13,7 +13,7 @@ use ratoon_core::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_core::state::{backups, content_digest};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{BackupCommand, Command, Index, Revision};
+use ratoon_core::types::{BackupCommand, Command, Index, Release, Revision};
 
 use super::files::{Contents, compare, visible_files};
 use super::{Stage, Workload};
@@ -129,7 +129,8 @@ impl Backups {
     ) -> Result<MemoryState> {
         let is_earlier = |_: &Site| index < world.clusters[self.site].reference().first_index();
         let cluster = &world.clusters[self.predecessor.filter(is_earlier).unwrap_or(self.site)];
-        let plan = Restore::plan(&store(world), manifest, &Revision::Index(index)).await?;
+        let plan =
+            Restore::plan(&store(world), manifest, &Revision::Index(index), &Release::NEXT).await?;
         let mut parts: Vec<Bytes> = Vec::new();
         for part in plan.parts() {
             parts.push(
@@ -197,7 +198,7 @@ fn drill(db: MemoryState) -> Result<()> {
 /// What is left besides the last restore point and its two manifests and the reserve.
 fn unpruned(world: &World) -> Result<Option<String>> {
     let manifest = manifest(world)?;
-    let plan = at_once(Restore::plan(&store(world), &manifest, &Revision::Now))?;
+    let plan = at_once(Restore::plan(&store(world), &manifest, &Revision::Now, &Release::NEXT))?;
     let stored = world.environment.store(URL).content().len();
     let needed = plan.objects().len() + 3;
     let points = restore_points(&manifest.points).len();

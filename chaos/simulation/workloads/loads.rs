@@ -10,7 +10,7 @@ use ratoon_core::proto::v1::cancel_merge_request::Which;
 use ratoon_core::proto::v1::replacement::RemovedMax;
 use ratoon_core::proto::{Run, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{CHECKED_LOADS, Command, Expiry, Index, Name};
+use ratoon_core::types::{Command, Expiry, Index, Name};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -45,15 +45,11 @@ impl Loads {
         let names = read::collection_names(view, &namespace).unwrap_or_default();
         let target = names.get(random.below(names.len().max(1) as u64) as usize);
         let Some(target) = target else { return Ok(None) };
-        let mut replace = None;
-        if read::feature_level(view)? >= CHECKED_LOADS {
-            if random.chance(150) {
-                return Ok(Some(cancel(&namespace, Which::Target(target.name.to_string()))));
-            }
-            if random.chance(500) {
-                replace = Some(replacement(random));
-            }
+
+        if random.chance(150) {
+            return Ok(Some(cancel(&namespace, Which::Target(target.name.to_string()))));
         }
+        let replace = random.chance(500).then(|| replacement(random));
         let begin = v1::BeginLoadRequest {
             collection: Some(target.into()),
             idle_ms: random.magnitude(300, 3_000),
@@ -143,11 +139,10 @@ impl Workload for Loads {
             return Ok(());
         };
         let namespace = load.namespace.to_string();
-        let level = read::feature_level(&*world.clusters[site].reference().newest())?;
         let command: Command = match random.below(12) {
             0..=5 => {
                 let run = self.run(load, random);
-                let is_packed = level >= CHECKED_LOADS && random.chance(700);
+                let is_packed = random.chance(700);
                 let request =
                     if is_packed { run.into_packed_request() } else { run.into_request() };
                 v1::LoadRequest { namespace, began_index, ..request }.into()
@@ -158,9 +153,7 @@ impl Workload for Loads {
                 let cancel = random.chance(150);
                 v1::EndLoadRequest { namespace, began_index, records, cancel, session: None }.into()
             }
-            9 if level >= CHECKED_LOADS && random.chance(200) => {
-                cancel(&load.namespace, Which::BeganIndex(began_index))
-            }
+            9 if random.chance(200) => cancel(&load.namespace, Which::BeganIndex(began_index)),
             _ => return Ok(()),
         };
         world.clusters[site].propose(command);

@@ -3,9 +3,7 @@
 use anyhow::{Result, ensure};
 use ratoon_core::proto::v1;
 use ratoon_core::state::read;
-use ratoon_core::types::{
-    CLUSTER_LOCKS, Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime,
-};
+use ratoon_core::types::{Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -65,7 +63,7 @@ impl Workload for Locks {
 
     fn act(&mut self, world: &mut World) -> Result<()> {
         let view = world.clusters[0].reference().newest();
-        if read::feature_level(&*view)? < CLUSTER_LOCKS || !world.random.chance(100) {
+        if !world.random.chance(100) {
             return Ok(());
         }
         let lock = lock();

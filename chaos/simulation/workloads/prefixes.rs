@@ -5,9 +5,7 @@ use anyhow::{Result, ensure};
 use ratoon_core::proto::internal::v1::PlacePrefix;
 use ratoon_core::state::prefixes::{ROOT_COLLECTION, has_collection};
 use ratoon_core::state::read;
-use ratoon_core::types::{
-    BOUNDED_NAMESPACES, CollectionName, Command, FileCommand, Revision, Write,
-};
+use ratoon_core::types::{CollectionName, Command, FileCommand, Revision, Write};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -36,7 +34,7 @@ impl Workload for Prefixes {
 
     fn act(&mut self, world: &mut World) -> Result<()> {
         let view = world.clusters[0].reference().newest();
-        if read::feature_level(&*view)? < BOUNDED_NAMESPACES || !world.random.chance(60) {
+        if !world.random.chance(60) {
             return Ok(());
         }
         let root = collection(ROOT_COLLECTION);

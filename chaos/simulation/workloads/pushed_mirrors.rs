@@ -13,8 +13,8 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::{read, replication};
 use ratoon_core::types::{
-    Code, CollectionName, Command, DeleteRange, Expiry, Index, PUSHED_MIRRORS, Record,
-    ReplicationAction, ScanOptions, SettingsChange, Write,
+    Code, CollectionName, Command, DeleteRange, Expiry, Index, Record, ReplicationAction,
+    ScanOptions, SettingsChange, Write,
 };
 use ratoon_history::random::Random;
 
@@ -94,9 +94,6 @@ fn set_up(world: &mut World) -> Result<bool> {
     let source = collection(SOURCE);
     for cluster in &mut world.clusters {
         let view = cluster.reference().newest();
-        if read::feature_level(&*view)? < PUSHED_MIRRORS {
-            return Ok(false);
-        }
         if read::require_namespace(&*view, &source.namespace).is_err() {
             cluster.propose(Command::create_namespace(source.namespace));
             return Ok(false);

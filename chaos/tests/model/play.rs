@@ -8,8 +8,8 @@ use ratoon_core::codec;
 use ratoon_core::kv::View;
 use ratoon_core::state::{ContentDigest, DigestRun, Genesis, content_digest};
 use ratoon_core::types::{
-    Addresses, ClusterId, Command, Committed, Failure, Keyring, LAYERED_DIGEST, Node, NodeId,
-    Payload, RegisteredClient, Reply, Request,
+    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload,
+    RegisteredClient, Reply, Request,
 };
 
 use super::replica::Replica;
@@ -288,10 +288,12 @@ impl Stage {
         ensure!(one == stepped, "the replicas hold {one:?} and {stepped:?}");
         let live = self.model.collections.iter().filter(|(_, it)| it.name().is_some());
         let records: usize = live.map(|(id, _)| self.model.now(*id).all().len()).sum();
-        // Only the algorithm of the earlier levels reads each clone, and so counts exactly.
-        let run = DigestRun::at_level(&*steady, LAYERED_DIGEST - 1)?;
-        let read = digest_in_steps(run, &*steady, 1_000)?;
-        ensure!(read.records == records as u64, "{read:?} does not cover {records} records");
+        // A clone contributes its stored counts, which may be estimates.
+        let has_clones = self.model.collections.values().any(|it| !it.era().through.is_empty());
+        ensure!(
+            has_clones || one.records == records as u64,
+            "{one:?} does not cover {records} records"
+        );
         self.figures.count("digests compared");
         Ok(())
     }

@@ -78,7 +78,7 @@ pub fn pieces(
 }
 
 /// Like [`pieces`], but compressed if the receiver accepts that, and it pays. Each piece is
-/// compressed by itself, so a transfer can resume at any offset, and with any release.
+/// compressed by itself, so a transfer can resume at any offset.
 pub fn chunk_pieces(
     chunk: Chunk,
     offset: usize,

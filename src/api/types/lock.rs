@@ -19,12 +19,6 @@ use super::{
 use crate::limits::{CLOCK_SKEW_MS_MAX, LOCK_GRACE_MS, LOCK_TTL_MS_MAX, LOCK_TTL_MS_MIN};
 use crate::v1;
 
-/// The value of a *record lock*, which clients use below feature level 3, and up to release 0.3.0 at any level.
-pub const LOCK_HELD: &str = r#""ratoon lock""#;
-/// The value of a record lock's heartbeat. Both values are JSON, so that they do not break the
-/// readers of their collection.
-pub const LOCK_ALIVE: &str = r#""ratoon lock is alive""#;
-
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LockName {
     pub collection: CollectionName,
@@ -39,11 +33,6 @@ impl LockName {
     pub fn new(collection: CollectionName, key: Bytes) -> Result<LockName, Failure> {
         validate_key(&key)?;
         Ok(LockName { collection, key })
-    }
-
-    /// The key of the heartbeat of a record lock.
-    pub fn heartbeat_key(&self) -> Bytes {
-        [&self.key[..], b"/alive"].concat().into()
     }
 
     /// A write that changes nothing, and fails unless the lock is held with this fencing token.
@@ -64,12 +53,6 @@ impl LockName {
     pub fn release_request(&self, fence: Index) -> v1::ReleaseLockRequest {
         let collection = Some((&self.collection).into());
         v1::ReleaseLockRequest { collection, key: self.key.clone(), fence, session: None }
-    }
-
-    /// The failure for a lock whose key is taken by an ordinary record.
-    pub fn used_by_record(&self) -> Failure {
-        let message = format!("{} has a record with this key that is no lock", self.collection);
-        Failure::new(Code::AlreadyExists, message).hint("choose another key")
     }
 }
 

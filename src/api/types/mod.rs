@@ -37,7 +37,7 @@ pub use escape::{escape, printable, unescape};
 pub use failure::{Code, Failure, Retry, causes};
 pub use grants::{Grants, Permission};
 pub use id::{ClusterId, CollectionId, Digest, Index, LayerId, NodeId, SnapshotId, Term, TokenId};
-pub use lock::{LOCK_ALIVE, LOCK_HELD, LockName, LockTtl};
+pub use lock::{LockName, LockTtl};
 pub use name::{CollectionName, DEFAULT_NAMESPACE, Name};
 pub use pattern::NamespacePattern;
 pub use read::{
@@ -45,11 +45,7 @@ pub use read::{
     ScanShow,
 };
 pub use release::{
-    BOUNDED_METADATA, BOUNDED_NAMESPACES, CHECKED_LOADS, CLUSTER_LOCKS, COMPLETE_MERGES,
-    COMPRESSED_PACKS, COUNTED_RESTORE_POINTS, EXACT_QUOTAS, EXPIRY_EVENTS, FAIR_AUDIT,
-    FeatureLevel, FeatureLevels, GROUPED_CHANGES, KEPT_TAGS, LAYERED_DIGEST, LEADER_PRIORITIES,
-    OPTIONAL_FILES, ORDINARY_NAMES, OWNED_COPIES, PUSHED_MIRRORS, RANGE_SNAPSHOTS,
-    RIVAL_TAKE_OVERS, Release, SERIAL_LARGE_WRITES, STRICT_IDENTITY, UNREAD_PACKS,
+    FIRST_LEVEL, FeatureLevel, FeatureLevels, Release, TEST_LEVEL, from_earlier_release,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};

@@ -51,12 +51,6 @@ impl Name {
         Name(format!("{TEMPORARY_PREFIX}{number:08x}").into())
     }
 
-    /// Whether this is the name of a temporary clone. Below feature level 3, collections with such
-    /// names are not tagged, merged or mirrored with their namespace.
-    pub fn is_temporary(&self) -> bool {
-        self.0.starts_with(TEMPORARY_PREFIX)
-    }
-
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0

@@ -62,12 +62,7 @@ impl v1::Collection {
     }
 }
 
-impl v1::ScanResponse {
-    /// The bytes of the counted keys, values and files. A node before 0.4.0 omits the files.
-    pub fn counted_bytes(&self) -> u64 {
-        self.count_content_bytes.unwrap_or(self.count_bytes)
-    }
-}
+impl v1::ScanResponse {}
 
 impl PeerChannel {
     /// The sentence for logs, errors and the status.

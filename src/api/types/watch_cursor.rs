@@ -6,8 +6,7 @@ use data_encoding::BASE64URL_NOPAD;
 
 use super::{Code, Failure};
 
-/// The fixed end of a cursor's text. Before 0.4.0, the id of an HTTP event ended with a number of
-/// events to skip, and nodes of those releases still require it.
+/// The fixed end of a cursor's text, by which a truncated cursor is recognized.
 const SUFFIX: &str = ".0";
 
 pub fn watch_cursor_text(cursor: &[u8]) -> String {

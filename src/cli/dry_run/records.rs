@@ -101,7 +101,7 @@ async fn count_range(client: &Client, range: DeleteRange) -> Result<Option<Loss>
     let mut pages = client.scan_pages(&collection, options.clone());
     while let Some(page) = pages.next(u64::MAX).await? {
         count += page.count;
-        bytes += page.counted_bytes();
+        bytes += page.count_content_bytes;
     }
     let first = ScanOptions { show: ScanShow::Keys, limit: IMPORT_LISTED_MAX as u32, ..options };
     let keys = client.scan(&collection, first).map_ok(|record| text::escape(&record.key));

@@ -173,7 +173,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     } else {
         context.output.result(report.document(), &report.text())?;
     }
-    require_all(collection, &counts, &unread)
+    require_all(collection, &unread)
 }
 
 async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, CliError> {
@@ -363,20 +363,7 @@ async fn open(
     Ok((input, copies))
 }
 
-fn require_all(
-    collection: &CollectionName,
-    counts: &Counts,
-    unread: &Listing,
-) -> Result<(), CliError> {
-    if counts.superseded_records > 0 {
-        let changes = text::counted(counts.superseded_records, "change");
-        return Err(CliError::incomplete(
-            format!(
-                "{collection} lacks {changes}, whose keys other clients have written meanwhile"
-            ),
-            "run the same command again",
-        ));
-    }
+fn require_all(collection: &CollectionName, unread: &Listing) -> Result<(), CliError> {
     match unread.count {
         0 => Ok(()),
         _ => Err(CliError::incomplete(
@@ -516,7 +503,6 @@ impl Report<'_> {
             "unchanged_records": counts.unchanged_records,
             "unchanged_bytes": counts.unchanged_bytes,
             "removed_records": counts.removed_records,
-            "superseded_records": counts.superseded_records,
             "skipped_expired_records": counts.expired_records,
             "skipped_too_large_records": plan.too_large.count,
             "skipped_too_large": plan.too_large.names,

@@ -53,28 +53,18 @@ impl Importer {
         if let Some(replacement) = &options.replace {
             replacement.validate()?;
         }
-        let mut finds_removals = options.replace.is_some();
         let sink = match options.mode {
             Mode::DryRun => Sink::Nowhere,
             Mode::Batches => Sink::Batches,
             Mode::Atomic => {
-                let begin = |replace| {
-                    client.begin_load_with(
-                        collection,
-                        options.note.clone(),
-                        options.idle_timeout,
-                        replace,
-                    )
-                };
-                let load = match begin(options.replace.clone()).await {
-                    // Below feature level 3, the cluster leaves the removals to its client.
-                    Err(failure) if failure.code == Code::Incompatible => begin(None).await?,
-                    begun => {
-                        finds_removals = false;
-                        begun?
-                    }
-                };
-                Sink::Load(Box::new(load))
+                let Options { note, idle_timeout, replace, .. } = &options;
+                let begin = client.begin_load_with(
+                    collection,
+                    note.clone(),
+                    *idle_timeout,
+                    replace.clone(),
+                );
+                Sink::Load(Box::new(begin.await?))
             }
         };
         // Describe the collection only now, because the load may have waited for another load.
@@ -85,6 +75,8 @@ impl Importer {
             described => described?,
         };
         let target = Target::new(described);
+        // The cluster finds the removals of a load.
+        let finds_removals = options.replace.is_some() && options.mode != Mode::Atomic;
         let named_keys = (finds_removals && !target.is_empty).then(Mutex::default);
         let collection = collection.clone();
         Ok(Importer {
@@ -196,15 +188,7 @@ impl Importer {
 
     pub(super) async fn publish(self, mut counts: Counts) -> Result<Counts, Failure> {
         match self.sink {
-            Sink::Load(load) => {
-                let may_leave_out = !load.is_checked();
-                let published = load.publish().await?;
-                counts.removed_records += published.removed;
-                if may_leave_out {
-                    let sent = counts.written_records() + counts.removed_records;
-                    counts.superseded_records = sent.saturating_sub(published.changed);
-                }
-            }
+            Sink::Load(load) => counts.removed_records += load.publish().await?.removed,
             Sink::Batches => self.log(&counts).await?,
             Sink::Nowhere => {}
         }

@@ -139,9 +139,6 @@ pub struct Counts {
     pub removed_records: u64,
     /// Records that were skipped because they had expired, or would within 10 seconds.
     pub expired_records: u64,
-    /// Changes that were left out because other clients wrote their keys meanwhile. This happens
-    /// only below feature level 3.
-    pub superseded_records: u64,
 }
 
 impl Counts {

@@ -1,5 +1,4 @@
-//! Finds what a replacement removes, where the cluster does not: for plain batches, for a dry run, and for a load
-//! below feature level 3.
+//! Finds what a replacement removes, where the cluster does not: for plain batches and for a dry run.
 //!
 //! One scan of the prefix finds the records that the input lacks. The limit is checked against exactly these, and
 //! no others are deleted. So a record that another client adds or writes after the scan stays.
@@ -7,9 +6,9 @@
 use bytes::Bytes;
 use ratoon_api::limits::IMPORT_BATCH_RECORDS;
 use ratoon_api::proto::Run;
-use ratoon_api::types::{Action, Code, Failure, Index, Retry, ScanOptions, ScanShow, Write};
+use ratoon_api::types::{Code, Failure, Index, Retry, ScanOptions, ScanShow, Write};
 
-use super::importer::{Importer, Sink};
+use super::importer::Importer;
 use super::{Counts, Mode};
 
 /// The hash of a key: 128 bits of BLAKE3, so collisions do not occur in practice.
@@ -76,12 +75,6 @@ impl Importer {
     }
 
     async fn delete(&self, removals: &[Removal]) -> Result<(), Failure> {
-        if let Sink::Load(load) = &self.sink {
-            let deletions = Vec::from_iter(
-                removals.iter().map(|removal| (removal.key.clone(), Action::Delete)),
-            );
-            return load.write(deletions).await;
-        }
         let deletions = Vec::from_iter(removals.iter().map(|Removal { key, version }| {
             Write::delete(&self.collection, key.clone()).if_version(*version)
         }));

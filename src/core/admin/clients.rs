@@ -7,11 +7,7 @@ use std::sync::Arc;
 use super::{Validity, within};
 use crate::host::Host;
 use crate::replica::not_ready;
-use crate::state::read;
-use crate::types::{
-    BearerToken, Code, Command, Consistency, Failure, Grants, Name, RegisteredClient,
-    STRICT_IDENTITY,
-};
+use crate::types::{BearerToken, Code, Command, Failure, Grants, Name, RegisteredClient};
 
 const DENIAL_DELAY_MS_MAX: u64 = 2_000;
 
@@ -79,28 +75,6 @@ pub async fn confirm_denial(
     // Without a leader, the state of this node decides.
     let _caught_up = within(host, DENIAL_DELAY_MS_MAX, host.catch_up()).await;
     host.live().register().confirm_denial(client, host.now())
-}
-
-/// Fails if enabling a client would bring back its access tokens or its S3 key. Below the feature
-/// level `STRICT_IDENTITY`, disabling a client only suspends these secrets. The check is made here,
-/// because the effect of a log entry at an old feature level must not change.
-pub async fn require_no_suspended_secrets(
-    host: &Arc<dyn Host>,
-    name: &Name,
-) -> Result<(), Failure> {
-    let state = host.view(Consistency::Linearizable).await?;
-    let register = host.live().register();
-    let Some(client) = register.clients.get(name).filter(|client| client.disabled) else {
-        return Ok(());
-    };
-    let has_secrets = register.s3_key_of(client).is_some()
-        || register.access_tokens_of(name).any(|token| !token.has_expired(state.now));
-    if !has_secrets || read::feature_level(&*state.view)? >= STRICT_IDENTITY {
-        return Ok(());
-    }
-    let message = format!("the old access tokens or the S3 key of {name} would be valid again");
-    let hint = format!("`ratoon client renew {name}` or `ratoon upgrade finalize` revokes them");
-    Err(Failure::new(Code::ConditionFailed, message).hint(hint))
 }
 
 /// Makes a client an enabled administrator with a key, on the authority of this node. `read` returns its

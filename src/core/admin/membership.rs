@@ -27,7 +27,7 @@ pub async fn change_membership(
     // modifies a client.
     let index = host.view(Consistency::Linearizable).await?.index;
     host.live().register().confirm(client, host.now())?;
-    let checked = CheckedClient { name: client.name.clone(), index: Some(index) };
+    let checked = CheckedClient { name: client.name.clone(), index };
     let request = ClientRequest::Membership(change, Some(checked));
     match (host.request(request, Route::AnyLeader).await, change) {
         (Ok(Answer::Applied(index, _)), _) => Ok(index),

@@ -21,7 +21,6 @@ pub use certificates::{
 };
 pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, register_administrator,
-    require_no_suspended_secrets,
 };
 pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll, readmit};
 pub use membership::{change_membership, hand_over, remove_node, successor, transfer_leader};

@@ -98,8 +98,6 @@ mod tests {
     use crate::types::Release;
 
     const LEVEL: FeatureLevel = Release::THIS.levels.highest;
-    const NEXT: Release =
-        Release { version: "next", levels: FeatureLevels { lowest: LEVEL, highest: LEVEL + 1 } };
 
     fn finalize(cluster: &Cluster) -> Result<FinalizeUpgradeResponse, Failure> {
         cluster.machine.run(finalize_upgrade(&cluster.host(), &RegisteredClient::first([0; 32])))
@@ -117,7 +115,8 @@ mod tests {
     #[test]
     fn the_corruption_of_another_node_keeps_the_way_back_open() {
         let answers = |is_corrupt| {
-            let running = Running { version: String::new(), levels: NEXT.levels, is_corrupt };
+            let running =
+                Running { version: String::new(), levels: Release::NEXT.levels, is_corrupt };
             Answers::from([(NodeId(2), Ok(running))])
         };
         let host = Cluster::of(1).host();
@@ -128,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_refusal_names_every_node_that_is_old_or_silent() {
-        let cluster = Cluster::of_releases(&[Release::THIS, NEXT, NEXT]);
+        let cluster = Cluster::of_releases(&[Release::THIS, Release::NEXT, Release::NEXT]);
         cluster.cut_off(2, true);
         let Release { version, levels } = Release::THIS;
         let expected = format!(

@@ -80,7 +80,9 @@ impl Cluster {
         let store = ObjectSnapshotStore(self.volume());
         self.machine.run(async {
             let manifest = store.newest(0).await?.unwrap();
-            let mut plan = Restore::plan(&store, &manifest, &Revision::Now).await?;
+            let mut plan =
+                Restore::plan(&store, &manifest, &Revision::Now, &crate::types::Release::THIS)
+                    .await?;
             loop {
                 let building = async {
                     let part: Vec<_> =
@@ -174,11 +176,8 @@ fn lost_restore_points_are_reported_until_they_would_have_expired() {
 }
 
 #[test]
-fn no_restore_point_is_reported_as_lost_if_its_pack_is_stored_again_or_below_level_3() {
+fn no_restore_point_is_reported_as_lost_if_its_pack_is_stored_again() {
     assert!(!healed_after_loss_of_pack(Cluster::of(1).with_jobs(), false).reports_lost_points());
-    assert!(
-        !healed_after_loss_of_pack(Cluster::at_level(2).with_jobs(), true).reports_lost_points()
-    );
 }
 
 #[test]

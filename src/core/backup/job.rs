@@ -38,9 +38,7 @@ use crate::proto::failure_to_proto;
 use crate::proto::internal::v1::{BackupReport, BackupRow, LoggedEntry, ObjectRef};
 use crate::proto::v1::{Backup, BackupProgress};
 use crate::state::{backups, read};
-use crate::types::{
-    BackupCommand, COUNTED_RESTORE_POINTS, Code, Command, CommitTime, Failure, Index, Retry,
-};
+use crate::types::{BackupCommand, Code, Command, CommitTime, Failure, Index, Retry};
 
 const POLL_MS: u64 = 500;
 /// A request fails after this many consecutive failed rounds.
@@ -532,11 +530,8 @@ impl Session {
         destination: &Destination,
         writer: &mut Writer,
     ) -> Result<(), BackupError> {
-        let level = read::feature_level(&*destination.host.state()?)?;
         // This comes first: after the manifest, the next leader would find no trace of the loss.
-        if let Some(lost) = writer.lost_point
-            && level >= COUNTED_RESTORE_POINTS
-        {
+        if let Some(lost) = writer.lost_point {
             let progress = &mut self.progress;
             (progress.lost_point_ms, progress.lost_point_unix_ms) =
                 lost.max((progress.lost_point_ms, progress.lost_point_unix_ms));
@@ -545,13 +540,10 @@ impl Session {
         }
         writer.publish().await?;
         let kept = times_of_points(writer);
-        if level >= COUNTED_RESTORE_POINTS {
-            let deleted = self.published.iter().filter(|index| !kept.contains_key(index));
-            self.progress.deleted_points += deleted.count() as u64;
-            self.progress.points = kept.len() as u64;
-            self.progress.oldest_unix_ms =
-                kept.first_key_value().map_or(0, |(_, unix_ms)| *unix_ms);
-        }
+        let deleted = self.published.iter().filter(|index| !kept.contains_key(index));
+        self.progress.deleted_points += deleted.count() as u64;
+        self.progress.points = kept.len() as u64;
+        self.progress.oldest_unix_ms = kept.first_key_value().map_or(0, |(_, unix_ms)| *unix_ms);
         self.published = kept.into_keys().collect();
         Ok(())
     }

@@ -91,11 +91,13 @@ pub struct RestoredPacks {
 }
 
 impl Restore {
-    /// Chooses the newest restore point at or before an index or a time.
+    /// Chooses the newest restore point at or before an index or a time. Fails unless `release`
+    /// supports its feature level.
     pub async fn plan(
         store: &ObjectSnapshotStore,
         manifest: &BackupManifest,
         revision: &Revision,
+        release: &Release,
     ) -> Result<Restore, Failure> {
         let is_early_enough = |point: &BackupPoint| match revision {
             Revision::Index(index) => point.index <= *index,
@@ -108,7 +110,7 @@ impl Restore {
             Failure::new(Code::BackupNotFound, "no complete backup has this revision")
         })?;
         let subject = format!("the restore point at index {}", wanted.index);
-        Release::THIS.require(subject, wanted.feature_level)?;
+        release.require(subject, wanted.feature_level)?;
         let (timeline, lost) = store.load(manifest.points[..=position].to_vec()).await?;
         let point = wanted.clone();
         let wanted = wanted.clone();

@@ -26,15 +26,16 @@ use super::timeline::{Point, Timeline};
 use crate::files::digest_of;
 use crate::objects::{Objects, PutMode};
 use crate::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef, PointContents};
-use crate::types::{Code, Digest, Failure};
+use crate::types::{Code, Digest, Failure, from_earlier_release};
 
 pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const DATA: &str = "data";
 pub(super) const RESERVE: &str = "reserve";
 /// A reader gives up after this many corrupt manifests. With a wrong key, all look corrupt.
 const CORRUPT_MANIFESTS_MAX: usize = 8;
-/// The version of the backup format. It changes with the format of any object, log entry or row.
-const FORMAT: u8 = 4;
+/// The version of the backup format. The releases before 0.5 have lower ones. Every release must be
+/// able to read this byte, so its place, the checksum and the encryption of a manifest never change.
+const FORMAT: u8 = 5;
 /// An object counts as missing or corrupt after this many failed reads, because a store may return
 /// a wrong response once.
 const ATTEMPTS: usize = 3;
@@ -142,12 +143,12 @@ impl ObjectSnapshotStore {
         let Some(body) = without_checksum(&bytes) else {
             return Err(corrupt(format!("{name} has wrong content")));
         };
-        let Some(encoded) = body.strip_prefix(&[FORMAT]) else {
-            let message = "another release of ratoon has written this backup";
-            return Err(Failure::new(Code::InvalidArgument, message)
-                .hint("restore it with that release, then export and import the collections"));
-        };
-        Ok(Some(BackupManifest::decode(encoded).map_err(corrupt)?))
+        match body.split_first() {
+            Some((&FORMAT, encoded)) => Ok(Some(BackupManifest::decode(encoded).map_err(corrupt)?)),
+            Some((..FORMAT, _)) => Err(from_earlier_release("the backup")),
+            _ => Err(Failure::new(Code::Incompatible, "a newer release has written this backup")
+                .hint("restore it with that release")),
+        }
     }
 
     pub(super) async fn manifest_numbers(&self) -> Result<Vec<u64>, Failure> {

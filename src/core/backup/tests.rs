@@ -15,7 +15,6 @@ use crate::state::testing::*;
 use crate::state::{backups, read};
 use crate::storage::StateStorage;
 use crate::storage::memory::MemoryState;
-use crate::types::COUNTED_RESTORE_POINTS;
 
 pub(super) const URL: &str = "file:///backups";
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -59,7 +58,8 @@ impl Cluster {
         let store = ObjectSnapshotStore(self.volume());
         self.machine.run(async {
             let manifest = store.newest(0).await?.unwrap_or_default();
-            let plan = Restore::plan(&store, &manifest, &revision).await?;
+            let plan =
+                Restore::plan(&store, &manifest, &revision, &crate::types::Release::THIS).await?;
             let part: Vec<_> = plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
             let db = self.nodes[0].state_of(&part.concat()).unwrap();
             plan.replay(&db).await?;
@@ -150,22 +150,16 @@ fn a_volume_that_was_away_spoils_no_later_backup() {
 }
 
 #[test]
-fn restore_points_are_counted_from_their_feature_level_on() {
-    for (level, expected) in
-        [(COUNTED_RESTORE_POINTS - 1, (0, 0)), (COUNTED_RESTORE_POINTS, (3, 1))]
-    {
-        let cluster = Cluster::at_level(level).with_jobs();
-        for edit in ["a=1", "a=2", "a=3"] {
-            cluster.edit(edit);
-            cluster.back_up().unwrap();
-        }
-        assert_eq!(cluster.progress().deleted_points, 0);
-        cluster
-            .serve(SetBackupRequest { keep_ms: Some(0), ..request(BackupAction::Prune) })
-            .unwrap();
-        let progress = cluster.progress();
-        assert_eq!((progress.deleted_points, progress.points), expected, "level {level}");
+fn restore_points_are_counted() {
+    let cluster = Cluster::of(1).with_jobs();
+    for edit in ["a=1", "a=2", "a=3"] {
+        cluster.edit(edit);
+        cluster.back_up().unwrap();
     }
+    assert_eq!(cluster.progress().deleted_points, 0);
+    cluster.serve(SetBackupRequest { keep_ms: Some(0), ..request(BackupAction::Prune) }).unwrap();
+    let progress = cluster.progress();
+    assert_eq!((progress.deleted_points, progress.points), (3, 1));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
+use ratoon_snapshot::proto::PullRequest;
 use ratoon_snapshot::proto::wire::{self as snapshot_wire, WireError};
 
 use crate::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, CHUNK_BYTES_MAX, NODES_MAX};
@@ -21,7 +22,7 @@ use crate::types::{Failure, NodeId};
 pub enum BulkRequest {
     /// A request for snapshot data. It gets a `PullResponse`; all other requests get a
     /// `ContentResponse`.
-    Pull(snapshot_wire::Request),
+    Pull(PullRequest),
     Read(ReadRequest),
     Write(WriteRequest),
     Rows(wire::RowsRequest),
@@ -75,7 +76,7 @@ pub enum ContentResponse {
 pub fn encode_bulk_request(request: &BulkRequest) -> Vec<u8> {
     use wire::bulk_request::Body;
     let body = match request {
-        BulkRequest::Pull(request) => return snapshot_wire::encode_request(request),
+        BulkRequest::Pull(request) => return snapshot_wire::encode_pull_request(request),
         BulkRequest::Read(read) => Body::Read(read_to_wire(read)),
         BulkRequest::Write(write) => Body::Write(wire::WriteRequest {
             pack_id: write.pack.to_bytes(),
@@ -85,7 +86,7 @@ pub fn encode_bulk_request(request: &BulkRequest) -> Vec<u8> {
         }),
         BulkRequest::Rows(rows) => Body::Rows(rows.clone()),
     };
-    wire::BulkRequest { body: Some(body), accepts_zstd: false }.encode_to_vec()
+    wire::BulkRequest { body: Some(body) }.encode_to_vec()
 }
 
 fn read_to_wire(read: &ReadRequest) -> wire::ReadRequest {
@@ -113,7 +114,7 @@ pub fn decode_bulk_request(bytes: &[u8]) -> Result<BulkRequest, WireError> {
     let body = message.body.ok_or_else(|| bad_request("this version does not know it"))?;
     Ok(match body {
         Body::Manifest(_) | Body::Range(_) | Body::Suspect(_) => {
-            BulkRequest::Pull(snapshot_wire::decode_request(bytes)?)
+            BulkRequest::Pull(snapshot_wire::decode_pull_request(bytes)?)
         }
         Body::Read(request) => BulkRequest::Read(read_from_wire(request)?),
         Body::Write(request) => BulkRequest::Write(write_from_wire(request)?),
@@ -271,7 +272,7 @@ mod tests {
     /// The library has its own definitions of the messages that `bulk.proto` promises.
     #[test]
     fn the_library_speaks_the_messages_of_the_bulk_channel() {
-        use ratoon_snapshot::proto::{ByteRange, PullRequest, PullResponse, RefusalReason};
+        use ratoon_snapshot::proto::{ByteRange, PullResponse, RefusalReason};
         use wire::pull_refusal::Reason;
 
         let snapshot = ratoon_snapshot::Digest([7; 32]);
@@ -281,7 +282,7 @@ mod tests {
             PullRequest::Ranges { snapshot, ranges },
             PullRequest::Suspect { snapshot, part: 4, chunk: 5 },
         ] {
-            let request = BulkRequest::Pull(snapshot_wire::Request { body, accepts_zstd: true });
+            let request = BulkRequest::Pull(body);
             let encoded = encode_bulk_request(&request);
             assert_eq!(wire::BulkRequest::decode(&encoded[..]).unwrap().encode_to_vec(), encoded);
             assert_eq!(decode_bulk_request(&encoded), Ok(request));

@@ -5,7 +5,7 @@ use super::{DATA_AGE_MS_MAX, Finding, Observation, advice, is_current, node_name
 use crate::limits::SLOW_SYNC_MS;
 use crate::proto::v1::peer_channel::{Kind, State};
 use crate::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
-use crate::types::{ConditionCode as Code, Now, PUSHED_MIRRORS, ShownSize, ShownTime};
+use crate::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const LOSS_MAX: f64 = 0.03;
@@ -17,7 +17,7 @@ const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
 const SLOW_COMMIT_MS: u64 = 250;
 /// The jobs whose failures other rules already report. They are skipped here, because one cause
 /// must not raise two alerts.
-const JOBS_WITH_CONDITIONS: [&str; 3] = ["replication", "backup", "repair"];
+const JOBS_WITH_CONDITIONS: [&str; 4] = ["replication", "push", "backup", "repair"];
 
 pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     let mut node = Node { status, name: node_name(status.id), found: Vec::new() };
@@ -404,8 +404,7 @@ impl Node<'_> {
 
     fn jobs(&mut self) {
         for job in &self.status.jobs {
-            let has_row = job.name == "push" && self.status.feature_level >= PUSHED_MIRRORS;
-            let has_own_condition = has_row || JOBS_WITH_CONDITIONS.contains(&&*job.name);
+            let has_own_condition = JOBS_WITH_CONDITIONS.contains(&&*job.name);
             let (problem, age_ms) = if job.overdue_step_ms > 0 {
                 (
                     format!("has not finished its step after {}", seconds(job.overdue_step_ms)),

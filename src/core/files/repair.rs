@@ -16,7 +16,6 @@ use super::{Chunk, PackId, Packs, StoredChunk};
 use crate::kv::View;
 use crate::proto::internal::v1::{AddChunks, ChunkRow, FileStores, PackRow};
 use crate::state::files::{self, PackWalk};
-use crate::state::read;
 use crate::types::{Consistency, Failure, FileCommand};
 
 /// The number of packs that one request checks. It is small enough for the timeout of a request,
@@ -70,7 +69,6 @@ impl Packs {
     /// Stores the given chunks if they are lost, and ignores the others.
     pub async fn repair(&self, contents: Vec<Bytes>) -> Result<(), Failure> {
         let view = self.host.view(Consistency::Linearizable).await?.view;
-        let level = read::feature_level(&*view)?;
         let stores = files::stores(&*view)?;
         let mut by_store = BTreeMap::<String, Replacement>::new();
         for content in contents {
@@ -80,7 +78,7 @@ impl Packs {
             let (_, pack) = files::pack_of(&*view, &row)?;
             if pack.is_corrupt {
                 let replacement = by_store.entry(store_for(&stores, &row, pack)).or_default();
-                replacement.chunks.push(StoredChunk::new(chunk, level));
+                replacement.chunks.push(StoredChunk::new(chunk));
                 replacement.corrupt_packs.push(row.pack);
             }
         }

@@ -257,9 +257,8 @@ impl Packs {
             self.make_room(user, cost).await?;
         }
         let store = user.store(view)?;
-        let level = read::feature_level(view)?;
         let sent: Vec<_> = new.iter().map(|chunk| chunk.reference.clone()).collect();
-        let stored = new.into_iter().map(|chunk| StoredChunk::new(chunk, level)).collect();
+        let stored = new.into_iter().map(StoredChunk::new).collect();
         // The entry prefers the copies that other namespaces have sent. They are read during the
         // write, which hides the latency of those reads.
         let view = self.host.state()?;

@@ -33,10 +33,8 @@ use crate::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall}
 use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input};
 use crate::replica::{LiveState, StateView, calls};
-use crate::state::{read, require_level};
 use crate::types::{
-    Code, Command, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Release, Reply,
-    Request,
+    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Reply, Request,
 };
 
 #[async_trait]
@@ -164,29 +162,11 @@ impl dyn Host {
     /// Returns once the leader has applied the request, with the index at which it was executed.
     pub async fn propose(&self, request: impl Into<Request>) -> Result<(Index, Reply), Failure> {
         let request = request.into();
-        self.require_level_for(&request.command).await?;
         let proposal = calls::proposal(&request);
         match self.request(proposal, Route::AnyLeader).await? {
             Answer::Applied(index, reply) => Ok((index, reply)),
             other => Err(other.unexpected()),
         }
-    }
-
-    /// Keeps a command of a higher feature level out of the log. A node of an older release would halt at it,
-    /// or ignore its new fields.
-    async fn require_level_for(&self, command: &Command) -> Result<(), Failure> {
-        // Writes are too frequent for this check, and exist at every level.
-        if matches!(command, Command::Write(_)) {
-            return Ok(());
-        }
-        let level = || Ok::<_, Failure>(read::feature_level(&*self.state()?)?);
-        let known = level().unwrap_or_default();
-        if known == Release::THIS.levels.highest || require_level(command, known).is_ok() {
-            return Ok(());
-        }
-        // A feature level only rises, so the local value need only be refreshed if it is too low.
-        self.catch_up().await?;
-        require_level(command, level()?)
     }
 
     /// Like `propose`, but also waits until this node has applied the request.

@@ -33,9 +33,7 @@ use crate::proto::v1::{Scrub, ScrubRequest, ScrubStatus};
 use crate::raft::Condition;
 use crate::state::files::PackWalk;
 use crate::state::{files, read, scrub as stored};
-use crate::types::{
-    Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand, UNREAD_PACKS,
-};
+use crate::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
 const POLL_MS: u64 = 500;
 /// How long one step uses its views.
@@ -311,8 +309,7 @@ impl Scrubber {
             Ok(true) => scrub.bytes += row.bytes,
             Ok(false) => scrub.corrupt_packs += 1,
             // The health condition `store_unreachable` has the reason.
-            Err(_) if read::feature_level(view)? >= UNREAD_PACKS => scrub.unread_packs += 1,
-            Err(_) => add_nodes(&mut scrub.missed_nodes, [self.host.id().0].into_iter()),
+            Err(_) => scrub.unread_packs += 1,
         }
         Ok(Some(next))
     }

@@ -22,7 +22,6 @@ use super::{CallKind, Cause, Host, ScrubAnswer, ScrubCall, own_view};
 use crate::files::{PackId, Packs};
 use crate::kv::StoreFault;
 use crate::proto::internal::v1::Verdict;
-use crate::state::read;
 use crate::state::scrub::opened;
 use crate::types::{Code, Failure, Index};
 
@@ -40,7 +39,6 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
             }
             // An error can be dropped here, because the next read reports the corruption.
             answer.opened = opened(&*view()?).ok();
-            answer.feature_level = read::feature_level(&*view()?).unwrap_or(0);
             if refreshes {
                 refresh_disk(host)?;
             }

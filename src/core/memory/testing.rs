@@ -19,10 +19,8 @@ use crate::proto::internal::v1::{AddChunks, NewPack, PackRow};
 use crate::proto::v1;
 use crate::replication::Direct;
 use crate::state::testing::*;
-use crate::state::{Genesis, State, files, genesis, read};
+use crate::state::{State, files, read};
 use crate::storage::StateStorage;
-use crate::storage::memory::MemoryState;
-use crate::types::FeatureLevel;
 
 /// The chunk size in tests. It is so small that files of a few hundred bytes have several chunks.
 const CHUNK_BYTES: usize = 256;
@@ -62,17 +60,6 @@ impl Cluster {
     /// Like `of`, with one voter for each release. The first release must be the current one.
     pub fn of_releases(releases: &[Release]) -> Cluster {
         let cluster = Cluster::on(Rc::default(), 1, releases);
-        cluster.run(create_with_history("c", 0)).unwrap();
-        cluster
-    }
-
-    /// Like `of`, with one voter at this feature level.
-    pub fn at_level(feature_level: FeatureLevel) -> Cluster {
-        let machine = Rc::<Machine>::default();
-        let db = MemoryState::new();
-        db.write(&genesis(&Genesis { feature_level, ..Machine::genesis(1) })).unwrap();
-        let nodes = vec![machine.resume(db)];
-        let cluster = Cluster { machine, nodes, supervisors: Vec::new() };
         cluster.run(create_with_history("c", 0)).unwrap();
         cluster
     }

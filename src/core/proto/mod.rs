@@ -16,6 +16,6 @@ mod tests;
 pub use ratoon_api::proto::*;
 
 pub use crate::messages::internal;
-pub use bounded::{decode_bounded, decode_fields};
+pub use bounded::decode_bounded;
 pub use membership::addresses_from;
 pub use names::{client_from, namespace_from};

@@ -42,8 +42,8 @@ impl CatchUp {
         cx.leads().then_some(self.needed_after)
     }
 
-    /// Adopts the index that the leader has announced. A leader of an earlier release announces
-    /// nothing.
+    /// Adopts the index that the leader has announced. A node that has stepped down before
+    /// its heartbeat was sent announces nothing.
     pub fn note_leader_message(&mut self, needed_after: Option<Index>) {
         self.needed_after = needed_after.unwrap_or(Index::MAX);
     }

@@ -18,9 +18,8 @@ use crate::types::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CheckedClient {
     pub name: Name,
-    /// The index up to which the check has seen all entries; `None` if an older release did not
-    /// send it.
-    pub index: Option<Index>,
+    /// The index up to which the check has seen all entries.
+    pub index: Index,
 }
 
 /// Identifies a request until it is answered. Chosen by the runtime.

@@ -312,7 +312,7 @@ impl Membership {
             let message = "another membership change is in progress";
             return Err(Failure::new(Code::MembershipBusy, message).hint("try again"));
         }
-        let checked_at = client.as_ref().and_then(|client| client.index);
+        let checked_at = client.as_ref().map(|client| client.index);
         let changed_at = cx.leadership.as_ref().map(|term| term.clients_changed_at);
         if checked_at.is_some() && checked_at < changed_at {
             return Err(unavailable(

@@ -16,7 +16,7 @@ use crate::integrity::{self, CallKind, ScrubCall};
 use crate::proto::internal::v1::SourceView;
 use crate::raft::Answer;
 use crate::replica::calls;
-use crate::types::{Code, Command, Failure, Index, NodeId, RANGE_SNAPSHOTS, Retry, SnapshotId};
+use crate::types::{Code, Command, Failure, Index, NodeId, Retry, SnapshotId};
 
 /// The time that a member gets to apply the entry.
 const PATIENCE_MS: u64 = 3_000;
@@ -111,10 +111,6 @@ pub async fn touch(host: &Arc<dyn Host>, node: NodeId, view: SourceView) -> Resu
             return Err(Stop::Retry(Failure::new(Code::Corrupt, message)));
         }
     };
-    if answer.feature_level < RANGE_SNAPSHOTS {
-        let message = format!("key ranges need feature level {RANGE_SNAPSHOTS}");
-        return Err(Stop::GiveUp(Failure::new(Code::Incompatible, message)));
-    }
     Ok(opened.index)
 }
 

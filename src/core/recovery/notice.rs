@@ -85,7 +85,7 @@ pub async fn answer_announcement(
         // The sender must get the response even if this fails, and it calls again later.
         let _recorded = record_rivals(host, &sender.epochs).await;
     }
-    Ok(AnnounceTakeOverResponse { endpoints: Vec::new(), lineage: Some(own.announced_lineage()) })
+    Ok(AnnounceTakeOverResponse { endpoints: Vec::new(), lineage: own.lineage })
 }
 
 /// Stops this node permanently if one of the notices is about its epoch. Returns the API addresses
@@ -129,14 +129,9 @@ impl Announcer {
         endpoint: &str,
         own: &TakeOver,
     ) -> Result<AnnounceTakeOverResponse, Failure> {
-        let request = |lineage| AnnounceTakeOverRequest { notices: own.notices.clone(), lineage };
-        match self.host.announce(endpoint, request(Some(own.announced_lineage()))).await {
-            // Releases before 0.4.0 do not know the field.
-            Err(Failure { code: Code::Incompatible, .. }) => {
-                self.host.announce(endpoint, request(None)).await
-            }
-            answer => answer,
-        }
+        let request =
+            AnnounceTakeOverRequest { notices: own.notices.clone(), lineage: own.lineage.clone() };
+        self.host.announce(endpoint, request).await
     }
 
     /// Handles the lineage with which another takeover has responded, and records that takeover as

@@ -42,12 +42,12 @@ const PAUSE_MS_MIN: u64 = 5_000;
 const PAUSE_MS_MAX: u64 = 600_000;
 
 impl TakeOver {
-    /// Adds the lineage, which needs the feature level `RIVAL_TAKE_OVERS`. `replaced` are the
-    /// takeovers that this takeover replaces, in addition to the lineage of its predecessor.
+    /// Adds the lineage. `replaced` are the takeovers that this takeover replaces, in
+    /// addition to the lineage of its predecessor.
     pub fn with_lineage(self, authorities: &[Authority], replaced: &BTreeSet<Index>) -> TakeOver {
         let predecessor = authorities[0].take_over();
         let mut epochs = vec![self.epoch];
-        let earlier = replaced.iter().copied().chain(predecessor.announced_lineage().epochs);
+        let earlier = replaced.iter().copied().chain(predecessor.epochs().iter().copied());
         add_new(&mut epochs, earlier, LINEAGE_EPOCHS_MAX);
 
         let mut lineage_keys = Vec::new();
@@ -59,19 +59,15 @@ impl TakeOver {
         TakeOver { lineage: Some(Lineage { epochs, proofs }), lineage_keys, ..self }
     }
 
-    /// Returns the lineage to send to other nodes. A takeover at an earlier feature level has no
-    /// proofs, and knows its predecessors only by its notices.
-    pub fn announced_lineage(&self) -> Lineage {
-        self.lineage.clone().unwrap_or_else(|| Lineage {
-            epochs: self.notices.iter().map(|notice| notice.epoch).collect(),
-            proofs: Vec::new(),
-        })
+    /// The epochs of the lineage.
+    fn epochs(&self) -> &[Index] {
+        self.lineage.as_ref().map_or(&[], |lineage| &lineage.epochs)
     }
 
     /// Whether this is the takeover of that epoch, or has replaced it. The original cluster has the
     /// epoch 0.
     pub fn includes(&self, epoch: Index) -> bool {
-        epoch == 0 || self.announced_lineage().epochs.contains(&epoch)
+        epoch == 0 || self.epochs().contains(&epoch)
     }
 
     /// Whether the author of the lineage had the secret of one of this takeover's predecessors.

@@ -75,7 +75,7 @@ fn body_of(request: &ClientRequest) -> peer_request::Body {
                 kind: kind.into(),
                 node: node.0,
                 client: client.map(|client| client.name.to_string()).unwrap_or_default(),
-                checked_index: client.and_then(|client| client.index).unwrap_or(0),
+                checked_index: client.map_or(0, |client| client.index),
             })
         }
         ClientRequest::TransferLeader(to) => {
@@ -120,7 +120,7 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
                 membership_call::Kind::Promote => MembershipChange::Promote(node),
                 membership_call::Kind::Remove => MembershipChange::Remove(node),
             };
-            let index = (call.checked_index > 0).then_some(call.checked_index);
+            let index = call.checked_index;
             let client = match &*call.client {
                 "" => None,
                 name => Some(CheckedClient { name: client_from(name)?, index }),

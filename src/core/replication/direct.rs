@@ -169,7 +169,6 @@ impl Remote for Direct {
         let command = admit(options.clone().into(), &administrator())?;
         let request = Request { session: None, client: Some(administrator().principal()), command };
         let starting = self.call(move |host| async move {
-            super::require_known_options(&host, &options).await?;
             let started = host.propose(request).await;
             if let Err(failure) = &started {
                 note_refused_start(&host, &options, failure).await;

@@ -35,9 +35,8 @@ pub use pages::pack;
 pub use push::{Push, PushSource};
 pub use receiver::{
     note_push_progress, note_refused_start, push_state, receive_pushed, replication_request,
-    require_known_options,
 };
-pub use sender::{PushedMirror, SinglePush, require_push_rows};
+pub use sender::{PushedMirror, SinglePush};
 pub use source::{prepare_pages, read_pages};
 
 use crate::backoff::Backoff;

@@ -19,10 +19,8 @@ use crate::host::{Host, PackedPages};
 use crate::limits::KIB;
 use crate::proto::internal::v1::{PageRequest, ReceivePage, ReplicationProgress};
 use crate::proto::{failure_from_proto, v1};
-use crate::state::{read, replication};
-use crate::types::{
-    Code, Command, Consistency, Failure, Index, OPTIONAL_FILES, Principal, Request, Scope,
-};
+use crate::state::replication;
+use crate::types::{Code, Command, Consistency, Failure, Index, Principal, Request, Scope};
 
 /// The size of a page while this cluster serves clients. Applying it takes about as long as
 /// applying a client's write.
@@ -135,25 +133,6 @@ pub async fn note_push_progress(
         record_failure(host, scope, step, failure).await;
     }
     Ok(())
-}
-
-/// Fails unless all nodes know the options of a replication. Call it before proposing its start,
-/// because a node of an older release would ignore an option, and store a different row than the
-/// other nodes.
-pub async fn require_known_options(
-    host: &Arc<dyn Host>,
-    options: &v1::StartReplicationRequest,
-) -> Result<(), Failure> {
-    if !options.without_files {
-        return Ok(());
-    }
-    let level = read::feature_level(&*host.view(Consistency::Linearizable).await?.view)?;
-    if level >= OPTIONAL_FILES {
-        return Ok(());
-    }
-    let message =
-        format!("leaving files out needs feature level {OPTIONAL_FILES}, the receiver has {level}");
-    Err(Failure::new(Code::Incompatible, message).hint("run `ratoon upgrade finalize` there"))
 }
 
 /// Marks a copy as failed if it cannot be fetched or pushed again because it was written to.

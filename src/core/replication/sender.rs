@@ -20,8 +20,7 @@ use crate::proto::{failure_to_proto, v1};
 use crate::state::replication::PushTarget;
 use crate::state::{Plan, read, replication};
 use crate::types::{
-    Code, Command, Consistency, Failure, Index, PUSHED_MIRRORS, RegisteredClient, Request, Retry,
-    Revision,
+    Code, Command, Consistency, Failure, Index, RegisteredClient, Request, Retry, Revision,
 };
 
 /// How often the reporter checks the status. A new state or failure is reported within this time.
@@ -51,8 +50,8 @@ pub struct SinglePush {
     host: Arc<dyn Host>,
     target: PushTarget,
     pub(super) push: Push<NodeSource>,
-    /// Reports the status to the push's row. None if the feature level has no rows for pushes.
-    reporter: Option<Reporter>,
+    /// Reports the status to the push's row.
+    reporter: Reporter,
 }
 
 /// The leader's job for a mirror in another cluster.
@@ -62,18 +61,6 @@ pub struct PushedMirror {
     started_index: Index,
     /// The push, and the task of its reporter. None until the push's row has been read.
     running: Option<(Push<NodeSource>, Task<()>)>,
-}
-
-/// Fails unless all nodes know the commands of pushes. Call it before proposing one, because a node of an
-/// older release halts at an entry that it cannot decode.
-pub async fn require_push_rows(host: &Arc<dyn Host>) -> Result<(), Failure> {
-    let level = read::feature_level(&*host.view(Consistency::Linearizable).await?.view)?;
-    if level >= PUSHED_MIRRORS {
-        return Ok(());
-    }
-    let message =
-        format!("a pushed mirror needs feature level {PUSHED_MIRRORS}, this cluster has {level}");
-    Err(Failure::new(Code::Incompatible, message).hint("run `ratoon upgrade finalize`"))
 }
 
 impl SinglePush {
@@ -104,7 +91,6 @@ impl SinglePush {
         let state = host.view(Consistency::Linearizable).await?;
         let index = read_pages(&state, &probe)?[0].index;
         let scope_id = read::scope_id(&*state.view, &options.source.parse()?)?;
-        let has_row = read::feature_level(&*state.view)? >= PUSHED_MIRRORS;
         drop(state);
 
         let principal = client.principal();
@@ -113,17 +99,14 @@ impl SinglePush {
         if options.revision.is_some() {
             push.pin_revision(&Revision::Index(index));
         }
-        let mut reporter = None;
-        if has_row {
-            let start = v1::StartPushRequest {
-                remote: request.remote,
-                replication: Some(options),
-                ..Default::default()
-            };
-            let request = Request { session: None, client: Some(principal), command: start.into() };
-            let (started_index, _) = host.commit(request).await?;
-            reporter = Some(Reporter::new(&host, &target, started_index, &push));
-        }
+        let start = v1::StartPushRequest {
+            remote: request.remote,
+            replication: Some(options),
+            ..Default::default()
+        };
+        let request = Request { session: None, client: Some(principal), command: start.into() };
+        let (started_index, _) = host.commit(request).await?;
+        let reporter = Reporter::new(&host, &target, started_index, &push);
         Ok(SinglePush { host, target, push, reporter })
     }
 
@@ -136,7 +119,7 @@ impl SinglePush {
 
     /// Runs the push as a job of its node, until it is complete or cannot succeed.
     pub async fn run(self) -> Result<(), Failure> {
-        let reporting = self.reporter.clone().map(Reporter::spawn);
+        let reporting = self.reporter.clone().spawn();
         let id = JobId::Push { target: self.target.to_string() };
         let mut job = Supervised::new(self.host, id, self.push);
         let result = loop {
@@ -147,9 +130,7 @@ impl SinglePush {
             }
         };
         drop(reporting);
-        if let Some(reporter) = self.reporter {
-            reporter.report_end().await;
-        }
+        self.reporter.report_end().await;
         result
     }
 }

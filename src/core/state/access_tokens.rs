@@ -9,9 +9,7 @@ use crate::codec::stored;
 use crate::kv::View;
 use crate::limits::{ACCESS_TOKENS_MAX, ACCESS_TOKENS_OF_CLIENT_MAX};
 use crate::proto::v1;
-use crate::types::{
-    AccessToken, Code, Failure, FeatureLevel, Grants, Name, Reply, STRICT_IDENTITY, TokenId,
-};
+use crate::types::{AccessToken, Code, Failure, Grants, Name, Reply, TokenId};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
@@ -40,16 +38,6 @@ pub fn access_tokens(view: &dyn View, client: &Name) -> Result<Vec<AccessToken>,
     rows.into_iter().map(|(_, row)| Ok(with_restriction(view, client, row)?)).collect()
 }
 
-/// Fails unless access tokens can be restricted at this level. Call it before proposing such a
-/// token: a node of an older release would halt at the entry.
-pub fn require_restrictable(level: FeatureLevel) -> Result<(), Failure> {
-    if level >= STRICT_IDENTITY {
-        return Ok(());
-    }
-    let message = format!("a token with its own grants needs feature level {STRICT_IDENTITY}");
-    Err(Failure::new(Code::Incompatible, message).hint("run `ratoon upgrade finalize` first"))
-}
-
 fn with_restriction(
     view: &dyn View,
     client: &Name,
@@ -73,9 +61,6 @@ impl Execution<'_> {
         ttl_ms: u64,
         restriction: Option<Grants>,
     ) -> Result<Reply, RequestError> {
-        if restriction.is_some() {
-            require_restrictable(self.state.feature_level())?;
-        }
         let register = &self.state.register;
         let now = self.time();
         if !register.clients.contains_key(client) {

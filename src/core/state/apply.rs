@@ -1,7 +1,7 @@
 //! Applies one committed entry: its time, its command, and the rows that every entry changes.
 //!
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
-//! index, the time, the refusal in the client's session, and below feature level 3 a new count of a quota.
+//! index, the time, and the refusal in the client's session.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use crate::codec::stored::{self, Applied, CommitTime, OwnedRow};
 use crate::codec::{DecodeError, decode_entry};
-use crate::types::{Code, Committed, Failure, Index, Payload, RegisteredClient, Reply, Revision};
+use crate::types::{
+    Code, Committed, Failure, Index, Payload, RegisteredClient, Reply, Revision, TEST_LEVEL,
+};
 
 use super::commands::{Effect, Plan, PlannedRequest, plan_request};
 use super::commits::time_row;
@@ -151,10 +153,7 @@ impl<'a> Execution<'a> {
             return Ok(Ok(None));
         }
         match plan_request(request.clone()) {
-            Ok(planned) => {
-                let supported = planned.plan.require_level(self.state.feature_level());
-                Ok(supported.map(|()| Some((planned, request))))
-            }
+            Ok(planned) => Ok(Ok(Some((planned, request)))),
             Err(error) => self.refuse(error),
         }
     }
@@ -200,7 +199,7 @@ impl<'a> Execution<'a> {
                 self.transaction.roll_back(savepoint);
                 self.state.counters = counters;
                 self.state.register = register;
-                self.reset_ledger();
+                self.ledger = Ledger::default();
                 Ok(Err(refusal.into()))
             }
         }
@@ -220,7 +219,8 @@ impl<'a> Execution<'a> {
 
     /// Writes the rows that every entry changes.
     pub fn close(&mut self, counters_before: &stored::Counters) {
-        if self.state.counters != *counters_before {
+        let has_test_level = self.state.feature_level() >= TEST_LEVEL;
+        if self.state.counters != *counters_before || has_test_level {
             self.transaction.put(&Key::Counters, &self.state.counters);
         }
         let (key, row) = time_row(&self.state.applied);

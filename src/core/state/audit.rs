@@ -5,12 +5,11 @@
 //! the client that has the most entries in it. So a client that floods it displaces only its own
 //! entries, and the entries of clients that have even more.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use crate::codec::stored::{AuditEntry, AuditShare};
 use crate::limits::AUDIT_ENTRIES_MAX;
-use crate::types::{FAIR_AUDIT, Index, Reply, Scope};
+use crate::types::{Index, Reply, Scope};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -86,44 +85,18 @@ impl Execution<'_> {
         if client.is_empty() && is_routine_for_nodes {
             return Ok(());
         }
-        let is_fair = self.state.feature_level() >= FAIR_AUDIT;
         let counters = &mut self.state.counters;
         if counters.audited[part as usize] < AUDIT_ENTRIES_MAX {
             counters.audited[part as usize] += 1;
-        } else if is_fair {
-            self.evict_from_largest_share(part)?;
         } else {
-            // A search from the start would have to skip the tombstones of all deleted rows.
-            let trimmed_to = &mut counters.audit_trimmed_to[part as usize];
-            let kept = rows::audit(part).starting_at(&Key::Audit(part, *trimmed_to));
-            if let Some((oldest, _)) = kept.first(&self.transaction)? {
-                self.transaction.delete(&Key::Audit(part, oldest));
-                *trimmed_to = oldest;
-            }
+            self.evict_from_largest_share(part)?;
         }
-        if is_fair {
-            let key = Key::AuditShare(part, client.clone());
-            let share = self.find(&key)?.unwrap_or(AuditShare { entries: 0, from: self.index() });
-            self.transaction.put(&key, &AuditShare { entries: share.entries + 1, ..share });
-        }
+        let key = Key::AuditShare(part, client.clone());
+        let share = self.find(&key)?.unwrap_or(AuditShare { entries: 0, from: self.index() });
+        self.transaction.put(&key, &AuditShare { entries: share.entries + 1, ..share });
         let entry =
             AuditEntry { unix_ms: self.time().unix_ms, client, action: action.to_owned(), object };
         self.transaction.put(&Key::Audit(part, self.index()), &entry);
-        Ok(())
-    }
-
-    /// Counts each client's entries among those written before `FAIR_AUDIT`.
-    pub fn count_audit_shares(&mut self) -> Result<(), StateError> {
-        for part in AuditPart::ALL {
-            let mut shares = BTreeMap::new();
-            for row in rows::audit(part).rows(&self.transaction) {
-                let (from, entry) = row?;
-                shares.entry(entry.client).or_insert(AuditShare { entries: 0, from }).entries += 1;
-            }
-            for (client, share) in shares {
-                self.transaction.put(&Key::AuditShare(part, client), &share);
-            }
-        }
         Ok(())
     }
 

@@ -13,8 +13,7 @@ use crate::codec::stored::{
 use crate::kv::View;
 use crate::limits::CLONES_PER_COMMAND_MAX;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, ORDINARY_NAMES, Scope,
-    ShownTime,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, ShownTime,
 };
 
 use super::commits::time_of;
@@ -43,15 +42,8 @@ pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEn
     })
 }
 
-/// Whether work on a whole namespace omits a collection. Only temporary collections below
-/// `ORDINARY_NAMES` are omitted. No released client relies on that: `ratoon diff` keeps its
-/// temporary clone in a namespace of its own.
-pub fn is_omitted(view: &dyn View, name: &CollectionName) -> Result<bool, StateError> {
-    Ok(name.name.is_temporary() && super::read::feature_level(view)? < ORDINARY_NAMES)
-}
-
 /// The collections of a scope, sorted by name: the one collection, or all collections of the
-/// namespace that are not omitted.
+/// namespace.
 pub fn collections_in(
     view: &dyn View,
     scope: &Scope,
@@ -70,13 +62,7 @@ pub fn collections_in(
             .hint("name single collections")
             .into());
     }
-    let mut included = Vec::new();
-    for (name, entry) in all {
-        if !is_omitted(view, &name)? {
-            included.push((name, entry));
-        }
-    }
-    Ok(included)
+    Ok(all)
 }
 
 /// Counts the collections of a namespace, but stops at `most`.

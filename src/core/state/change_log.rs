@@ -1,8 +1,8 @@
 //! The *change log* of a layer: which keys each version has written, in the order of version and key.
 //!
 //! A load, a merge or a replication writes many keys in one version. These keys share rows, because
-//! the store's overhead per row far exceeds the cost of the bytes. From feature level 3 on, the
-//! keys of a batch share rows too. The keys that share a row are a *group*. A group is stored under
+//! the store's overhead per row far exceeds the cost of the bytes. The keys of a batch share rows
+//! too. The keys that share a row are a *group*. A group is stored under
 //! its last key, so a seek to any of its keys finds it. The groups of one version never overlap:
 //!
 //! | step | rows of the version |
@@ -107,8 +107,7 @@ pub fn change_bytes(key: &[u8]) -> u64 {
     (size_of::<(LayerId, Index)>() + key.len()) as u64
 }
 
-/// The length of a range deletion's end key; 0 for other changes. From feature level 3 on, it
-/// counts toward the size of the change. A range deletion never shares a row.
+/// The length of a range deletion's end key; 0 for other changes. It counts toward the size of the change. A range deletion never shares a row.
 fn end_bytes(change: &Change) -> usize {
     match change {
         Change::DeleteRange { end } => end.as_ref().map_or(0, Vec::len),
@@ -210,10 +209,7 @@ impl Execution<'_> {
     /// Adds a change of this entry. Unlike `log_sorted_changes`, it reads nothing, so the entry must not
     /// use both for one layer.
     pub fn log_change(&mut self, id: LayerId, layer: &mut Layer, key: &[u8], change: Change) {
-        layer.changes.bytes += change_bytes(key);
-        if self.has_exact_quotas() {
-            layer.changes.bytes += end_bytes(&change) as u64;
-        }
+        layer.changes.bytes += change_bytes(key) + end_bytes(&change) as u64;
         self.put_group(id, self.index(), [key].into_iter(), change);
     }
 
@@ -271,15 +267,10 @@ impl Execution<'_> {
         self.split_group(id, version, key)
     }
 
-    pub fn remove_group(
-        &mut self,
-        layer: &mut Layer,
-        group: GroupSummary,
-    ) -> Result<(), StateError> {
-        let end_bytes = self.charge_since_upgrade(group.version, group.end_bytes)?;
-        layer.changes.bytes = layer.changes.bytes.saturating_sub(group.changes_bytes + end_bytes);
+    pub fn remove_group(&mut self, layer: &mut Layer, group: GroupSummary) {
+        let bytes = group.changes_bytes + group.end_bytes as u64;
+        layer.changes.bytes = layer.changes.bytes.saturating_sub(bytes);
         self.transaction.single_delete(Family::Changes, group.row);
-        Ok(())
     }
 
     /// The first group of a version that ends at this key or later.
@@ -456,7 +447,7 @@ mod tests {
             let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
             prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
             let groups = oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX).unwrap();
-            log.edit(|log, layer| groups.into_iter().for_each(|group| log.remove_group(layer, group).unwrap()));
+            log.edit(|log, layer| groups.into_iter().for_each(|group| log.remove_group(layer, group)));
             prop_assert_eq!((log.layer.changes.bytes, log.group_lengths().len()), (0, 0));
         }
     }

@@ -22,9 +22,7 @@ impl Execution<'_> {
         let known = register.clients.get(name).ok_or_else(|| client_not_found(name))?;
         let client = register.sender(known, key)?;
         plan.permit(&client)?;
-        if self.has_strict_identity() {
-            self.transaction.reader = Some(client.clone());
-        }
+        self.transaction.reader = Some(client.clone());
         self.client = Some(client);
         Ok(())
     }
@@ -79,10 +77,8 @@ impl Execution<'_> {
             self.revoke_tokens(Some(name))?;
         }
         self.put_client(client)?;
-        if self.has_strict_identity() && (has_new_key || becomes_disabled) {
+        if has_new_key || becomes_disabled {
             self.revoke_credentials(name);
-        } else if has_new_key {
-            self.remove_access_tokens(name, |_| true);
         }
         Ok(Reply::Done)
     }
@@ -99,22 +95,11 @@ impl Execution<'_> {
         self.remove_slots(|_, slot| slot.client == name.as_str())?;
         self.revoke_tokens(Some(name))?;
         self.revoke_credentials(name);
-        if self.has_strict_identity() {
-            self.end_invitations_of(name);
-            self.cancel_loads_of(name)?;
-        }
+        self.end_invitations_of(name);
+        self.cancel_loads_of(name)?;
         self.transaction.delete(&Key::Client(name.clone()));
         Arc::make_mut(&mut self.state.register).clients.remove(name);
         Ok(Reply::Done)
-    }
-
-    /// Revokes the credentials of all disabled clients. Below `STRICT_IDENTITY`, disabling a client
-    /// only suspended them.
-    pub fn revoke_credentials_of_disabled_clients(&mut self) {
-        let register = self.state.register.clone();
-        for client in register.clients.values().filter(|client| client.disabled) {
-            self.revoke_credentials(&client.name);
-        }
     }
 
     /// Revokes all credentials of a client except its key.

@@ -6,10 +6,9 @@
 //! hint of a failure stored in a session are excluded, because releases may word them differently.
 //! The families `changes` and `times` are not covered.
 //!
-//! Reading each clone would read its source again and again. So from `LAYERED_DIGEST` on, the rows
-//! of all layers that clones read are hashed as stored, once. With the meta rows, they determine what
+//! Reading each clone would read its source again and again. So the rows of all
+//! layers that clones read are hashed as stored, once. With the meta rows, they determine what
 //! every clone shows. In other layers, invisible versions and dropped collections are not covered.
-//! The feature level of the state selects the algorithm, so nodes of different releases agree.
 //!
 //! `DigestRun` works in steps, so that the caller controls the rate. Between steps it has no cursor
 //! and holds only a buffer and the ids of those layers.
@@ -19,20 +18,18 @@ use std::collections::BTreeSet;
 use crate::codec::stored::{Applied, Session};
 use crate::kv::{Family, View};
 use crate::limits::KIB;
-use crate::types::{Digest, FeatureLevel, Index, LAYERED_DIGEST, LayerId};
+use crate::types::{Digest, Index, LayerId};
 
 use super::catalog;
 use super::error::StateError;
 use super::key::Key;
-use super::read::feature_level;
 use super::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read::read_view::ReadView;
 use super::rows::{self, KeyRange};
 
 /// The domain separator. It is hashed before the content, so that digests of different algorithms
 /// differ. Change it together with the algorithm.
-const DOMAIN: &[u8] = b"ratoon content digest 3";
-const LAYERED_DOMAIN: &[u8] = b"ratoon content digest 4";
+const DOMAIN: &[u8] = b"ratoon content digest 4";
 /// Small pieces are buffered up to this size, because BLAKE3 is several times faster on long input.
 const BUFFER_BYTES: usize = 64 * KIB;
 
@@ -41,8 +38,7 @@ pub struct ContentDigest {
     pub index: Index,
     /// The digest, which is equal on all replicas at that index.
     pub digest: Digest,
-    /// The number of records. From `LAYERED_DIGEST` on, a clone contributes its stored counts,
-    /// which may be estimates.
+    /// The number of records. A clone contributes its stored counts, which may be estimates.
     pub records: u64,
     pub bytes: u64,
 }
@@ -52,7 +48,6 @@ pub struct DigestRun {
     applied: Applied,
     hasher: BufferedHasher,
     position: Position,
-    is_layered: bool,
     /// The layers that clones read, and that are not hashed yet.
     layers: BTreeSet<LayerId>,
     records: u64,
@@ -94,19 +89,12 @@ pub fn content_digest(view: &dyn View) -> Result<ContentDigest, StateError> {
 impl DigestRun {
     /// Begins a digest of `view`. Every step must then get the same view.
     pub fn new(view: &dyn View) -> Result<DigestRun, StateError> {
-        DigestRun::at_level(view, feature_level(view)?)
-    }
-
-    /// Like `new`, but uses the algorithm of this feature level, whatever the level of the state.
-    pub fn at_level(view: &dyn View, level: FeatureLevel) -> Result<DigestRun, StateError> {
-        let is_layered = level >= LAYERED_DIGEST;
         let mut hasher = BufferedHasher::default();
-        hasher.frame(if is_layered { LAYERED_DOMAIN } else { DOMAIN });
+        hasher.frame(DOMAIN);
         Ok(DigestRun {
             applied: rows::required(view, &Key::Applied)?,
             hasher,
             position: Position::Meta(Vec::new()),
-            is_layered,
             layers: BTreeSet::new(),
             records: 0,
             bytes: 0,
@@ -177,7 +165,7 @@ impl DigestRun {
         self.hasher.frame(&next);
         // The next possible key.
         next.push(0);
-        if self.is_layered && !layer.below.is_empty() {
+        if !layer.below.is_empty() {
             self.layers.extend(read_view.layers.iter().map(|read| read.layer));
             self.records = self.records.saturating_add(layer.counts.records);
             self.bytes = self.bytes.saturating_add(layer.counts.bytes);

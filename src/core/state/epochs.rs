@@ -26,7 +26,7 @@ use super::audit::Audit;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::transaction::Transaction;
-use super::{State, files, lost_time, read, rows};
+use super::{State, files, read, rows};
 use crate::codec::keys::encode_keyring;
 use crate::codec::stored::{self, AtIndex, Cluster, Gap};
 use crate::kv::{Batch, Family, View};
@@ -276,10 +276,7 @@ impl Execution<'_> {
         // Cursors and `--overwrite` name collections by their ids.
         self.state.counters.next_layer = new.epoch;
         let action = match new.identity {
-            ClusterIdentity::TakeOver => {
-                self.end_record_locks(&new.tail)?;
-                "take over"
-            }
+            ClusterIdentity::TakeOver => "take over",
             ClusterIdentity::New { .. } => {
                 // No mirror follows the new cluster, so a lag limit would block its writes forever.
                 self.state.counters.lag_guards.clear();
@@ -317,28 +314,6 @@ impl Execution<'_> {
             self.put_layer(entry.layer, &layer)?;
         }
         self.renew_publications(committed)
-    }
-
-    /// Revokes all record locks by giving each a new version, which makes the guard of its holder
-    /// fail. The lock is free once its heartbeat has expired.
-    fn end_record_locks(&mut self, tail: &Tail) -> Result<(), StateError> {
-        for (_, entry) in rows::collections(None).all(&self.transaction)? {
-            // Corruption must not prevent the takeover. `LostTime` shows it.
-            let Ok(mut locks) = lost_time::record_locks(&self.transaction, &entry) else {
-                continue;
-            };
-            // `renew_versions` handles the locks that the tail has written.
-            locks.retain(|_, version| tail.after.is_none_or(|committed| *version <= committed));
-            if locks.is_empty() {
-                continue;
-            }
-            let mut layer = self.layer(entry.layer)?;
-            for key in locks.keys() {
-                self.renew_version(entry.layer, &mut layer, key, 0)?;
-            }
-            self.put_layer(entry.layer, &layer)?;
-        }
-        Ok(())
     }
 
     fn charge_new_versions(&mut self) -> Result<(), StateError> {

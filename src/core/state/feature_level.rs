@@ -2,14 +2,11 @@
 //! entry, the state and this level, and never on the release that applies it. docs/compatibility.md
 //! explains how to add a level.
 
-use super::State;
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
+use super::{State, read};
 use crate::kv::View;
-use crate::types::{
-    Code, EXACT_QUOTAS, EXPIRY_EVENTS, FAIR_AUDIT, Failure, FeatureLevel, NodeId, Release, Reply,
-    STRICT_IDENTITY,
-};
+use crate::types::{Code, Failure, FeatureLevel, NodeId, Release, Reply};
 
 /// Fails unless `release` can run a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {
@@ -18,13 +15,17 @@ pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), S
 
 /// `State::load`, by a node of this release.
 pub fn load_supported(view: &dyn View, release: &Release) -> Result<State, StateError> {
-    let state = State::load(view)?;
-    require_supported(release, state.feature_level()).map(|()| state)
+    // The level comes first, because the other rows of a higher level may be unreadable.
+    require_supported(release, read::feature_level(view)?)?;
+    State::load(view)
 }
 
 impl Execution<'_> {
     /// Raises the feature level. `confirmed` are the nodes that have said that they support the
     /// level. The reply is `Started` if the level has changed.
+    ///
+    /// This node may have been rolled back since it has confirmed the level. So whoever applies
+    /// entries must call `require_supported` before it stores their writes.
     pub fn raise_feature_level(
         &mut self,
         level: FeatureLevel,
@@ -38,24 +39,7 @@ impl Execution<'_> {
             let message = format!("node {node} has joined while the upgrade was finalized");
             return Err(Failure::new(Code::MembershipBusy, message).hint("try again").into());
         }
-        // This node may have been started with an older release since it has confirmed the level.
-        require_supported(&Release::THIS, level)?;
-        let new_levels = self.state.feature_level() + 1..=level;
         self.state.counters.feature_level = level;
-        if new_levels.contains(&STRICT_IDENTITY) {
-            self.begin_strict_identity();
-            self.convert_guest_grants()?;
-            self.revoke_credentials_of_disabled_clients();
-        }
-        if new_levels.contains(&EXPIRY_EVENTS) {
-            self.begin_indexing_expiries()?;
-        }
-        if new_levels.contains(&FAIR_AUDIT) {
-            self.count_audit_shares()?;
-        }
-        if new_levels.contains(&EXACT_QUOTAS) {
-            self.open_accounts()?;
-        }
         Ok(Reply::Started)
     }
 }
@@ -63,13 +47,11 @@ impl Execution<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::{encode_entry, encode_request, stored};
-    use crate::kv::Family;
-    use crate::proto::internal::v1::{RaiseFeatureLevel, RedeemToken};
-    use crate::state::key::Key;
-    use crate::state::testing::*;
 
-    const UNSUPPORTED: FeatureLevel = Release::THIS.levels.highest + 1;
+    use crate::proto::internal::v1::{RaiseFeatureLevel, RedeemToken};
+
+    use crate::state::testing::*;
+    use crate::types::{FIRST_LEVEL, TEST_LEVEL};
 
     fn raise(level: FeatureLevel, confirmed: &[u64]) -> Command {
         RaiseFeatureLevel { level, confirmed: confirmed.to_vec() }.into()
@@ -78,41 +60,39 @@ mod tests {
     #[test]
     fn the_level_never_falls() {
         let mut replica = Replica::new();
-        assert_eq!(replica.run(raise(Release::THIS.levels.lowest, &[1])), Ok(Reply::Done));
-        assert_eq!(replica.state.feature_level(), Release::THIS.levels.highest);
+        replica.run(raise(TEST_LEVEL, &[1])).unwrap();
+        assert_eq!(replica.run(raise(FIRST_LEVEL, &[1])), Ok(Reply::Done));
+        assert_eq!(replica.state.feature_level(), TEST_LEVEL);
     }
 
     #[test]
-    fn a_raised_level_survives_a_restart() {
-        let FeatureLevels { lowest, highest } = Release::THIS.levels;
-        let mut replica = Replica::at_level(lowest);
-        assert_eq!(replica.run(raise(highest, &[1])), Ok(Reply::Started));
-        assert_eq!(State::load(&replica.view()).unwrap().feature_level(), highest);
+    fn a_raised_level_survives_a_restart_and_needs_a_release_that_supports_it() {
+        let mut replica = Replica::new();
+        assert_eq!(replica.run(raise(TEST_LEVEL, &[1])), Ok(Reply::Started));
+
+        let load = |release| load_supported(&replica.view(), &release);
+        assert_eq!(load(Release::NEXT).unwrap().feature_level(), TEST_LEVEL);
+        assert!(matches!(load(Release::THIS), Err(StateError::Unsupported(_))));
     }
 
     #[test]
     fn every_enrolled_node_must_have_confirmed_even_if_it_is_no_member_yet() {
         let mut replica = Replica::new();
         replica.enrol("two");
-        let refusal = replica.run(raise(UNSUPPORTED, &[1])).unwrap_err();
+        let refusal = replica.run(raise(TEST_LEVEL, &[1])).unwrap_err();
         assert_eq!(refusal.message, "node 2 has joined while the upgrade was finalized");
     }
 
     #[test]
-    fn a_release_halts_at_the_entry_that_raises_the_level_beyond_its_own() {
-        let entry = encode_entry(FOUNDED_MS, &encode_request(&raise(UNSUPPORTED, &[1]).into()));
-        let halt = Replica::new().apply(Payload::Command(entry));
-        assert!(matches!(halt, Err(StateError::Unsupported(_))), "{halt:?}");
-    }
-
-    #[test]
-    fn a_state_at_an_unsupported_level_is_not_loaded() {
-        for feature_level in [Release::THIS.levels.lowest - 1, UNSUPPORTED] {
-            let mut replica = Replica::new();
-            let counters = stored::Counters { feature_level, ..replica.state.counters.clone() };
-            replica.put_row(Family::Meta, Key::Counters.encode(), stored::encode(&counters));
-            assert!(matches!(State::load(&replica.view()), Err(StateError::Unsupported(_))));
-        }
+    fn the_chain_shows_a_node_that_applies_an_entry_at_another_level() {
+        let chain_at = |level| {
+            let mut replica = Replica::with_collection();
+            replica.state.counters.feature_level = level;
+            replica.put("k", "v");
+            replica.state.mark()
+        };
+        assert_eq!(chain_at(FIRST_LEVEL), chain_at(FIRST_LEVEL));
+        assert_ne!(chain_at(FIRST_LEVEL), chain_at(TEST_LEVEL));
     }
 
     #[test]
@@ -121,7 +101,7 @@ mod tests {
         replica.run(Command::create_token([1; 32], 1_000, false, String::new())).unwrap();
         let usual = || Command::redeem_token([1; 32], addresses("two"), join_keys());
         let Command::RedeemToken(redeem) = usual() else { unreachable!() };
-        let levels = Some(FeatureLevels { lowest: UNSUPPORTED, highest: UNSUPPORTED });
+        let levels = Some(FeatureLevels { lowest: TEST_LEVEL, highest: TEST_LEVEL });
         let refusal = replica.run(Command::from(RedeemToken { levels, ..redeem })).unwrap_err();
         assert_eq!(refusal.code, Code::Incompatible);
         assert_eq!(replica.run(usual()), Ok(Reply::Node(NodeId(2))));

@@ -3,17 +3,13 @@
 //! An invitation belongs to the clone and is deleted with it. It is not part of the guest's grants,
 //! so it does not count toward their limit, and replacing them does not affect it. The row of the
 //! namespace lists its guests, and each invitation has a row under the name of its guest.
-//!
-//! Below `STRICT_IDENTITY`, an invitation is a grant of the guest. The upgrade converts these
-//! grants to invitations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::codec::stored::{Invitation, Namespace};
 use crate::kv::View;
-use crate::limits::GRANTS_MAX;
-use crate::types::{Code, Failure, Invitations, Name, Permission, RegisteredClient};
+use crate::types::{Failure, Invitations, Name, Permission};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
@@ -65,9 +61,6 @@ impl Execution<'_> {
                 known.require(namespace, *permission)?;
                 continue;
             }
-            if !self.has_strict_identity() {
-                require_room_for_grant(&known)?;
-            }
             invited.push((known, *permission));
         }
         if invited.is_empty() {
@@ -77,13 +70,7 @@ impl Execution<'_> {
         let guests = invited.iter().map(|(guest, _)| guest.name.to_string()).collect();
         self.transaction.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
         for (guest, permission) in invited {
-            if self.has_strict_identity() {
-                self.put_invitation(&guest.name, namespace, permission);
-            } else {
-                let mut guest = Arc::unwrap_or_clone(guest);
-                guest.grants.namespaces.insert(namespace.clone(), permission);
-                self.store_client(guest);
-            }
+            self.put_invitation(&guest.name, namespace, permission);
         }
         Ok(())
     }
@@ -92,11 +79,7 @@ impl Execution<'_> {
     pub fn dismiss_guests(&mut self, namespace: &Name, row: &Namespace) -> Result<(), Failure> {
         for guest in &row.guests {
             let guest = Name::parse("client", guest)?;
-            if self.has_strict_identity() {
-                self.end_invitation(&guest, namespace);
-            } else {
-                self.take_grant(&guest, namespace);
-            }
+            self.end_invitation(&guest, namespace);
         }
         Ok(())
     }
@@ -104,26 +87,6 @@ impl Execution<'_> {
     pub fn end_invitations_of(&mut self, guest: &Name) {
         let all = self.state.register.invitations.get(guest).cloned().unwrap_or_default();
         all.keys().for_each(|namespace| self.end_invitation(guest, namespace));
-    }
-
-    /// Turns the grants that guests got below `STRICT_IDENTITY` into invitations.
-    pub fn convert_guest_grants(&mut self) -> Result<(), RequestError> {
-        for (namespace, row) in rows::namespaces().all(&self.transaction)? {
-            for guest in &row.guests {
-                let guest = Name::parse("client", guest)?;
-                if let Some(permission) = self.take_grant(&guest, &namespace) {
-                    self.put_invitation(&guest, &namespace, permission);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn take_grant(&mut self, guest: &Name, namespace: &Name) -> Option<Permission> {
-        let mut client = RegisteredClient::clone(self.state.register.clients.get(guest)?);
-        let permission = client.grants.namespaces.remove(namespace);
-        self.store_client(client);
-        permission
     }
 
     fn put_invitation(&mut self, guest: &Name, namespace: &Name, permission: Permission) {
@@ -147,13 +110,4 @@ impl Execution<'_> {
     fn invitations_mut(&mut self) -> &mut ByGuest {
         Arc::make_mut(&mut Arc::make_mut(&mut self.state.register).invitations)
     }
-}
-
-fn require_room_for_grant(client: &RegisteredClient) -> Result<(), Failure> {
-    if client.grants.to_texts().len() < GRANTS_MAX {
-        return Ok(());
-    }
-    let message = format!("the client {} has its limit of {GRANTS_MAX} grants", client.name);
-    let hint = "an administrator can give it one grant for many namespaces, like pr-*=write";
-    Err(Failure::new(Code::LimitReached, message).hint(hint))
 }

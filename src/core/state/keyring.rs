@@ -50,7 +50,7 @@ impl Execution<'_> {
             return Err(outdated());
         }
         self.revoke_tokens(None)?;
-        if self.has_strict_identity() && next.grace_ends_unix_ms == 0 {
+        if next.grace_ends_unix_ms == 0 {
             self.revoke_all_s3_keys();
         }
         self.put_keyring(next.clone())?;

@@ -10,8 +10,6 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-
 use super::deadlines::deadline_of;
 use super::error::StateError;
 use super::key::{Expiring, Key};
@@ -22,8 +20,7 @@ use crate::kv::{Family, View};
 use crate::proto::internal::v1::replication::Role;
 use crate::proto::internal::v1::{BackupRow, Merge, Replication};
 use crate::types::{
-    CollectionId, CollectionName, CommitTime, Index, LOCK_ALIVE, LOCK_HELD, LayerId, Name,
-    ShownDuration, ShownTime, escape,
+    CollectionId, CollectionName, CommitTime, Index, LayerId, Name, ShownDuration, ShownTime,
 };
 
 /// A kind of object that the operator of a takeover must check.
@@ -77,7 +74,7 @@ impl Risk {
             Risk::History => ("history", "ends after this time, even if extended, tagged or cloned then"),
             Risk::Backups => ("backups", "are written and pruned like this, even if stopped or kept longer then"),
             Risk::FileStores => ("file_stores", "are used again; the packs written then are deleted after a week"),
-            Risk::Unreadable => ("unreadable", "rows are missing from these lists, and locks among them are not ended"),
+            Risk::Unreadable => ("unreadable", "rows are missing from these lists"),
         }
     }
 }
@@ -149,7 +146,6 @@ impl Survey<'_> {
             Key::Push(target) => self.found.add(Risk::Mirrors, format!("{target} (pushed from here)")),
             Key::Slot(_) => self.slot(key)?,
             Key::Merge(index) => self.merge(*index)?,
-            Key::Quota(namespace) => self.found.add(Risk::Quotas, namespace),
             Key::Account(pattern) => self.found.add(Risk::Quotas, pattern),
             Key::Collection(name) => self.collection(name)?,
             Key::Due(_, owner) => self.deadline(owner)?,
@@ -180,7 +176,7 @@ impl Survey<'_> {
             // These describe the past that is kept, or derive from other rows.
             Key::Applied | Key::Counters | Key::Watermark { .. } | Key::Window { .. } | Key::Event { .. }
             | Key::KeptKeys(..) | Key::MergeOutcome(_) | Key::BranchBase(_) | Key::Audit(..) | Key::AuditShare(..)
-            | Key::StrictSince | Key::Expiry(_) | Key::UnindexedExpiries(_) | Key::TrimmedExpiries(_)
+            | Key::Expiry(_) | Key::TrimmedExpiries(_)
             | Key::ExpiryCursor(_) | Key::TimeSetBack(_) | Key::PrefixLengths | Key::FileStorage
             | Key::Change { .. } | Key::Time(_) => return SKIP,
         }
@@ -213,9 +209,6 @@ impl Survey<'_> {
 
     fn collection(&mut self, name: &CollectionName) -> Result<(), StateError> {
         let entry: CollectionEntry = rows::required(self.view, &Key::Collection(name.clone()))?;
-        for key in record_locks(self.view, &entry)?.keys() {
-            self.found.add(Risk::Locks, format!("{name} {}", escape(key)));
-        }
         let mut expiries = self.expiries_in(entry.layer)?;
         for below in &entry.below {
             expiries.add(self.expiries_in(below.layer)?);
@@ -238,10 +231,8 @@ impl Survey<'_> {
         let mut expiries = Expiries::NONE;
         if catalog::layer(self.view, layer)?.stored.has_expiry {
             for row in rows::records(layer).rows(self.view) {
-                if let Record::Value { expires: Some(end), value, .. } =
-                    rows::decode_record(&row?.1)?
+                if let Record::Value { expires: Some(end), .. } = rows::decode_record(&row?.1)?
                     && !end.has_passed(self.now)
-                    && value != LOCK_ALIVE.as_bytes()
                 {
                     expiries.add(Expiries { records: 1, first_unix_ms: end.unix_at(self.now) });
                 }
@@ -305,34 +296,4 @@ fn role(view: &dyn View, replication: &Key) -> Result<&'static str, StateError> 
         Role::Promoted => "promoted",
         Role::Fenced => "fenced",
     })
-}
-
-/// The keys of the record locks that were acquired in a collection, with their versions.
-pub(super) fn record_locks(
-    view: &dyn View,
-    entry: &CollectionEntry,
-) -> Result<BTreeMap<Bytes, Index>, StateError> {
-    let mut locks = BTreeMap::new();
-    // A frozen collection refuses every guard, and each lock is written together with a record that expires.
-    if entry.watermark.is_some() || !catalog::layer(view, entry.layer)?.stored.has_expiry {
-        return Ok(locks);
-    }
-    let mut previous_key = Bytes::new();
-    for row in rows::records(entry.layer).rows(view) {
-        let (row_key, row_value) = row?;
-        let Key::Record { key, index, .. } = Key::decode(Family::Records, &row_key)? else {
-            continue;
-        };
-        // The newest version of a key comes first.
-        if key == previous_key || entry.staged == Some(index) {
-            continue;
-        }
-        if let Record::Value { value, .. } = rows::decode_record(&row_value)?
-            && value == LOCK_HELD.as_bytes()
-        {
-            locks.insert(key.clone(), index);
-        }
-        previous_key = key;
-    }
-    Ok(locks)
 }

@@ -93,11 +93,10 @@ use crate::kv::{Batch, View};
 use crate::proto::internal::v1::ChainMark;
 use crate::types::{
     ClusterId, CommitTime, Committed, ConfState, Failure, FeatureLevel, Index, Node, NodeId, Pin,
-    Register, Release, Reply, Term,
+    Register, Reply, Term,
 };
 
-pub use access_tokens::require_restrictable;
-pub use commands::{Plan, PlannedRequest, admit, plan_request, require_level, stores_data};
+pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
 pub use feature_level::{load_supported, require_supported};
@@ -146,11 +145,9 @@ pub struct Outcome {
 }
 
 impl State {
-    /// The state machine at the applied index of `view`.
+    /// The state machine at the applied index of `view`, at any feature level. A node uses
+    /// `load_supported`.
     pub fn load(view: &dyn View) -> Result<State, StateError> {
-        // Read this row first, because the other rows of a higher feature level may be unreadable.
-        let counters: Counters = rows::required(view, &Key::Counters)?;
-        require_supported(&Release::THIS, counters.feature_level)?;
         let mut session_uses: BTreeMap<String, BTreeSet<(Index, u64)>> = BTreeMap::new();
         for row in rows::sessions().rows(view) {
             let (id, session) = row?;
@@ -170,7 +167,7 @@ impl State {
             cluster,
             applied: rows::required(view, &Key::Applied)?,
             conf_state: read::conf_state(view)?,
-            counters,
+            counters: rows::required(view, &Key::Counters)?,
             nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
             pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
             register: Arc::new(register),

@@ -16,9 +16,9 @@
 //! | the permission to use a chunk | its upload | reads by digest, files that name it, deduplication |
 //! | the outcome of a merge | its start | its status |
 
-use crate::codec::stored::{AtIndex, Namespace};
+use crate::codec::stored::Namespace;
 use crate::kv::View;
-use crate::types::{Index, Name, RegisteredClient, STRICT_IDENTITY};
+use crate::types::{Index, Name, RegisteredClient};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -47,25 +47,9 @@ pub fn reaches(
     Ok(client.is_none_or(|client| client.grants.admin) || existed_at(view, namespace, index)?)
 }
 
-/// The index of the upgrade to `STRICT_IDENTITY`, if the cluster has had one.
-pub fn strict_since(view: &dyn View) -> Result<Option<Index>, StateError> {
-    Ok(rows::find::<AtIndex>(view, &Key::StrictSince)?.map(|row| row.index))
-}
-
 impl Execution<'_> {
-    pub fn has_strict_identity(&self) -> bool {
-        self.state.feature_level() >= STRICT_IDENTITY
-    }
-
-    pub fn begin_strict_identity(&mut self) {
-        self.transaction.put(&Key::StrictSince, &AtIndex { index: self.index() });
-    }
-
     /// [`reaches`], for the client of this entry.
     pub fn reaches(&self, namespace: &Name, index: Index) -> Result<bool, StateError> {
-        if !self.has_strict_identity() {
-            return Ok(true);
-        }
         reaches(&self.transaction, self.client.as_deref(), namespace, index)
     }
 }

@@ -27,9 +27,7 @@ use crate::codec::stored::{CollectionEntry, Namespace};
 use crate::kv::View;
 use crate::limits::{MIB, PREFIX_COLLECTIONS_MAX, SCAN_PAGE_READ_BYTES_MAX, SCAN_PAGE_ROWS_MAX};
 use crate::proto::internal::v1::PrefixList;
-use crate::types::{
-    Action, BOUNDED_NAMESPACES, Code, CollectionName, Failure, Name, Revision, Scope, Write,
-};
+use crate::types::{Action, Code, CollectionName, Failure, Name, Revision, Scope, Write};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
@@ -92,9 +90,6 @@ pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, Reque
     if let Some(place) = present_place(view, prefix)? {
         return Ok(place);
     }
-    if read::feature_level(view)? < BOUNDED_NAMESPACES {
-        return Ok(Place::Collection);
-    }
     for namespace in ancestors(view, &prefix.namespace)? {
         let inherited = CollectionName { namespace, name: prefix.name.clone() };
         if let Some(place) = present_place(view, &inherited)? {
@@ -151,7 +146,6 @@ impl Execution<'_> {
     pub fn require_reachable(&self, write: &Write) -> Result<(), RequestError> {
         if write.collection.name.as_str() != ROOT_COLLECTION
             || matches!(write.action, Action::Delete | Action::Check)
-            || self.state.feature_level() < BOUNDED_NAMESPACES
         {
             return Ok(());
         }
@@ -178,9 +172,6 @@ impl Execution<'_> {
         namespace: &Name,
         changed: Vec<CollectionName>,
     ) -> Result<(), RequestError> {
-        if self.state.feature_level() < BOUNDED_NAMESPACES {
-            return Ok(());
-        }
         let root_name = root_of(namespace);
         let Some(root) = self.find::<CollectionEntry>(&Key::Collection(root_name.clone()))? else {
             return Ok(());

@@ -13,7 +13,7 @@
 //! | the expiry of a clone | the removal of its TTL |
 //! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
 
-use crate::codec::stored::{Appended, Namespace};
+use crate::codec::stored::Namespace;
 use crate::types::{Code, CollectionName, Failure, Name, Reply};
 
 use super::apply::Execution;
@@ -25,7 +25,7 @@ use super::{catalog, rows};
 
 impl Namespace {
     pub fn is_protected(&self) -> bool {
-        self.protected_index.0 > 0
+        self.protected_index > 0
     }
 }
 
@@ -41,11 +41,11 @@ impl Execution<'_> {
         }
         if is_protected {
             self.rule_out_pending_changes(namespace)?;
-            row.protected_index = Appended(self.index());
-            self.state.counters.protected_namespaces.0 += 1;
+            row.protected_index = self.index();
+            self.state.counters.protected_namespaces += 1;
         } else {
-            row.protected_index = Appended(0);
-            let Appended(count) = &mut self.state.counters.protected_namespaces;
+            row.protected_index = 0;
+            let count = &mut self.state.counters.protected_namespaces;
             *count = count.saturating_sub(1);
         }
         self.transaction.put(&Key::Namespace(namespace.clone()), &row);
@@ -55,7 +55,7 @@ impl Execution<'_> {
     /// Refuses a command that would change a protected namespace.
     pub fn check_protection(&self, plan: &Plan) -> Result<Result<(), Failure>, StateError> {
         // Without a protected namespace, writes pay nothing for the check.
-        if self.state.counters.protected_namespaces.0 == 0 {
+        if self.state.counters.protected_namespaces == 0 {
             return Ok(Ok(()));
         }
         for namespace in plan.changed_namespaces() {

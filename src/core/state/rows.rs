@@ -28,9 +28,7 @@ pub fn decode_record(bytes: &[u8]) -> Result<stored::Record<'_>, StateError> {
     Ok(decode_stamped(bytes)?.0)
 }
 
-pub fn decode_stamped(
-    bytes: &[u8],
-) -> Result<(stored::Record<'_>, Option<stored::Stamp>), StateError> {
+pub fn decode_stamped(bytes: &[u8]) -> Result<(stored::Record<'_>, stored::Stamp), StateError> {
     stored::decode_record(bytes).map_err(|error| StateError::row(Family::Records, error))
 }
 
@@ -299,10 +297,6 @@ pub fn deadlines() -> Table<key::Expiring, stored::Deadline> {
 
 pub fn slots() -> Table<CollectionName, stored::Slot> {
     Table::new(Family::Meta, vec![key::SLOT], fields!(Key::Slot(name) => name))
-}
-
-pub fn quotas() -> Table<Name, stored::Quota> {
-    Table::new(Family::Meta, vec![key::QUOTA], fields!(Key::Quota(name) => name))
 }
 
 pub fn accounts() -> Table<NamespacePattern, stored::Account> {

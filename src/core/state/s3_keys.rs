@@ -14,7 +14,7 @@ use super::apply::Execution;
 use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::{read, rows};
+use super::rows;
 
 pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
     let hashes = rows::s3_keys().rows(view).map(|row| {
@@ -33,7 +33,7 @@ pub fn s3_client(
     let Some(key) = rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))? else {
         return Ok(None);
     };
-    let signer = register.signer(name, &S3KeyHash::of(&key), read::feature_level(view)?);
+    let signer = register.signer(name, &S3KeyHash::of(&key));
     Ok(signer.map(|client| (client, key.secret)))
 }
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use crate::codec::stored::Counters;
 use crate::codec::{encode_entry, encode_request};
 use crate::kv::{Batch, Family, View};
-use crate::proto::internal::v1::RaiseFeatureLevel;
 pub use crate::proto::internal::v1::{TrimChanges, TrimTimes};
 use crate::proto::v1;
 use crate::storage::StateStorage;
@@ -71,10 +70,6 @@ pub const FOUNDED_MS: u64 = 1_000_000;
 impl Replica {
     /// The only replica of a new cluster.
     pub fn new() -> Replica {
-        Replica::at_level(Release::THIS.levels.highest)
-    }
-
-    pub fn at_level(feature_level: FeatureLevel) -> Replica {
         let store = MemoryState::new();
         let batch = genesis(&Genesis {
             cluster: ClusterId([7; 16]),
@@ -88,7 +83,7 @@ impl Replica {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),
-            feature_level,
+            feature_level: Release::THIS.levels.highest,
         });
         store.write(&batch).unwrap();
         let state = State::load(&store.latest()).unwrap();
@@ -224,12 +219,6 @@ impl Replica {
         let grants = Grants::parse(grants).unwrap();
         self.run(Command::create_client(name(client), [0; 32], grants.clone())).unwrap();
         RegisteredClient::new(name(client), [0; 32], grants)
-    }
-
-    /// Raises the feature level to the highest one.
-    pub fn finalize(&mut self) {
-        let level = Release::THIS.levels.highest;
-        self.run(RaiseFeatureLevel { level, confirmed: vec![1] }).unwrap();
     }
 
     /// Applies a command of a session.

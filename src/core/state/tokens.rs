@@ -119,7 +119,7 @@ impl Execution<'_> {
         if let Some(node) = joined? {
             return Ok(Reply::Node(node));
         }
-        levels.require("the release of the new node", "the cluster", self.state.feature_level())?;
+        levels.require("the new node", "the cluster", self.state.feature_level())?;
         let key = Key::Token(*secret_hash);
         let token: Token = rows::required(&self.transaction, &key)?;
         if self.state.nodes.len() >= NODES_MAX {

@@ -183,10 +183,6 @@ impl View for Transaction<'_> {
         self.reader.as_deref()
     }
 
-    fn is_applying(&self) -> bool {
-        true
-    }
-
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
         let FamilyWrites { deletions, puts } = self.batch.family(family);
         match puts.get(key) {

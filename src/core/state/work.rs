@@ -6,28 +6,23 @@
 //! client, by commit time, and refuses the writes of a client that is too far ahead of its rate.
 
 use crate::limits::{WORK_AHEAD_MS_MAX, WORK_BYTES_PER_MS};
-use crate::types::{BOUNDED_METADATA, Code, Failure};
+use crate::types::{Code, Failure};
 
 use super::apply::Execution;
 use super::commands::Plan;
 
 impl Execution<'_> {
-    pub fn has_bounded_metadata(&self) -> bool {
-        self.state.feature_level() >= BOUNDED_METADATA
-    }
-
-    /// Counts work on range deletions, tags or the rows of merges. Returns what it has counted, which is nothing at
-    /// earlier feature levels.
+    /// Counts work on range deletions, tags or the rows of merges. Returns `bytes`, for the
+    /// budget of the caller.
     pub fn count_metadata(&self, bytes: u64) -> u64 {
-        let counted = if self.has_bounded_metadata() { bytes } else { 0 };
-        self.work_bytes.update(|bytes| bytes + counted as usize);
-        counted
+        self.work_bytes.update(|work| work + bytes as usize);
+        bytes
     }
 
     pub fn require_work_left(&self, plan: &Plan) -> Result<(), Failure> {
-        let is_metered =
-            plan.rules.metered_since.is_some_and(|level| self.state.feature_level() >= level);
-        if !is_metered || self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX {
+        if !plan.rules.is_metered
+            || self.busy_until_ms() - self.time().monotonic_ms <= WORK_AHEAD_MS_MAX
+        {
             return Ok(());
         }
         let message =

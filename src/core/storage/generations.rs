@@ -42,8 +42,7 @@ pub trait Generations {
     fn log_loss(&self) -> Result<Option<String>, StorageError>;
     /// Clears the log-loss marker. Call it once a leader has refilled the log.
     fn end_log_loss(&self) -> Result<(), StorageError>;
-    /// The applied index of the state that a stopping node has copied because it had lost a file. Releases before 0.4
-    /// also left the result of a repair in this way.
+    /// The applied index of the state that a stopping node has copied because it had lost a file.
     fn rebuilt_index(&self) -> Result<Option<Index>, StorageError>;
     /// Puts the copied state (see `rebuilt_index`) in the place of the live generation, which must
     /// not be open. Idempotent, so it can be retried after a crash.

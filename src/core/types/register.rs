@@ -16,9 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    AccessToken, BearerToken, Code, CommitTime, Credential, Failure, FeatureLevel,
-    GuestPermissions, Invitations, Keyring, Name, RegisteredClient, S3KeyHash, STRICT_IDENTITY,
-    TokenId,
+    AccessToken, BearerToken, Code, CommitTime, Credential, Failure, GuestPermissions, Invitations,
+    Keyring, Name, RegisteredClient, S3KeyHash, TokenId,
 };
 
 /// The credentials of all clients. Its parts are shared, because every change copies the register.
@@ -56,20 +55,14 @@ impl Register {
     }
 
     /// The enabled client that has this S3 key.
-    pub fn signer(
-        &self,
-        name: &Name,
-        s3_key: &S3KeyHash,
-        level: FeatureLevel,
-    ) -> Option<RegisteredClient> {
+    pub fn signer(&self, name: &Name, s3_key: &S3KeyHash) -> Option<RegisteredClient> {
         let client = self.clients.get(name)?;
         if client.disabled || self.s3_keys.get(name) != Some(s3_key) {
             return None;
         }
         let hash = *s3_key.valid_for(client)?;
         Some(RegisteredClient {
-            // Older releases would refuse an entry that names an S3 key.
-            key: if level >= STRICT_IDENTITY { hash } else { client.key },
+            key: hash,
             credential: Credential::S3Key(hash),
             guest: self.guest_permissions(client),
             ..RegisteredClient::clone(client)

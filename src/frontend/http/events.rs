@@ -1,8 +1,7 @@
 //! A watch as server-sent events.
 //!
 //! A browser resumes a broken stream after the id of the last event that it has received. That id
-//! is the cursor of the event. A node before 0.4.0 sends the cursor of an earlier event instead,
-//! with the number of events to skip after it, and a browser may bring such an id here.
+//! is the cursor of the event.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,13 +14,13 @@ use futures::stream::{self, BoxStream};
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
 use ratoon_core::proto::v1::{self, event::Kind};
-use ratoon_core::types::{Code, Failure, Name, Retry, watch_cursor_text};
+use ratoon_core::types::{Name, Retry, parse_watch_cursor, watch_cursor_text};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::{Call, Header};
-use super::json::{Key, Stored, cursor_text, parse_cursor, text_or_base64};
+use super::json::{Key, Stored, text_or_base64};
 use super::output::{Output, write_json};
 use super::problem::Problem;
 use super::route::Handled;
@@ -96,51 +95,20 @@ impl Event {
     }
 }
 
-/// What the client has received: all events before a cursor, and some after it.
-#[derive(Default)]
-pub(super) struct Position {
-    cursor: Bytes,
-    events_after: usize,
-}
-
-impl Position {
-    pub(super) fn parse(id: &str) -> Handled<Position> {
-        let parts = id.split_once('.').filter(|(cursor, _)| !cursor.is_empty());
-        let parts = parts.and_then(|(cursor, count)| Some((cursor, count.parse().ok()?)));
-        let (cursor, events_after) = parts.ok_or_else(|| {
-            Failure::new(Code::CursorInvalid, "this is not the id of an event")
-                .hint("send the id unchanged")
-        })?;
-        Ok(Position { cursor: parse_cursor(Some(cursor))?, events_after })
+/// Renders one response of the feed as events.
+fn render(response: v1::WatchResponse, namespace: &Name, budget: &Budget) -> Handled<Bytes> {
+    if response.events.is_empty() {
+        // An id without data is not an event, but it advances the cursor of an idle watch, so
+        // that the cursor stays within the retained history.
+        return Ok(format!(": heartbeat\nid: {}\n\n", watch_cursor_text(&response.cursor)).into());
     }
 
-    /// Renders one response of the feed as events, and advances the position. The response must
-    /// begin at this position's cursor.
-    fn render(
-        &mut self,
-        response: v1::WatchResponse,
-        namespace: &Name,
-        budget: &Budget,
-    ) -> Handled<Bytes> {
-        let count = response.events.len();
-        let mut text = budget.answer_buffer();
-        for event in response.events.into_iter().skip(self.events_after) {
-            let head = format!("id: {}\ndata: ", watch_cursor_text(&event.cursor));
-            write_json(&mut text, &head, &Event::of(event, namespace), "\n\n")?;
-        }
-        let mut text = text.finish();
-        *self = Position {
-            cursor: response.cursor,
-            events_after: self.events_after.saturating_sub(count),
-        };
-        if text.is_empty() {
-            // An id without data is not an event, but it advances the cursor of an idle watch, so
-            // that the cursor stays within the retained history.
-            let cursor = cursor_text(&self.cursor).unwrap_or_default();
-            text = format!(": heartbeat\nid: {cursor}.{}\n\n", self.events_after).into();
-        }
-        Ok(text)
+    let mut text = budget.answer_buffer();
+    for event in response.events {
+        let head = format!("id: {}\ndata: ", watch_cursor_text(&event.cursor));
+        write_json(&mut text, &head, &Event::of(event, namespace), "\n\n")?;
     }
+    Ok(text.finish())
 }
 
 pub(super) struct Events(BoxStream<'static, Bytes>);
@@ -155,11 +123,10 @@ pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Even
     };
     let last_id =
         call.header(Header::LastEventId)?.filter(|id| !id.is_empty()).or(query.after.as_deref());
-    let mut position = last_id.map(Position::parse).transpose()?.unwrap_or_default();
     let request = v1::WatchRequest {
         scope,
         from: call.revision(query.from.as_deref()).await?,
-        cursor: position.cursor.clone(),
+        cursor: last_id.map(parse_watch_cursor).transpose()?.unwrap_or_default(),
         with_content: query.content,
         prefix: query.prefix.into(),
         with_previous: query.previous,
@@ -168,7 +135,7 @@ pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Even
     let responses = call.services().changes.open_watch(call.caller.clone(), request).await?;
 
     let budget = call.caller.budget;
-    let rendered = responses.map(move |response| position.render(response?, &namespace, &budget));
+    let rendered = responses.map(move |response| render(response?, &namespace, &budget));
     let until_failure = stream::unfold(Some(rendered), async |rendered| {
         let mut rendered = rendered?;
         Some(match rendered.next().await? {
@@ -220,61 +187,24 @@ fn failure_event(problem: &Problem) -> String {
 mod tests {
     use super::*;
 
-    fn render(position: &mut Position, response: v1::WatchResponse) -> String {
+    fn text_of(response: v1::WatchResponse) -> String {
         let namespace = Name::parse("namespace", "a").unwrap();
-        String::from_utf8(
-            position.render(response, &namespace, &Budget::for_tests()).unwrap().into(),
-        )
-        .unwrap()
-    }
-
-    /// Reads a feed of six events from a position, in responses of a fixed size. Returns the ids with the index
-    /// of their event; 0 for a heartbeat.
-    fn read(id: &str, per_response: u8) -> Vec<(String, u64)> {
-        let mut position = Position::parse(id).unwrap();
-        let mut text = String::new();
-        while let [first @ ..7] = position.cursor[..] {
-            let end = 7.min(first + per_response);
-            let events = (first..end).map(|index| v1::Event {
-                index: index.into(),
-                cursor: vec![index + 1].into(),
-                ..Default::default()
-            });
-            let response = v1::WatchResponse {
-                events: events.collect(),
-                cursor: vec![end].into(),
-                ..Default::default()
-            };
-            text += &render(&mut position, response);
-        }
-        let parse = |block: &str| {
-            let field = |name| block.lines().find_map(|line| line.strip_prefix(name));
-            let data: Value =
-                serde_json::from_str(field("data: ").unwrap_or(r#"{"index":0}"#)).unwrap();
-            (field("id: ").unwrap().to_owned(), data["index"].as_u64().unwrap())
-        };
-        text.split_terminator("\n\n").map(parse).collect()
+        String::from_utf8(render(response, &namespace, &Budget::for_tests()).unwrap().into())
+            .unwrap()
     }
 
     #[test]
-    fn a_stream_continues_after_any_id_however_the_next_node_cuts_its_responses() {
-        let start = format!("{}.0", cursor_text(&[1]).unwrap());
-        let of_older_node = (start.replace(".0", ".3"), 3);
-        for (id, received) in read(&start, 4).into_iter().chain([of_older_node]) {
-            for per_response in 1..5 {
-                let rest = read(&id, per_response);
-                let indexes: Vec<u64> =
-                    rest.iter().map(|(_, index)| *index).filter(|index| *index > 0).collect();
-                assert_eq!(indexes, Vec::from_iter(received + 1..7), "{id}");
-                for (heartbeat, _) in rest.iter().take_while(|(_, index)| *index == 0) {
-                    assert!(
-                        read(heartbeat, 9)
-                            .iter()
-                            .all(|(_, index)| *index == 0 || *index > received)
-                    );
-                }
-            }
-        }
+    fn the_id_of_an_event_or_a_heartbeat_is_its_cursor() {
+        let cursors_in = |events| {
+            let text =
+                text_of(v1::WatchResponse { events, cursor: "end".into(), ..Default::default() });
+            let ids = text.lines().filter_map(|line| line.strip_prefix("id: "));
+            ids.map(|id| parse_watch_cursor(id).unwrap()).collect::<Vec<_>>()
+        };
+        let event =
+            |cursor: &'static str| v1::Event { cursor: cursor.into(), ..Default::default() };
+        assert_eq!(cursors_in(vec![event("a"), event("b")]), ["a", "b"]);
+        assert_eq!(cursors_in(Vec::new()), ["end"]);
     }
 
     #[test]
@@ -283,7 +213,7 @@ mod tests {
         let event =
             v1::Event { kind: Kind::Put.into(), record: Some(record), ..Default::default() };
         let response = v1::WatchResponse { events: vec![event], ..Default::default() };
-        let text = render(&mut Position::parse("AQ.0").unwrap(), response);
+        let text = text_of(response);
         assert_eq!(text.matches(['\n', '\r']).count(), 3);
     }
 }

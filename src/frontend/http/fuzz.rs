@@ -9,7 +9,6 @@ use ratoon_fuzz::{Target, Verdict, bounded};
 use super::call::write_condition;
 use super::changes::Resolutions;
 use super::content::parse_range;
-use super::events::Position;
 use super::input::parse_document;
 use super::json::{parse_cursor, parse_expiry, parse_revision};
 use super::records::Batch;
@@ -69,7 +68,7 @@ fn check_value(text: &str) {
     let _expiry = parse_expiry(Some(text));
     let _cursor = parse_cursor(Some(text));
     let _scope = text.parse::<Scope>();
-    let _position = Position::parse(text);
+    let _id = ratoon_core::types::parse_watch_cursor(text);
     let _condition = write_condition(Some(text), None);
     if let Ok(Some(range)) = parse_range(text, CONTENT_BYTES) {
         assert!(range.start < range.end && range.end <= CONTENT_BYTES, "{range:?}");

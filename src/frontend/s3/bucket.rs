@@ -26,8 +26,8 @@ use ratoon_core::proto::internal::v1::{DropBucket, PlacePrefix};
 use ratoon_core::state::prefixes::{self, Place};
 use ratoon_core::state::{RequestError, read};
 use ratoon_core::types::{
-    Action, BOUNDED_NAMESPACES, Code, CollectionName, Command, Failure, FileCommand, Index, Name,
-    Permission, Record, Request, Revision, SettingsChange, Write,
+    Action, Code, CollectionName, Command, Failure, FileCommand, Index, Name, Permission, Record,
+    Request, Revision, SettingsChange, Write,
 };
 use ratoon_node::{Chunks, Handle};
 
@@ -161,14 +161,6 @@ impl Bucket {
                 AccessDenied,
                 "{directory} is an earlier revision of {collection}, and cannot be changed; write to \
                  a clone of it"
-            ));
-        }
-        // A node of an earlier release would not find the object.
-        if read::feature_level(view)? < BOUNDED_NAMESPACES {
-            return Err(refusal!(
-                AccessDenied,
-                "the prefix {directory} needs feature level {BOUNDED_NAMESPACES}; run `ratoon \
-                 upgrade finalize`"
             ));
         }
         Ok(())

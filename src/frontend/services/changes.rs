@@ -46,29 +46,7 @@ impl ChangesService {
     }
 }
 
-fn needs_checked_loads(what: &str) -> Failure {
-    let message = format!("{what} needs feature level {}", types::CHECKED_LOADS);
-    Failure::new(types::Code::Incompatible, message).hint("run `ratoon upgrade finalize`")
-}
-
 impl ChangesService {
-    /// Whether the cluster has the feature level for checked loads. Below that level, the new
-    /// fields must stay out of the Raft log: an older node would ignore them.
-    async fn has_checked_loads(&self, client: &Caller) -> Result<bool, Failure> {
-        // The level never falls, so only a level that is too low needs the confirmation of the
-        // leader.
-        for consistency in
-            [types::Consistency::Stale { min_index: 0 }, types::Consistency::Linearizable]
-        {
-            let reading = |state: &StateView, _: &_| Ok(read::feature_level(&*state.view)?);
-            let (level, _) = self.reads.read(client.clone(), consistency, reading).await?;
-            if level >= types::CHECKED_LOADS {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Executes a merge or a reset. Its target is the scope that it names, or the source of that
     /// scope.
     async fn begin_merge<Message: WriteRequest + Into<Command>>(
@@ -166,18 +144,11 @@ impl Changes for ChangesService {
         client: Caller,
         request: BeginLoadRequest,
     ) -> Result<BeginLoadResponse, Failure> {
-        let accepts_packed = self.has_checked_loads(&client).await?;
-        if request.replace.is_some() && !accepts_packed {
-            return Err(needs_checked_loads("a replacing load"));
-        }
         let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(BeginLoadResponse { index, accepts_packed })
+        Ok(BeginLoadResponse { index })
     }
 
     async fn load(&self, client: Caller, request: LoadRequest) -> Result<LoadResponse, Failure> {
-        if request.is_packed() && !self.has_checked_loads(&client).await? {
-            return Err(needs_checked_loads("a packed run"));
-        }
         let (index, _) = execute(&self.handle, &client, request).await?;
         Ok(LoadResponse { index })
     }
@@ -187,9 +158,6 @@ impl Changes for ChangesService {
         client: Caller,
         request: CancelMergeRequest,
     ) -> Result<CancelMergeResponse, Failure> {
-        if !self.has_checked_loads(&client).await? {
-            return Err(needs_checked_loads("a cancellation"));
-        }
         let (index, reply) = execute(&self.handle, &client, request).await?;
         Ok(CancelMergeResponse { index, cancelled: reply == Reply::Started })
     }

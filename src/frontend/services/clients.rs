@@ -1,9 +1,8 @@
 //! The clients of the cluster and their permissions.
 
-use ratoon_core::admin;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{client_from, consistency_from};
-use ratoon_core::state::{admit, read, require_restrictable};
+use ratoon_core::state::{admit, read};
 use ratoon_core::types::{self, BearerToken, Command, Failure, Grants, Index, Reply, TokenId};
 
 use super::reads::Reads;
@@ -61,10 +60,6 @@ impl Clients for ClientsService {
                 (Some(self.handle.issue_client(&name, &key)?), Some(key.hash()))
             }
         };
-        // A new key revokes the suspended secrets, so only a request without one needs this check.
-        if disabled == Some(false) && key.is_none() {
-            admin::require_no_suspended_secrets(&self.handle.host(), &name).await?;
-        }
         let command = Command::update_client(name, key, grants, disabled);
         let index = self.change(&caller, command).await?;
         Ok(UpdateClientResponse { certificates, index })
@@ -100,11 +95,6 @@ impl Clients for ClientsService {
             name => client_from(name)?,
         };
         let token = BearerToken { client, secret: rand::random() };
-        if !request.grants.is_empty() {
-            let reading =
-                |state: &StateView, _: &_| require_restrictable(read::feature_level(&*state.view)?);
-            self.reads.read(caller.clone(), types::Consistency::Linearizable, reading).await?;
-        }
         let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
         let command = admit(command, &caller)?;
         let (_, reply) = self.handle.execute(caller.request(command)).await?;

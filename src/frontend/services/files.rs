@@ -268,7 +268,7 @@ impl Files for FilesService {
         let missing = chunks.local().missing(&request.chunks).await?;
         let partials = self.partials.of(&client.name, Purpose::PutChunks(&chunks.user.namespace));
         let offsets = request.chunks.iter().map(|chunk| partials.offset(&chunk.digest)).collect();
-        Ok(FindChunksResponse { missing, offsets, accepts_zstd: true })
+        Ok(FindChunksResponse { missing, offsets })
     }
 
     async fn put_chunks(
@@ -419,7 +419,7 @@ impl Backups for FilesService {
     ) -> Result<SetBackupResponse, Failure> {
         // A URL with a password must not reach the Raft log.
         validate_store_url(&request.url)?;
-        // Apply would execute the rest of the request, and that cannot change at its feature level.
+        // Apply would execute the rest of the request.
         if BackupAction::try_from(request.action).is_err() {
             return Err(Failure::new(Code::InvalidArgument, "the action is unknown"));
         }

@@ -13,8 +13,7 @@ use ratoon_core::proto::collection_from;
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::replication::{
-    SinglePush, drop_remote_slot, note_refused_start, replication_request, require_known_options,
-    require_push_rows,
+    SinglePush, drop_remote_slot, note_refused_start, replication_request,
 };
 use ratoon_core::state::replication;
 use ratoon_core::types::{
@@ -153,7 +152,6 @@ impl Replications for ReplicationService {
         client: Caller,
         request: StartReplicationRequest,
     ) -> Result<StartReplicationResponse, Failure> {
-        require_known_options(&self.handle.host(), &request).await?;
         let started = execute(&self.handle, &client, request.clone()).await;
         if let Err(failure) = &started {
             note_refused_start(&self.handle.host(), &request, failure).await;
@@ -167,7 +165,6 @@ impl Replications for ReplicationService {
         client: Caller,
         mut request: StartPushRequest,
     ) -> Result<StartPushResponse, Failure> {
-        require_push_rows(&self.handle.host()).await?;
         request.replication.get_or_insert_default().mirror = true;
         let (index, _) = execute(&self.handle, &client, request).await?;
         Ok(StartPushResponse { index })
@@ -178,7 +175,6 @@ impl Replications for ReplicationService {
         client: Caller,
         request: DropPushRequest,
     ) -> Result<DropPushResponse, Failure> {
-        require_push_rows(&self.handle.host()).await?;
         let (index, _) = execute(&self.handle, &client, request).await?;
         Ok(DropPushResponse { index })
     }

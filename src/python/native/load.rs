@@ -82,8 +82,7 @@ pub async fn import(
         counts.new_records,
         counts.changed_records,
         counts.unchanged_records,
-        counts.removed_records,
-        counts.superseded_records
+        counts.removed_records
     ])
 }
 

@@ -195,8 +195,6 @@ class Loaded:
     changed: int
     unchanged: int
     removed: int
-    superseded: int
-    """Only below feature level 3: changes that were left out, because others wrote their keys meanwhile."""
 
 
 class Write(NamedTuple):

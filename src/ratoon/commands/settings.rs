@@ -14,6 +14,7 @@ pub fn of(flags: &NodeFlags) -> Result<Config, CliError> {
 
 /// Loads the configuration of the node in `data`, with the environment and these flags.
 pub fn load(data: &Path, flags: &[(String, String)]) -> Result<Config, CliError> {
+    crate::service::require_supported(data)?;
     // No setting has a name or value that is not UTF-8.
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use ratoon_core::limits::{self, GIB, MIB};
-use ratoon_core::types::{FeatureLevel, Release};
+use ratoon_core::types::{Code, Failure, FeatureLevel, Release};
 use serde::{Deserialize, Serialize};
 
 pub struct Setting {
@@ -240,10 +240,17 @@ impl Bootstrap {
     }
 
     /// The feature level of a new cluster.
-    pub fn first_level(&self) -> FeatureLevel {
+    pub fn first_level(&self) -> Result<FeatureLevel, Failure> {
+        let levels = Release::THIS.levels;
         match self.feature_level {
-            0 => Release::THIS.levels.highest,
-            level => level,
+            0 => Ok(levels.highest),
+            level if levels.contains(level) => Ok(level),
+            level => {
+                let message = format!(
+                    "bootstrap.feature_level is {level}, but this release supports {levels}"
+                );
+                Err(Failure::new(Code::InvalidArgument, message).hint("remove the setting"))
+            }
         }
     }
 }

@@ -61,9 +61,6 @@ pub(super) fn of_net(error: NetError) -> Failure {
             "if this machine was a node, restore its directory `identity` from a copy; without \
              one, run `ratoon node replace ID --data DIR`, or on the only node `ratoon recover`"
         }
-        NetError::IdentityOutdated { .. } => {
-            "export the collections with that build, and import them into a new cluster"
-        }
         NetError::IdentityExists { .. } => OTHER_DIRECTORY,
         _ => "",
     };

@@ -17,6 +17,7 @@ mod succession;
 mod tests;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -46,6 +47,7 @@ use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::state::Genesis;
 use ratoon_core::state::StepSizes;
 use ratoon_core::storage::Generations;
+use ratoon_core::storage::StorageError;
 use ratoon_core::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
     RegisteredClient, Release, Retry,
@@ -119,6 +121,7 @@ async fn create_cluster(
 ) -> Result<Initialized, Failure> {
     // Check this before creating anything: without a profile nobody could use the cluster.
     Profile::refuse_existing(&options.config_directory, &options.profile)?;
+    let feature_level = config.bootstrap.first_level()?;
     let data = begin_first_node(config)?;
     let cluster = ClusterId(rand::random());
     let identity = Identity::first(cluster).map_err(of_net)?;
@@ -135,7 +138,7 @@ async fn create_cluster(
         keyring: authority.keyring().clone(),
         created_unix_ms: unix_ms(),
         client,
-        feature_level: config.bootstrap.first_level(),
+        feature_level,
     };
     // Write the profile first, so that there is never a cluster without a usable key.
     profile.stage_in(&options.config_directory, cluster)?;
@@ -570,6 +573,16 @@ fn storage_options(config: &Config) -> ratoon_storage::Options {
         raft_memtable_bytes: (plan.memtable_bytes / 2)
             .min(ratoon_core::limits::RAFT_MEMTABLE_BYTES_MAX),
         ..ratoon_storage::Options::default()
+    }
+}
+
+/// Fails if this release lacks the feature level of a data directory. It reads only the file whose
+/// format never changes, so call it before anything else in the directory is read or written.
+pub fn require_supported(data: &Path) -> Result<(), Failure> {
+    match DataDir::unlocked(data).require_supported() {
+        Err(StorageError::Unsupported(refusal)) => Err(refusal),
+        // The command reports an unreadable directory when it opens it.
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 

@@ -44,7 +44,6 @@ pub struct LocalProfile {
 /// invalid. Fails if the profile exists.
 pub fn create_profile(config: &Config, options: &InitOptions) -> Result<LocalProfile, Failure> {
     Profile::refuse_existing(&options.config_directory, &options.profile)?;
-    DataDir::unlocked(&config.data).require_supported().map_err(of_storage)?;
     let identity = Identity::load(&config.data.join("identity")).map_err(of_net)?;
     let state = read_state(&config.data, &storage_options(config)).map_err(of_storage)?;
     let state = state.ok_or_else(|| {

@@ -36,7 +36,7 @@ use ratoon_core::state::lost_time::LostTime;
 use ratoon_core::state::{State, StateError, files};
 use ratoon_core::storage::{Generations, StateStorage, StorageError};
 use ratoon_core::types::{
-    ClusterId, Code, CollectionName, Failure, Index, NodeId, Revision, SnapshotId,
+    ClusterId, Code, CollectionName, Failure, Index, NodeId, Release, Revision, SnapshotId,
 };
 use ratoon_net::Identity;
 use ratoon_node::create_joiner;
@@ -155,7 +155,7 @@ impl<'a> BackupReader<'a> {
                 "pass --allow-missing, or choose a point of `ratoon backup list URL` with --at";
             return Err(Failure::new(Code::Corrupt, message).hint(hint));
         }
-        Restore::plan(&self.store, manifest, revision).await
+        Restore::plan(&self.store, manifest, revision, &Release::THIS).await
     }
 
     /// Builds the state of a restore point in a directory, reusing only the data there that is

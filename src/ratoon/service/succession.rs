@@ -18,7 +18,7 @@ use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use ratoon_core::state::lost_time::LostTime;
 use ratoon_core::state::{Genesis, StateError, read};
 use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ClusterId, Failure, Index, Keyring, Node, RIVAL_TAKE_OVERS};
+use ratoon_core::types::{ClusterId, Failure, Index, Keyring, Node};
 use ratoon_net::{CertificateAuthority, Identity, advertised};
 use ratoon_node::{make_first, read_state};
 use ratoon_storage::{DataDir, StateDb};
@@ -122,10 +122,8 @@ impl Predecessor {
         let epoch = self.first_index(&inherited.db, &others.epochs())?;
         let id = epochs::first_node(newest.keyring.as_ref().map_or(0, |keyring| keyring.last_node));
         let identity = Identity::founder(self.cluster, id).map_err(of_net)?;
-        let mut take_over = recovery::take_over(epoch, unix_ms(), &self.authorities);
-        if read::feature_level(&*inherited.db.view())? >= RIVAL_TAKE_OVERS {
-            take_over = take_over.with_lineage(&self.authorities, &others.epochs());
-        }
+        let take_over = recovery::take_over(epoch, unix_ms(), &self.authorities)
+            .with_lineage(&self.authorities, &others.epochs());
         let authority =
             CertificateAuthority::succeed(newest, &identity, take_over).map_err(of_net)?;
         let addresses = advertised(config.addresses(), &[], None);

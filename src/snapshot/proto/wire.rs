@@ -30,7 +30,7 @@ pub const CHUNK_HEADER_VERSION: u8 = 1;
 pub const CHUNK_HEADER_BYTES: usize = 28;
 /// The data is sent as it is stored in the part.
 const ENCODING_RAW: u8 = 0;
-/// The data is in zstd blocks. It is used only for a receiver that has set `accepts_zstd`.
+/// The data is in zstd blocks.
 const ENCODING_ZSTD_BLOCKS: u8 = 1;
 /// The maximum length of a refusal message. Longer messages are truncated.
 const REFUSAL_MESSAGE_BYTES_MAX: usize = 512;
@@ -49,22 +49,9 @@ pub enum WireError {
     HeaderChecksum,
 }
 
-/// The first frame of a stream.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Request {
-    pub body: PullRequest,
-    /// The source may compress the chunks.
-    pub accepts_zstd: bool,
-}
-
-/// Encodes a request as a receiver of this version sends it.
-pub fn encode_pull_request(body: &PullRequest) -> Vec<u8> {
-    encode_request(&Request { body: body.clone(), accepts_zstd: true })
-}
-
-pub fn encode_request(request: &Request) -> Vec<u8> {
-    let body = Some(pull_to_wire(&request.body));
-    wire::Request { body, accepts_zstd: request.accepts_zstd }.encode_to_vec()
+pub fn encode_pull_request(request: &PullRequest) -> Vec<u8> {
+    let body = Some(pull_to_wire(request));
+    wire::Request { body }.encode_to_vec()
 }
 
 fn pull_to_wire(request: &PullRequest) -> wire::RequestBody {
@@ -91,7 +78,7 @@ fn pull_to_wire(request: &PullRequest) -> wire::RequestBody {
     }
 }
 
-pub fn decode_request(bytes: &[u8]) -> Result<Request, WireError> {
+pub fn decode_pull_request(bytes: &[u8]) -> Result<PullRequest, WireError> {
     use wire::RequestBody as Body;
     check_frame("request", bytes)?;
     let message = wire::Request::decode(bytes).map_err(|e| bad_request(&e.to_string()))?;
@@ -106,7 +93,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<Request, WireError> {
             chunk: request.chunk,
         },
     };
-    Ok(Request { body, accepts_zstd: message.accepts_zstd })
+    Ok(body)
 }
 
 fn ranges_from_wire(request: &wire::RangeRequest) -> Result<PullRequest, WireError> {
@@ -265,8 +252,7 @@ mod tests {
             RANGES_PER_REQUEST_MAX
         ];
         let request = PullRequest::Ranges { snapshot: Digest([255; 32]), ranges };
-        let request = Request { body: request, accepts_zstd: true };
-        assert_eq!(decode_request(&encode_request(&request)), Ok(request));
+        assert_eq!(decode_pull_request(&encode_pull_request(&request)), Ok(request));
     }
 
     #[test]
@@ -334,9 +320,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_request_round_trips(body in any_request(), accepts_zstd in any::<bool>()) {
-            let request = Request { body, accepts_zstd };
-            prop_assert_eq!(decode_request(&encode_request(&request)), Ok(request));
+        fn every_request_round_trips(request in any_request()) {
+            prop_assert_eq!(decode_pull_request(&encode_pull_request(&request)), Ok(request));
         }
     }
 }

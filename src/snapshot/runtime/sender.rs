@@ -20,9 +20,10 @@ use super::Limiter;
 use super::clock::Clock;
 use crate::limits::{QUEUE_MAX, STAGED_FILES_OPEN_MAX};
 use crate::manifest::Manifest;
+use crate::proto::PullRequest;
 use crate::proto::compression::{CompressionBudget, encode_blocks};
 use crate::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, SenderOptions, cut_frame};
-use crate::proto::wire::{Request, WireError, encode_chunk_header, encode_pull_response};
+use crate::proto::wire::{WireError, encode_chunk_header, encode_pull_response};
 use crate::proto::{ByteRange, ChunkHeader, PullResponse, Sender};
 use crate::store::{PartReader, SnapshotStore, StoreError, StoredManifest, is_exhaustion};
 use crate::transport::framing::write_frame;
@@ -108,7 +109,11 @@ impl Session {
     /// [`decode_request`](crate::proto::wire::decode_request).
     ///
     /// Cancellation safe: the stream is then reset, and the receiver retries.
-    pub async fn serve(&self, stream: Box<dyn SendStream>, request: Result<Request, WireError>) {
+    pub async fn serve(
+        &self,
+        stream: Box<dyn SendStream>,
+        request: Result<PullRequest, WireError>,
+    ) {
         let message = Message::Request { session: self.clone(), stream, request };
         // This fails only if the driver has stopped, because the node is shutting down.
         let _ = self.messages.send(message).await;
@@ -123,7 +128,11 @@ impl fmt::Debug for Session {
 
 /// Messages from connection and stream tasks to the driver.
 enum Message {
-    Request { session: Session, stream: Box<dyn SendStream>, request: Result<Request, WireError> },
+    Request {
+        session: Session,
+        stream: Box<dyn SendStream>,
+        request: Result<PullRequest, WireError>,
+    },
     Input(Input),
 }
 
@@ -161,7 +170,6 @@ struct Writer {
     /// Bytes of the current frame that may be sent.
     pieces: mpsc::UnboundedSender<u64>,
     task: AbortHandle,
-    accepts_zstd: bool,
 }
 
 struct Driver {
@@ -247,7 +255,7 @@ impl Driver {
         &mut self,
         Session { id, connection, .. }: Session,
         send: Box<dyn SendStream>,
-        request: Result<Request, WireError>,
+        request: Result<PullRequest, WireError>,
     ) {
         // A late request must not bring back a connection that a newer connection has replaced.
         if connection.closed().now_or_never().is_some() {
@@ -258,8 +266,7 @@ impl Driver {
             self.handle_connected(id, connection);
         }
         self.readmit_replaced();
-        let accepts_zstd = request.as_ref().is_ok_and(|request| request.accepts_zstd);
-        let request = request.map(|request| request.body).map_err(|error| error.to_string());
+        let request = request.map_err(|error| error.to_string());
         if let Err(problem) = &request {
             warn!(self.logger, "refused a malformed request"; "receiver" => receiver,
                 "error" => problem);
@@ -272,7 +279,7 @@ impl Driver {
         let limiter = self.limiter.clone();
         let writer = StreamWriter { send, stream, pieces: piece_queue, limiter, messages };
         let task = tokio::spawn(writer.run(queue)).abort_handle();
-        self.writers.insert(stream, Writer { commands, pieces, task, accepts_zstd });
+        self.writers.insert(stream, Writer { commands, pieces, task });
         self.handle(Input::Request { connection: id, stream, request });
     }
 
@@ -323,10 +330,9 @@ impl Driver {
         let Some(open) = self.snapshots.get(&snapshot).cloned() else { return };
         let parts = Arc::clone(&self.parts);
         let compressor = Arc::clone(&self.compressor);
-        let accepts_zstd = self.writers.get(&stream).is_some_and(|writer| writer.accepts_zstd);
         let read = move || {
             let (header, content) = parts.read(snapshot, &open.manifest, range)?;
-            if accepts_zstd && let Some(blocks) = compressor.compress(&content) {
+            if let Some(blocks) = compressor.compress(&content) {
                 return Ok((ChunkHeader { is_compressed: true, ..header }, blocks));
             }
             Ok((header, content))

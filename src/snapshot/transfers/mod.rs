@@ -217,17 +217,15 @@ impl Transfers {
             read_frame_up_to(&mut *receive, REQUEST_BYTES_MAX),
         )
         .await??;
-        let request = wire::decode_request(&frame);
+        let request = wire::decode_pull_request(&frame);
         let send = match &request {
-            Ok(wire::Request { body: PullRequest::Ranges { snapshot, .. }, .. }) => {
-                Box::new(Pinning {
-                    send,
-                    transfers: Arc::downgrade(&self.0),
-                    snapshot: *snapshot,
-                    peer,
-                    has_answered: false,
-                })
-            }
+            Ok(PullRequest::Ranges { snapshot, .. }) => Box::new(Pinning {
+                send,
+                transfers: Arc::downgrade(&self.0),
+                snapshot: *snapshot,
+                peer,
+                has_answered: false,
+            }),
             _ => send,
         };
         session.serve(send, request).await;

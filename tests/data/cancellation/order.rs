@@ -20,7 +20,7 @@ async fn count_changes(client: &Client) -> usize {
     client.audit(0).await.unwrap().len() + client.list_slots().await.unwrap().len()
 }
 
-async fn stall_every_write(cluster: &Cluster, level: u32) {
+async fn stall_every_write(cluster: &Cluster) {
     let node = cluster.node(1).addresses.api.to_string();
     let proxy = TcpProxy::open(std::slice::from_ref(&node), Duration::ZERO).await.unwrap();
     let mut profile = cluster.launcher.profile().unwrap();
@@ -58,9 +58,6 @@ async fn stall_every_write(cluster: &Cluster, level: u32) {
     };
     let mut late = Vec::new();
     for (method, call) in calls {
-        if method == "set_priority" && level < 3 {
-            continue;
-        }
         // The connection and a session are open, so the write itself is what stalls.
         client.set_quota(&name("other"), 1).await.unwrap();
         proxy.deliver_up_to(proxy.client_bytes());
@@ -87,9 +84,7 @@ async fn stall_every_write(cluster: &Cluster, level: u32) {
 
 #[test]
 fn a_cancelled_administrative_write_never_follows_a_later_one() {
-    for level in [2, 3] {
-        let cluster = Cluster::of_one(&[&format!("bootstrap.feature_level={level}")]);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(stall_every_write(&cluster, level));
-    }
+    let cluster = Cluster::of_one(&[]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(stall_every_write(&cluster));
 }

@@ -9,9 +9,7 @@ use bytes::Bytes;
 use ratoon_core::kv::View;
 use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{
-    Code, CollectionName, Command, Index, Reply, Revision, SERIAL_LARGE_WRITES, ScanOptions,
-};
+use ratoon_core::types::{Code, CollectionName, Command, Index, Reply, Revision, ScanOptions};
 
 use super::replacement::Replacement;
 use super::{CLONE, SOURCE, collection, exists, name};
@@ -35,9 +33,6 @@ pub struct Model {
     /// The index at which the current clone was created.
     cloned_at: Index,
     may_expire: bool,
-    /// Whether no merge or load from below the feature level `SERIAL_LARGE_WRITES` can still be
-    /// running.
-    is_serial: bool,
     running: Vec<Merge>,
     /// The loads (atomic imports), by the index at which they began.
     loads: BTreeMap<Index, Load>,
@@ -131,7 +126,6 @@ impl Model {
 
     pub fn check(&mut self, entry: &Entry, figures: &mut Figures) -> Result<()> {
         let view = &*entry.state.view();
-        self.is_serial |= !self.is_merging() && read::feature_level(view)? >= SERIAL_LARGE_WRITES;
         match &entry.command {
             Some(Command::Merge(request)) if request.clone == CLONE => {
                 self.begin(entry, request, figures)?
@@ -164,9 +158,7 @@ impl Model {
         if self.past.last_key_value().is_none_or(|(_, last)| **last != shown) {
             self.past.insert(entry.index, Rc::new(shown));
             self.check_log(view)?;
-            if self.is_serial {
-                self.check_versions(view, entry.index)?;
-            }
+            self.check_versions(view, entry.index)?;
         }
         Ok(())
     }
@@ -249,7 +241,7 @@ impl Model {
                 self.loads.insert(began_index, load);
             } else if status.failure.is_none() {
                 let has_conflict = load.written.iter().any(|key| load.values.contains_key(key));
-                ensure!(!(self.is_serial && has_conflict), "a load misses a conflict");
+                ensure!(!has_conflict, "a load misses a conflict");
                 let records = self.records(&load.target).context("a load has lost its target")?;
                 if let Some(replacement) = &load.replacement {
                     replacement.publish(records, status.removed)?;

@@ -15,8 +15,7 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
 use ratoon_core::types::{
-    COMPLETE_MERGES, Code, Command, Dependants, Index, MergeOptions, OnConflict, Reply, Revision,
-    ScanOptions, Write,
+    Code, Command, Dependants, Index, MergeOptions, OnConflict, Reply, Revision, ScanOptions, Write,
 };
 use ratoon_history::random::Random;
 
@@ -294,10 +293,8 @@ impl Workload for Rearranged {
             return Ok(());
         }
         let view = world.clusters[0].reference().newest();
-        if read::feature_level(&*view)? >= COMPLETE_MERGES {
-            for command in self.commands(&*view, &mut world.random) {
-                world.clusters[0].propose(command);
-            }
+        for command in self.commands(&*view, &mut world.random) {
+            world.clusters[0].propose(command);
         }
         Ok(())
     }

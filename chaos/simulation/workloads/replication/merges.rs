@@ -41,19 +41,15 @@ impl Merge {
         Merge { began_index, theirs, kind, unknown: BTreeSet::new(), may_conflict: false }
     }
 
-    /// Records the target's content. Call it before each entry of the merge. Below feature level 3,
-    /// a reset skips the keys that clients write.
-    pub fn observe(&mut self, ours: &Records, skipped: &BTreeSet<Bytes>) {
+    /// Records the target's content. Call it before each entry of the merge.
+    pub fn observe(&mut self, ours: &Records) {
         let base = match &self.kind {
             Kind::Merge { base, .. } => base.as_ref(),
             Kind::Load => {
                 self.may_conflict = true;
                 return;
             }
-            Kind::Reset => {
-                self.unknown.extend(skipped.iter().cloned());
-                Some(ours)
-            }
+            Kind::Reset => Some(ours),
         };
         let all = ours.iter().chain(&self.theirs).chain(base.into_iter().flatten());
         self.unknown.extend(all.filter(|(_, (_, expires))| *expires).map(|(key, _)| key.clone()));
@@ -113,9 +109,9 @@ mod tests {
         let kind =
             Kind::Merge { clone: 1, base: Some(records("base")), on_conflict: OnConflict::Refuse };
         let mut merge = Merge::new(1, records("theirs"), kind);
-        merge.observe(&records("base"), &BTreeSet::new());
+        merge.observe(&records("base"));
         assert!(merge.check_failure(Code::MergeConflict).is_err());
-        merge.observe(&records("late"), &BTreeSet::new());
+        merge.observe(&records("late"));
         assert!(merge.check_failure(Code::MergeConflict).is_ok());
         assert!(merge.check_result(&records("late"), &records("theirs")).is_err());
     }

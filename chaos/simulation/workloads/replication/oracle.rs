@@ -17,8 +17,8 @@ use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::state::replication;
 use ratoon_core::types::{
-    Code, CollectionName, Command, EXPIRY_EVENTS, Failure, Index, Record, ReplicationAction, Reply,
-    Revision, SERIAL_LARGE_WRITES, ScanOptions, Scope,
+    Code, CollectionName, Command, Failure, Index, Record, ReplicationAction, Reply, Revision,
+    ScanOptions, Scope,
 };
 
 use super::actors::{collection, name};
@@ -150,7 +150,7 @@ impl Oracle {
         self.clusters[at].past.last().expect("a cluster begins with an entry")
     }
 
-    fn is_linked(&self, name: &str) -> bool {
+    fn is_replicated(&self, name: &str) -> bool {
         self.plan.scope.name.as_ref().is_none_or(|linked| linked.as_str() == name)
     }
 
@@ -180,7 +180,7 @@ impl Oracle {
 
     /// Whether the linked collections are equal. With `is_exact`, the same records must have expired.
     fn is_copy(&self, copy: &Content, source: &Content, is_exact: bool) -> bool {
-        copy.keys().chain(source.keys()).filter(|name| self.is_linked(name)).all(|name| {
+        copy.keys().chain(source.keys()).filter(|name| self.is_replicated(name)).all(|name| {
             let Some((copy, source)) = copy.get(name).zip(source.get(name)) else { return false };
             match is_exact && !source.is_frozen {
                 true => copy.records == source.records && copy.label == source.label,
@@ -232,17 +232,12 @@ impl Oracle {
             matches!(command, Command::Write(_) | Command::DeleteRange(_))
                 || is_about_collection(command)
         });
-        // Below this level, a promotion revives the records that have expired only by the clock of the
-        // source, until they are collected.
-        let may_have_revived =
-            self.clusters[at].was_fenced && read::feature_level(view)? < EXPIRY_EVENTS;
         for name in before.keys().chain(now.keys()) {
             let [old, new] = [&before, &now].map(|content| content.get(name).map(|it| &it.records));
             let is_read_only =
-                self.is_linked(name) && was_read_only && self.clusters[at].is_read_only;
+                self.is_replicated(name) && was_read_only && self.clusters[at].is_read_only;
             let is_permitted = match old.zip(new) {
-                _ if has_published && self.is_linked(name) => true,
-                Some((old, new)) if is_read_only && may_have_revived => is_similar(old, new),
+                _ if has_published && self.is_replicated(name) => true,
                 _ if is_read_only => old == new,
                 _ if is_trusted && !self.clusters[at].merges.contains_key(name) => true,
                 Some(_) if merged.contains(name) => true,
@@ -465,16 +460,13 @@ impl Oracle {
         view: &dyn View,
         figures: &mut Figures,
     ) -> Result<BTreeSet<String>> {
-        let done = if entry.reply.is_ok() { own_command(entry) } else { None };
         let mut published = BTreeSet::new();
         let running = std::mem::take(&mut self.clusters[at].merges);
         for (target, mut merge) in
             running.into_iter().chain(self.plan_merge(at, entry, before, view))
         {
             let Some(Shown { records: ours, .. }) = before.get(&target) else { continue };
-            let is_serial = read::feature_level(view)? >= SERIAL_LARGE_WRITES;
-            let skipped = if is_serial { BTreeSet::new() } else { written_keys(done, &target) };
-            merge.observe(ours, &skipped);
+            merge.observe(ours);
             let failure = if merge.began_index == entry.index && entry.reply != Ok(Reply::Started) {
                 entry.reply.as_ref().err().map(|failure| failure.code)
             } else {

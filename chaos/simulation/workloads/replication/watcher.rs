@@ -10,7 +10,7 @@ use ratoon_core::state::read::{self, ScanBudget};
 use ratoon_core::types::{Code, Command, Failure, Index, Revision, Scope, SetSlot};
 
 use super::actors::name;
-use super::oracle::{Oracle, Records, entry_of, is_similar};
+use super::oracle::{Oracle, Records, entry_of};
 use super::{NAMESPACE, some_replica};
 use crate::cluster::Cluster;
 use crate::figures::Figures;
@@ -29,8 +29,6 @@ pub struct Watcher {
     index: Index,
     vouched: Index,
     last_event: Option<v1::Event>,
-    /// Whether the watch has begun after the upgrade that brings expiry events.
-    expects_expiries: bool,
     /// Polls that it skips.
     pause: u64,
 }
@@ -51,7 +49,6 @@ impl Watcher {
             index: Default::default(),
             vouched: Default::default(),
             last_event: Default::default(),
-            expects_expiries: false,
             pause: Default::default(),
         }
     }
@@ -85,7 +82,6 @@ impl Watcher {
                     .any(|slot| slot.name == "watch")
             {
                 self.cursor = read::start_watch(&*view, &self.scope, &Revision::Now, true).ok();
-                self.expects_expiries = read::reports_all_expiries(&*view)?;
                 self.content = Default::default();
                 self.index = Default::default();
                 self.vouched = Default::default();
@@ -148,11 +144,9 @@ impl Watcher {
             let expected: Vec<_> = all.filter(|(_, it)| [0, it.id].contains(&watched)).collect();
             let is_equal = expected.len() == self.content.len()
                 && expected.iter().all(|(name, it)| {
-                    self.content.get(&it.id).is_some_and(|(own, records)| {
-                        own == *name
-                            && is_similar(records, &it.records)
-                            && (!self.expects_expiries || *records == it.records)
-                    })
+                    self.content
+                        .get(&it.id)
+                        .is_some_and(|(own, records)| own == *name && *records == it.records)
                 });
             ensure!(is_equal, "at index {index} it has {:?} instead of {expected:?}", self.content);
         }

@@ -55,7 +55,7 @@ pub fn play(
     };
     world.clusters.push(rival);
     let [first, second] = [SUCCESSOR, RIVAL].map(|site| take_over_of(world, site));
-    // Nothing is promised if a rotation or an upgrade lies between the two survivors.
+    // Nothing is promised if a rotation lies between the two survivors.
     if !first.lineage_keys.iter().any(|key| second.lineage_keys.contains(key)) {
         return Ok(());
     }

@@ -97,8 +97,7 @@ impl Run {
         Some([Run { kept_keys: self.kept_keys.clone(), ..first }, second])
     }
 
-    /// The request for a cluster that accepts packed runs. The caller fills in which load it
-    /// belongs to.
+    /// The request in the packed form. The caller fills in which load it belongs to.
     pub fn into_packed_request(self) -> v1::LoadRequest {
         let mut kept_keys = Vec::from_iter(self.kept_keys());
         kept_keys.sort_unstable();
@@ -117,7 +116,7 @@ impl Run {
         }
     }
 
-    /// The request in the unpacked form, which every cluster accepts. It omits the kept keys.
+    /// The request in the unpacked form, a list of records. It omits the kept keys.
     pub fn into_request(self) -> v1::LoadRequest {
         let sorted = self.into_sorted_writes();
         let shared_type = match &sorted.content_types[..] {

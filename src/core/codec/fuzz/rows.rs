@@ -58,6 +58,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     };
     let value =
         Record::Value { expires: Some(deadline), content_type: "text/plain", value: b"value" };
+    let stamp = stored::Stamp { visible: stored::Visible::AtOnce, unix_ms: 7 };
     vec![
         ("applied", encode(&applied)),
         (
@@ -76,8 +77,8 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         ("session", session(Outcome::CollectionCreated { collection_id: 7, created_unix_ms: 8 })),
         ("session-failed", session(failed)),
         ("session-written", session(Outcome::Written { count: 9, existed: vec![0x81, 1] })),
-        ("tombstone", encode(&Record::Tombstone)),
-        ("record", encode(&value)),
+        ("tombstone", stored::encode_record(Record::Tombstone, stamp)),
+        ("record", stored::encode_record(value, stamp)),
         (
             "change",
             encode(&stored::ChangeGroup { change: Change::Delete, earlier_keys: vec![b"a"] }),
@@ -192,7 +193,7 @@ fn layer_row() -> stored::Layer {
         }),
         copies: Copies { wanted: true, last_from: b"a".to_vec(), ..Copies::default() },
         retentions: 9,
-        type_bytes: Appended(0),
+        type_bytes: 0,
     }
 }
 

@@ -134,7 +134,7 @@ fn requests_to_a_source() {
         let mut verdict = Verdict::Refused;
         for (stream, frame) in (1..).zip(parse_frames(input).into_iter().take(32)) {
             let request = match decode_bulk_request(frame) {
-                Ok(BulkRequest::Pull(request)) => Ok(request.body),
+                Ok(BulkRequest::Pull(request)) => Ok(request),
                 Ok(_) => continue,
                 Err(error) => Err(error.to_string()),
             };

@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Encode};
 
-use super::{Appended, Commit, CommitTime, LayerRef, RunningTime};
+use super::{Commit, CommitTime, LayerRef, RunningTime};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Namespace {
@@ -15,7 +15,7 @@ pub struct Namespace {
     /// The index at which one of its collections was last dropped, restored or renamed; 0: never.
     pub rearranged_index: u64,
     /// The index since which the namespace is protected; 0 if it is not. See `state/protection.rs`.
-    pub protected_index: Appended,
+    pub protected_index: u64,
 }
 
 /// The namespace that another one was cloned from.
@@ -25,8 +25,6 @@ pub struct SourceNamespace {
     /// The index of the source's creation, which distinguishes it from later namespaces with the
     /// same name.
     pub created_index: u64,
-    /// The clone has received the collections that the source had at this index.
-    pub cloned_to: u64,
 }
 
 /// When something expires. See `state/deadlines.rs`.

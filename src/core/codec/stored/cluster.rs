@@ -114,10 +114,8 @@ pub struct Counters {
     /// Id of the next collection or layer; never reused.
     pub next_layer: u64,
     pub holds: u64,
-    /// The number of entries in each part of the audit log. The next field has, for each part, the
-    /// index of the last deleted entry.
+    /// The number of entries in each part of the audit log.
     pub audited: [u64; 3],
-    pub audit_trimmed_to: [u64; 3],
     /// For clients with expensive writes: the monotonic time until which their rate limit is used
     /// up.
     pub busy_until_ms: Vec<(String, u64)>,
@@ -128,7 +126,7 @@ pub struct Counters {
     pub lag_guards: Vec<LagGuard>,
     pub quotas: u64,
     pub horizons: Horizons,
-    pub protected_namespaces: super::Appended,
+    pub protected_namespaces: u64,
 }
 
 /// A pass over all layers, in several entries, that finds their lowest GC horizon. Monotonic times, ms.

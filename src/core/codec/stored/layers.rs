@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Encode};
 
-use super::{Appended, ChangeLog, Commit, Frozen, RunningTime, Settings, Staging};
+use super::{ChangeLog, Commit, Frozen, RunningTime, Settings, Staging};
 
 /// Where the records of a collection are stored; the layer id is the key. A truncated collection
 /// continues in a new layer.
@@ -33,8 +33,8 @@ pub struct Layer {
     pub changes: ChangeLog,
     pub frozen: Option<Frozen>,
     pub staging: Option<Staging>,
-    /// What quotas charge for the content types of its versions. Since feature level 3.
-    pub type_bytes: Appended,
+    /// What quotas charge for the content types of its versions.
+    pub type_bytes: u64,
 }
 
 impl Layer {

@@ -14,12 +14,6 @@ mod quotas;
 mod tests;
 mod visibility;
 
-use std::num::NonZeroU64;
-
-use bincode::de::BorrowDecoder;
-use bincode::de::read::Reader;
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError as Malformed, EncodeError};
 use bincode::{BorrowDecode, Encode};
 
 use super::{DecodeError, local};
@@ -62,21 +56,20 @@ macro_rules! rows {
     };
 }
 
-// These formats are released. A new one needs a new feature level, and the old one must stay readable.
+// Once a format is released, a new one needs a new feature level, and the old one must stay readable.
 rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 3;
-    Counters = "counters row", 17;
-    Namespace = "namespace row", 2;
-    Quota = "quota row", 1;
+    Counters = "counters row", 18;
+    Namespace = "namespace row", 3;
     Account = "account row", 1;
     PrefixLengths = "prefix lengths row", 1;
     Incoming = "incoming row", 1;
     Upload = "upload row", 1;
     CollectionEntry = "collection row", 5;
     Descriptor = "descriptor row", 3;
-    Layer = "layer row", 8;
+    Layer = "layer row", 9;
     Retention = "retention row", 2;
     Tag = "tag row", 3;
     MergeBase = "merge base row", 1;
@@ -95,7 +88,6 @@ rows! {
     Invitation = "invitation row", 1;
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
-    Record<'_> = "record row", 2;
     StampedRecord<'_> = "record row", 3;
     Publication = "publication row", 1;
     Arrival = "arrival row", 1;
@@ -114,7 +106,7 @@ pub struct Commit {
     pub time: CommitTime,
 }
 
-/// The index of the removal of a node, of the drop of a collection, of an upgrade, or of the start of a window.
+/// The index of the removal of a node, of the drop of a collection, or of the start of a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct AtIndex {
     pub index: u64,
@@ -123,28 +115,3 @@ pub struct AtIndex {
 /// A protobuf message, for rows that consist mostly of parts of other messages.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Encoded(pub Vec<u8>);
-
-/// A count that a later feature level has added to a released row. It is omitted while it is 0, so the rows of
-/// earlier levels keep their bytes and their format number. It must be the last field.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Appended(pub u64);
-
-impl Encode for Appended {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        match self.0 {
-            0 => Ok(()),
-            count => count.encode(encoder),
-        }
-    }
-}
-
-impl<'de, Context> BorrowDecode<'de, Context> for Appended {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(
-        decoder: &mut D,
-    ) -> Result<Self, Malformed> {
-        if decoder.reader().peek_read(1).is_none() {
-            return Ok(Appended(0));
-        }
-        Ok(Appended(NonZeroU64::borrow_decode(decoder)?.get()))
-    }
-}

@@ -39,15 +39,3 @@ pub struct Upload {
     /// Monotonic time of the last renewal.
     pub since_ms: u64,
 }
-
-/// The limit of a namespace below feature level 3; its name is the key. The times are monotonic.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
-pub struct Quota {
-    pub bytes_max: u64,
-    /// An upper bound of what the namespace stores: the last count, plus all that was written since.
-    pub used_bytes: u64,
-    pub counted_ms: u64,
-    /// Uploaded content that no record references yet, and the time of the last upload.
-    pub uploaded_bytes: u64,
-    pub uploaded_ms: u64,
-}

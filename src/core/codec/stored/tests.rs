@@ -60,14 +60,13 @@ fn the_encoding_of_cluster_rows_is_stable() {
     );
     golden(
         &Counters {
-            protected_namespaces: Appended(0),
-            feature_level: 1,
+            protected_namespaces: 0,
+            feature_level: 4,
             namespaces: 1,
             collections: 2,
             next_layer: 5,
             holds: 6,
             audited: [7, 8, 9],
-            audit_trimmed_to: [1, 2, 3],
             busy_until_ms: vec![("a".into(), 9)],
             events: 1,
             events_trimmed_to: 2,
@@ -75,12 +74,9 @@ fn the_encoding_of_cluster_rows_is_stable() {
             quotas: 3,
             horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
         },
-        "110101020506070809010203010161090102000304010506",
+        "12040102050607080901016109010200030401050600",
         &mut Vec::new(),
     );
-    let quota =
-        Quota { bytes_max: 1, used_bytes: 2, counted_ms: 3, uploaded_bytes: 4, uploaded_ms: 5 };
-    golden(&quota, "010102030405", &mut Vec::new());
     let charge = Charge {
         stored_bytes: 2,
         uploaded_bytes: 3,
@@ -151,16 +147,16 @@ fn the_encoding_of_invitations_and_audit_shares_is_stable() {
 
 #[test]
 fn the_encoding_of_collection_rows_is_stable() {
-    let source = Some(SourceNamespace { name: "n".into(), created_index: 3, cloned_to: 4 });
+    let source = Some(SourceNamespace { name: "n".into(), created_index: 3 });
     let namespace = Namespace {
         created_index: 1,
         created_unix_ms: 2,
         source,
         guests: vec!["a".into()],
         rearranged_index: 5,
-        protected_index: Appended(0),
+        protected_index: 0,
     };
-    golden(&namespace, "02010201016e030401016105", &mut Vec::new());
+    golden(&namespace, "03010201016e030101610500", &mut Vec::new());
     golden(&Deadline(RunningTime { ms: 6, assumed_ahead_ms: 0 }), "010600", &mut Vec::new());
     golden(
         &CollectionEntry {
@@ -251,7 +247,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 bytes: 8,
             },
             retentions: 9,
-            type_bytes: Appended(0),
+            type_bytes: 0,
             changes: ChangeLog { bytes: 1, trimmed_to: 2, first_watermark: 3, last_window_end: 4 },
             staging: Some(Staging { version: 5, records: -1, bytes: 3, blocks_writers: true }),
             frozen: Some(Frozen {
@@ -345,21 +341,12 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
     golden(&Lock { fence: 1, reserved_ms: 2 }, "010102", &mut Vec::new());
     golden(&RangeEnd { key: Some(b"e".to_vec()) }, "01010165", &mut Vec::new());
     golden(&RangeEnd { key: None }, "0100", &mut Vec::new());
-    golden(&Record::Tombstone, "0200", &mut Vec::new());
-    golden(
-        &Record::Value { expires: None, content_type: "t", value: b"v1" },
-        "0201000174027631",
-        &mut Vec::new(),
-    );
-    golden(
-        &Record::Value {
-            expires: Some(RunningTime { ms: 6, assumed_ahead_ms: -7 }),
-            content_type: "",
-            value: b"",
-        },
-        "020101060d0000",
-        &mut Vec::new(),
-    );
+    let stamp = Stamp { visible: Visible::AtOnce, unix_ms: 7 };
+    let record = Record::Value { expires: None, content_type: "t", value: b"v1" };
+    golden(&StampedRecord { stamp, record }, "03000701000174027631", &mut Vec::new());
+    let expires = Some(RunningTime { ms: 6, assumed_ahead_ms: -7 });
+    let record = Record::Value { expires, content_type: "", value: b"" };
+    golden(&StampedRecord { stamp, record }, "0300070101060d0000", &mut Vec::new());
     golden(&ChangeGroup { change: Change::Put, earlier_keys: vec![] }, "020000", &mut Vec::new());
     golden(
         &ChangeGroup { change: Change::Delete, earlier_keys: vec![b"a"] },
@@ -428,16 +415,4 @@ fn outcomes_round_trip() {
     for result in results {
         assert_eq!(Outcome::from(&result).into_result().unwrap(), result);
     }
-}
-
-#[test]
-fn an_appended_count_is_stored_only_if_it_is_not_zero() {
-    let decode = |bytes| local::decode::<(u8, Appended)>("row", 1, bytes);
-    for (count, bytes) in [(0, &[1, 7][..]), (300, &[1, 7, 0xfb, 0x2c, 0x01])] {
-        let row = (7_u8, Appended(count));
-        assert_eq!(local::encode(1, &row), bytes);
-        assert_eq!(decode(bytes).unwrap(), row);
-    }
-    assert!(decode(&[1, 7, 0]).is_err());
-    assert!(decode(&[1, 7, 0xfb, 0x2c]).is_err());
 }

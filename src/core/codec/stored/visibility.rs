@@ -1,11 +1,11 @@
-//! Rows that say when records became visible. Since feature level 3. See `state/visibility`.
+//! Rows that say when records became visible. See `state/visibility`.
 
 use bincode::{BorrowDecode, Encode};
 
-use super::{DecodeError, Record, Row, decode, encode};
+use super::{DecodeError, Record, decode, encode};
 
 /// A version of a record with its stamp, which says when it became visible. The stamp comes first,
-/// so that a row of either format ends with its value.
+/// so that a row ends with its value.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct StampedRecord<'a> {
     pub stamp: Stamp,
@@ -49,18 +49,12 @@ pub struct Arrival {
     pub unix_ms: u64,
 }
 
-/// Encodes a row of the family `Records`. Without a stamp, it has the format of the levels 1 and 2.
-pub fn encode_record(record: Record<'_>, stamp: Option<Stamp>) -> Vec<u8> {
-    match stamp {
-        Some(stamp) => encode(&StampedRecord { stamp, record }),
-        None => encode(&record),
-    }
+/// Encodes a row of the family `Records`.
+pub fn encode_record(record: Record<'_>, stamp: Stamp) -> Vec<u8> {
+    encode(&StampedRecord { stamp, record })
 }
 
-pub fn decode_record(bytes: &[u8]) -> Result<(Record<'_>, Option<Stamp>), DecodeError> {
-    if bytes.first() != Some(&StampedRecord::FORMAT) {
-        return Ok((decode(bytes)?, None));
-    }
+pub fn decode_record(bytes: &[u8]) -> Result<(Record<'_>, Stamp), DecodeError> {
     let StampedRecord { stamp, record } = decode(bytes)?;
-    Ok((record, Some(stamp)))
+    Ok((record, stamp))
 }

@@ -115,7 +115,7 @@ fn a_membership_change_is_refused_if_a_client_has_changed_since_its_check() {
     let name = Name::parse("client", "alice").unwrap();
     // As another node forwards it.
     let removal = |index| {
-        let client = Some(CheckedClient { name: name.clone(), index: Some(index) });
+        let client = Some(CheckedClient { name: name.clone(), index });
         let request = ClientRequest::Membership(MembershipChange::Remove(NodeId(4)), client);
         match calls::decode(NodeId(2), calls::encode_request(&request)) {
             Ok(Call::Client(request, _)) => request,

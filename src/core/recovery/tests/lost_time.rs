@@ -3,29 +3,16 @@
 use super::*;
 use crate::state::lost_time::{LostTime, Risk};
 
-fn acquire(key: &str) -> Command {
-    let heartbeat = put(&format!("{key}/alive"), LOCK_ALIVE).expires(Expiry::AfterMs(3_000));
-    Command::write([put(key, LOCK_HELD), heartbeat].into())
-}
-
 #[test]
 fn no_holder_keeps_its_lock() {
-    for tail in [vec![], vec![acquire("in-tail")]] {
-        let old = Cluster::of(1);
-        let fence = old.run(acquire("held")).unwrap();
-        old.run(acquire("reused")).unwrap();
-        old.edit("reused=1");
-        let guard =
-            || write_to("c", write("held", Condition::Always, Action::Check).if_version(fence));
-        old.run(guard()).unwrap();
-        let cron = lock_name("c", "cron");
-        let cron_fence = old.run(acquire_lock(&cron)).unwrap();
-        let new = Disk::of(&old, &tail).take_over(&old);
-        assert_refused(new.run(guard()), Code::ConditionFailed);
-        assert_refused(new.run(write_to("c", cron.guard(cron_fence))), Code::ConditionFailed);
-        assert_refused(new.run(cron.renew_request(cron_fence)), Code::ConditionFailed);
-        assert_eq!(version(&new, "reused"), version(&old, "reused"));
-    }
+    let old = Cluster::of(1);
+    let cron = lock_name("c", "cron");
+    let fence = old.run(acquire_lock(&cron)).unwrap();
+    old.run(write_to("c", cron.guard(fence))).unwrap();
+
+    let new = Disk::of(&old, &[]).take_over(&old);
+    assert_refused(new.run(write_to("c", cron.guard(fence))), Code::ConditionFailed);
+    assert_refused(new.run(cron.renew_request(fence)), Code::ConditionFailed);
 }
 
 #[test]
@@ -33,7 +20,6 @@ fn the_survey_names_what_may_have_been_ended_or_saved() {
     let old = Cluster::of(1);
     for command in [
         Command::create_client(name("thief"), [1; 32], Grants::admin()),
-        acquire("cron"),
         acquire_lock(&lock_name("c", "report")),
         expiring("c", "k", 60_000),
         clone_now("c", "inherits"),
@@ -44,7 +30,7 @@ fn the_survey_names_what_may_have_been_ended_or_saved() {
     }
     let LostTime(found) = LostTime::of(&*old.view()).unwrap();
     assert_eq!(found[&Risk::Clients], ["admin (admin)", "thief (admin)"]);
-    assert_eq!(found[&Risk::Locks], ["default/c cron", "default/c report"]);
+    assert_eq!(found[&Risk::Locks], ["default/c report"]);
     assert_eq!(found[&Risk::DroppedCollections], ["default/gone"]);
     assert!(found[&Risk::ExpiringRecords][1].starts_with("default/inherits (up to 1, from "));
     assert!(!found.contains_key(&Risk::Unreadable), "{found:?}");

@@ -256,15 +256,6 @@ fn a_site_cannot_make_the_centre_create_a_namespace_beyond_its_grant() {
 }
 
 #[test]
-fn both_ends_need_the_feature_level() {
-    let mut old = Replica::at_level(PUSHED_MIRRORS - 1);
-    assert_refused(old.run(mirror_of("")), Code::InvalidArgument);
-    assert_refused(old.run(start_push(mirror_of(""))), Code::Incompatible);
-    old.finalize();
-    old.run(mirror_of("")).unwrap();
-}
-
-#[test]
 fn an_offline_site_counts_its_unsent_entries() {
     let (mut site, _centre) = following(mirror_of(""));
     site.go_offline();

@@ -82,7 +82,7 @@ fn a_copy_gives_up_its_files_only_with_permission() {
 }
 
 #[test]
-fn an_older_source_that_sends_files_is_refused() {
+fn a_source_that_sends_files_is_refused() {
     let (source, receiver) = pair_with_file();
     receiver.start_replication(without_files(options("")));
     let exchange = || {
@@ -100,11 +100,5 @@ fn an_older_source_that_sends_files_is_refused() {
         })
     };
     exchange().unwrap();
-    assert_refused(exchange(), Code::Incompatible);
-}
-
-#[test]
-fn leaving_files_out_needs_its_feature_level() {
-    let mut old = Replica::at_level(OPTIONAL_FILES - 1);
-    assert_refused(old.run(without_files(options(""))), Code::Incompatible);
+    assert_refused(exchange(), Code::InvalidArgument);
 }

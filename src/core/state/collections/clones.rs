@@ -74,7 +74,7 @@ impl Execution<'_> {
         }
         let sources = self.sources(source, index, *revision == Revision::Now)?;
         self.require_capacity(sources.len() as u64)?;
-        let origin = SourceNamespace { name: source.to_string(), created_index, cloned_to: index };
+        let origin = SourceNamespace { name: source.to_string(), created_index };
         self.add_namespace(target, Some(origin))?;
         for source in &sources {
             let name = CollectionName { namespace: target.clone(), name: source.name.name.clone() };

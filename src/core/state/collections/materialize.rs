@@ -19,16 +19,14 @@ use crate::codec::stored::{
 };
 use crate::kv::{Family, View};
 use crate::state::visibility::adoption;
-use crate::types::{
-    Code, CollectionName, Command, CopyBelow, Failure, LayerId, OWNED_COPIES, Permission, Reply,
-};
+use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission, Reply};
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
 use crate::state::expiries::ExpiryKey;
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
-use crate::state::quotas::legacy::Growth;
+use crate::state::quotas::type_charge;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
@@ -86,9 +84,7 @@ impl Execution<'_> {
                 continue;
             }
             // The copies count for the quota of the clone's namespace.
-            if self.state.feature_level() >= OWNED_COPIES
-                && let Some(client) = &self.client
-            {
+            if let Some(client) = &self.client {
                 client
                     .require_indirect(&name.namespace, Permission::Own, "the namespace of a clone")
                     .map_err(|refusal| refusal.hint("--detach leaves the clones as they are"))?;
@@ -131,8 +127,7 @@ impl Execution<'_> {
         let mut bytes = 0;
         while let Next::Record(original) = originals.next()? {
             bytes += original.bytes();
-            layer.type_bytes.0 +=
-                self.type_charge(original.version, original.content_type.len())?;
+            layer.type_bytes += type_charge(original.content_type.len());
             let next = &mut layer.stored.next_expiry;
             *next = earliest(*next, original.expires);
             layer.stored.has_expiry |= original.expires.is_some();
@@ -172,10 +167,6 @@ impl Execution<'_> {
             self.transaction.put_bytes(Family::Records, row, copy);
         }
         layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
-        self.note_legacy_growth(
-            layer.collection_id,
-            Growth { bytes, file_bytes, is_refusable: true },
-        );
         self.transaction.put(&Key::Layer(step.layer), &layer);
         self.ignore_growth(step.layer, bytes.cast_signed())
     }

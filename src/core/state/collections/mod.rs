@@ -14,7 +14,7 @@ mod materialize;
 mod retention;
 
 use crate::codec::stored::{
-    Appended, AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Commit, Copies, Counts,
+    AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Commit, Copies, Counts,
     Descriptor, Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings,
     SourceNamespace,
 };
@@ -23,14 +23,12 @@ use crate::limits::{
     RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
 use crate::types::{
-    BOUNDED_NAMESPACES, Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name,
-    Reply, SettingsChange,
+    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Reply, SettingsChange,
 };
 
 use super::apply::Execution;
 use super::catalog;
 use super::error::{RequestError, StateError};
-use super::files::UPLOADS_COLLECTION;
 use super::key::{Expiring, Key};
 use super::read::range_deletions::RangeDeletion;
 use super::rows;
@@ -184,9 +182,7 @@ impl Execution<'_> {
     /// an earlier revision.
     fn mark_rearranged(&mut self, name: &CollectionName) -> Result<(), StateError> {
         let key = Key::Namespace(name.namespace.clone());
-        if let Some(row) = self.find::<Namespace>(&key)?
-            && !catalog::is_omitted(&self.transaction, name)?
-        {
+        if let Some(row) = self.find::<Namespace>(&key)? {
             self.transaction.put(&key, &Namespace { rearranged_index: self.index(), ..row });
         }
         Ok(())
@@ -317,9 +313,6 @@ impl Execution<'_> {
             let what = "deleted ranges in one collection";
             return Err(limit_reached(what, RANGES_PER_LAYER_MAX).hint(hint).into());
         }
-        if !self.has_bounded_metadata() {
-            return Ok(());
-        }
         let stored = RangeDeletion::all(&self.transaction, id)?;
         self.count_metadata(stored.iter().map(RangeDeletion::cost_bytes).sum());
         let stored_bytes: usize = stored.iter().map(RangeDeletion::bounds_bytes).sum();
@@ -348,14 +341,11 @@ impl Execution<'_> {
     }
 
     /// Fails if one more collection would exceed the limit up to which a namespace supports clones,
-    /// tags, merges and mirrors. A namespace that has passed the limit at an earlier feature level
-    /// has already lost these features, and may grow.
+    /// tags, merges and mirrors.
     pub fn require_room_in(&self, namespace: &Name) -> Result<(), RequestError> {
         let limit = NAMESPACE_COLLECTIONS_MAX;
         let may_be_full = self.state.counters.collections >= limit as u64;
-        if self.state.feature_level() >= BOUNDED_NAMESPACES
-            && may_be_full
-            && catalog::count_collections(&self.transaction, namespace, limit + 1)? == limit
+        if may_be_full && catalog::count_collections(&self.transaction, namespace, limit)? == limit
         {
             let message = format!("namespace {namespace} has its limit of {limit} collections");
             let hint =
@@ -428,14 +418,7 @@ impl Execution<'_> {
     ) -> Result<(), StateError> {
         let index = self.index();
         let before = catalog::placement(&self.transaction, collection_id)?;
-        let last = catalog::descriptor_at(&self.transaction, collection_id, index)?;
         self.transaction.put(&Key::Descriptor { collection_id, index }, descriptor);
-        if last.is_none_or(|last| {
-            last.namespace != descriptor.namespace
-                || (last.name == UPLOADS_COLLECTION && last.name != descriptor.name)
-        }) {
-            self.note_legacy_arrival(collection_id)?;
-        }
         self.put_event(collection_id, before)
     }
 
@@ -500,7 +483,7 @@ impl Execution<'_> {
             changes: ChangeLog::default(),
             frozen: None,
             staging: None,
-            type_bytes: Appended(0),
+            type_bytes: 0,
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::proto::{
 use crate::state::audit::Audit;
 use crate::state::read::branch::Direction;
 use crate::types::{
-    CHECKED_LOADS, COMPLETE_MERGES, Code, CollectionName, KeyBounds, MergeOptions, Name,
-    Permission, Scope, SetSlot, validate_content_type,
+    CollectionName, KeyBounds, MergeOptions, Name, Permission, Scope, SetSlot,
+    validate_content_type,
 };
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
@@ -47,27 +47,25 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
     if !(1..=LOAD_IDLE_MS_MAX).contains(&idle_ms) {
         return Err(invalid(format!("idle_ms must be from 1 to {LOAD_IDLE_MS_MAX}")).into());
     }
-    let mut rules = Rules::needs(Permission::Write, &collection.namespace);
     if let Some(replacement) = &replace {
         replacement.validate()?;
-        rules = rules.since(CHECKED_LOADS, Code::Incompatible);
     }
-    Ok(rules.stores_data().metered().audit(Audit::data("begin load", &collection)).call(
-        move |execution| execution.begin_load(&collection, note, replace, idle_ms, step_rows),
-    ))
+    Ok(Rules::needs(Permission::Write, &collection.namespace)
+        .stores_data()
+        .metered()
+        .audit(Audit::data("begin load", &collection))
+        .call(move |execution| {
+            execution.begin_load(&collection, note, replace, idle_ms, step_rows)
+        }))
 }
 
 pub fn load(request: v1::LoadRequest) -> Result<Plan, DecodeError> {
     let namespace = namespace_from(&request.namespace)?;
     let began_index = request.began_index;
     let content_type = request.content_type.clone();
-    let mut rules = Rules::needs(Permission::Write, &namespace);
-    if request.is_packed() {
-        rules = rules.since(CHECKED_LOADS, Code::Incompatible);
-    }
     let run = loaded_from(request)?;
     validate_content_type(&content_type)?;
-    Ok(rules
+    Ok(Rules::needs(Permission::Write, &namespace)
         .stores_data_if(!run.is_empty())
         .metered()
         .call(move |execution| execution.load(&namespace, began_index, &run, &content_type)))
@@ -92,7 +90,6 @@ pub fn cancel_merge(request: v1::CancelMergeRequest) -> Result<Plan, DecodeError
         Which::Target(name) => CollectionName::parse(namespace.as_str(), name)?.to_string(),
     };
     Ok(Rules::needs(Permission::Write, &namespace)
-        .since(CHECKED_LOADS, Code::Incompatible)
         .despite_protection()
         .metered()
         .audit(Audit::data("cancel merge", subject))
@@ -130,11 +127,8 @@ pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
         true => Audit::data("update clone", &clone).within(clone.clone()),
         false => Audit::data("merge clone", &clone),
     };
-    let mut rules = Rules::needs(Permission::Own, &clone.namespace).despite_protection();
-    if options.rules.resolutions.iter().any(|resolution| resolution.key.is_empty()) {
-        rules = rules.since(COMPLETE_MERGES, Code::KeyEmpty);
-    }
-    Ok(rules
+    Ok(Rules::needs(Permission::Own, &clone.namespace)
+        .despite_protection()
         .stores_data()
         .metered()
         .audit(audit)
@@ -147,7 +141,6 @@ pub fn revert(request: v1::RevertRequest) -> Result<Plan, DecodeError> {
     let note = note_from(request.note)?;
     let v1::RevertRequest { index, step_rows, .. } = request;
     Ok(Rules::needs(Permission::Own, &scope.namespace)
-        .since(COMPLETE_MERGES, Code::Incompatible)
         .despite_protection()
         .stores_data()
         .metered()

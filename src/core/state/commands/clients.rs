@@ -75,7 +75,6 @@ pub fn revoke_access_token(request: RevokeAccessTokenRequest) -> Result<Plan, De
     let Ok(id) = request.id.parse::<TokenId>() else {
         return Err(DecodeError::refused("the id of an access token has 16 hexadecimal digits"));
     };
-    // This adds only restricted access tokens, which exist from `STRICT_IDENTITY` on.
     Ok(Rules::token_or_owner(&client, id)
         .audit(token_audit("revoke access token", format!("{id} of {client}")))
         .call(move |execution| execution.revoke_access_token(&client, id)))

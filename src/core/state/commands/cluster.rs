@@ -10,10 +10,7 @@ use crate::proto::keyring::decode_keyring;
 use crate::proto::{DecodeError, addresses_from, node_id, v1};
 use crate::state::audit::Audit;
 use crate::state::key::AuditPart;
-use crate::types::{
-    Code, Digest, LEADER_PRIORITIES, MembershipChange, RIVAL_TAKE_OVERS, Reply, ScrubCommand,
-    TokenId,
-};
+use crate::types::{Digest, MembershipChange, Reply, ScrubCommand, TokenId};
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
 pub fn create_token(message: internal::CreateToken) -> Result<Plan, DecodeError> {
@@ -62,7 +59,6 @@ pub fn raise_feature_level(message: internal::RaiseFeatureLevel) -> Result<Plan,
     });
     Ok(Rules::admin()
         .audit(audit)
-        .overdraws_quota()
         .call(move |execution| execution.raise_feature_level(level, &confirmed)))
 }
 
@@ -79,10 +75,7 @@ pub fn record_rival(message: internal::RecordRival) -> Result<Plan, DecodeError>
     let audit = Audit::by_reply(AuditPart::Access, "meet rival", move |reply| {
         (*reply == Reply::Started).then(|| format!("epoch {epoch}"))
     });
-    Ok(Rules::admin()
-        .since(RIVAL_TAKE_OVERS, Code::Incompatible)
-        .audit(audit)
-        .call(move |execution| execution.record_rival(epoch)))
+    Ok(Rules::admin().audit(audit).call(move |execution| execution.record_rival(epoch)))
 }
 
 pub fn set_node_addresses(message: internal::SetNodeAddresses) -> Result<Plan, DecodeError> {
@@ -100,7 +93,6 @@ pub fn set_priority(request: v1::SetPriorityRequest) -> Result<Plan, DecodeError
         return Err(DecodeError::refused(problem));
     }
     Ok(Rules::admin()
-        .since(LEADER_PRIORITIES, Code::Incompatible)
         .audit(Audit::access("set priority", format!("{priority} of node {node}")))
         .call(move |execution| execution.set_priority(node, priority)))
 }

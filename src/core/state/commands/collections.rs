@@ -10,8 +10,8 @@ use crate::proto::{
 use crate::state::audit::Audit;
 use crate::state::collections::Disposal;
 use crate::types::{
-    COMPLETE_MERGES, CloneCollection, Code, Dependants, EXACT_QUOTAS, Failure, Name,
-    NamespacePattern, Permission, Scope, SettingsChange, ShownDuration, ShownSize,
+    CloneCollection, Dependants, Failure, Name, NamespacePattern, Permission, Scope,
+    SettingsChange, ShownDuration, ShownSize,
 };
 
 pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
@@ -97,11 +97,7 @@ pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
     let pattern: NamespacePattern = request.namespace.parse()?;
     let bytes_max = request.bytes_max;
     let limit = if bytes_max == 0 { "none".to_owned() } else { ShownSize(bytes_max).to_string() };
-    let rules = match pattern {
-        NamespacePattern::Exact(_) => Rules::admin(),
-        NamespacePattern::Prefix(_) => Rules::admin().since(EXACT_QUOTAS, Code::InvalidName),
-    };
-    Ok(rules
+    Ok(Rules::admin()
         .audit(Audit::access("set quota", format!("{pattern} to {limit}")))
         .call(move |execution| execution.set_quota(&pattern, bytes_max)))
 }
@@ -112,7 +108,6 @@ pub fn set_protection(request: v1::SetProtectionRequest) -> Result<Plan, DecodeE
     let name = namespace_from(&request.namespace)?;
     let action = if request.is_protected { "protect namespace" } else { "unprotect namespace" };
     Ok(Rules::admin()
-        .since(COMPLETE_MERGES, Code::Incompatible)
         .audit(Audit::access(action, &name))
         .call(move |execution| execution.set_protection(&name, request.is_protected)))
 }

@@ -4,7 +4,7 @@ use super::{Plan, Rules, known};
 use crate::proto::DecodeError;
 use crate::proto::internal::v1 as internal;
 use crate::state::audit::Audit;
-use crate::types::{BOUNDED_NAMESPACES, BackupCommand, Code, FileCommand, Permission};
+use crate::types::{BackupCommand, FileCommand, Permission};
 
 pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
     let command = known(message.kind)?;
@@ -25,7 +25,6 @@ pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
         }
         FileCommand::PlacePrefix(place) => {
             Rules::needs_in_unparsed(Permission::Own, &place.namespace)
-                .since(BOUNDED_NAMESPACES, Code::Incompatible)
         }
         FileCommand::SetStore(store) => {
             let object = format!("{} to {:?}", store.namespace, store.url);

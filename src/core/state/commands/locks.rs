@@ -2,7 +2,7 @@
 
 use super::{Plan, Rules};
 use crate::proto::{DecodeError, collection_from, v1};
-use crate::types::{CLUSTER_LOCKS, Code, LockName, LockTtl, Permission};
+use crate::types::{LockName, LockTtl, Permission};
 
 pub fn acquire(request: v1::AcquireLockRequest) -> Result<Plan, DecodeError> {
     let name = LockName::new(collection_from(request.collection)?, request.key)?;
@@ -26,7 +26,5 @@ pub fn release(request: v1::ReleaseLockRequest) -> Result<Plan, DecodeError> {
 }
 
 fn rules(name: &LockName) -> Rules {
-    Rules::needs(Permission::Write, &name.collection.namespace)
-        .since(CLUSTER_LOCKS, Code::Incompatible)
-        .despite_protection()
+    Rules::needs(Permission::Write, &name.collection.namespace).despite_protection()
 }

@@ -27,8 +27,7 @@ use crate::codec::{DecodeError, decode_request};
 use crate::proto::internal::v1 as internal;
 use crate::proto::v1;
 use crate::types::{
-    Command, Failure, FeatureLevel, Principal, RegisteredClient, Request, SessionSequence,
-    validate_writes,
+    Command, Failure, Principal, RegisteredClient, Request, SessionSequence, validate_writes,
 };
 
 pub(super) use plan::Effect;
@@ -171,11 +170,6 @@ pub fn admit(command: Command, client: &RegisteredClient) -> Result<Command, Fai
         validate_writes(batch)?;
     }
     Ok(normalized(command))
-}
-
-/// Fails if the command needs a higher feature level. An invalid command is left to the state.
-pub fn require_level(command: &Command, level: FeatureLevel) -> Result<(), Failure> {
-    Plan::of(command.clone()).map_or(Ok(()), |plan| plan.require_level(level))
 }
 
 /// [`Plan::stores_data`], for a caller that has no plan. An invalid command stores nothing.

@@ -7,8 +7,8 @@ use crate::state::apply::Execution;
 use crate::state::audit::Audit;
 use crate::state::error::RequestError;
 use crate::types::{
-    Action, Code, Failure, FeatureLevel, MembershipChange, Name, Permission, RegisteredClient,
-    Reply, TokenId, WriteBatch,
+    Action, Failure, MembershipChange, Name, Permission, RegisteredClient, Reply, TokenId,
+    WriteBatch,
 };
 
 pub struct Plan {
@@ -20,16 +20,13 @@ pub(in crate::state) struct Rules {
     /// The permissions that the command needs. They are checked in this order.
     needs: Vec<Need>,
     stores_data: bool,
-    /// The feature level from which the command is rate-limited: refused while its client has taken
-    /// too much of the applier's time. See `work.rs`.
-    pub metered_since: Option<FeatureLevel>,
+    /// Whether the command is rate-limited: refused while its client has taken too much of the
+    /// applier's time. See `work.rs`.
+    pub is_metered: bool,
     /// Whether the command may exceed a quota, because its refusal would block the cluster's own
     /// work forever. Steps that store data check the quotas themselves.
     pub may_overdraw_quota: bool,
     runs_despite_protection: bool,
-    /// The feature level that the command needs, and the code with which earlier releases refuse to
-    /// decode it.
-    since: Option<(FeatureLevel, Code)>,
     pub audit: Option<Audit>,
 }
 
@@ -88,17 +85,6 @@ impl Plan {
         changed.collect()
     }
 
-    /// Fails if a release that has only this level could not decode the command.
-    pub(in crate::state) fn require_level(&self, level: FeatureLevel) -> Result<(), Failure> {
-        match self.rules.since {
-            Some((needed, code)) if level < needed => {
-                let message = format!("this needs feature level {needed}, the cluster has {level}");
-                Err(Failure::new(code, message).hint("run `ratoon upgrade finalize`"))
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Fails if the client may not execute the command. Some commands concern further objects,
     /// which only the state knows: their effects check the permissions for these objects.
     pub fn permit(&self, client: &RegisteredClient) -> Result<(), Failure> {
@@ -144,10 +130,9 @@ impl Rules {
         Rules {
             needs: Vec::new(),
             stores_data: false,
-            metered_since: None,
+            is_metered: false,
             may_overdraw_quota: false,
             runs_despite_protection: false,
-            since: None,
             audit: None,
         }
     }
@@ -200,16 +185,8 @@ impl Rules {
         Rules { may_overdraw_quota: true, ..self }
     }
 
-    pub fn since(self, level: FeatureLevel, refusal: Code) -> Rules {
-        Rules { since: Some((level, refusal)), ..self }
-    }
-
     pub fn metered(self) -> Rules {
-        self.metered_since(1)
-    }
-
-    pub fn metered_since(self, level: FeatureLevel) -> Rules {
-        Rules { metered_since: Some(level), ..self }
+        Rules { is_metered: true, ..self }
     }
 
     pub fn audit(self, audit: impl Into<Option<Audit>>) -> Rules {

@@ -3,7 +3,7 @@
 use super::{Effect, Plan, Rules};
 use crate::proto::{DecodeError, v1};
 use crate::state::audit::Audit;
-use crate::types::{BOUNDED_METADATA, CollectionName, DeleteRange, Permission, escape};
+use crate::types::{CollectionName, DeleteRange, Permission, escape};
 
 pub fn write(request: v1::BatchRequest) -> Result<Plan, DecodeError> {
     let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();
@@ -22,7 +22,7 @@ pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError
     let range = DeleteRange::try_from(request)?;
     let object = shown_range(&range.collection, &range.start, &range.end);
     Ok(Rules::needs(Permission::Own, &range.collection.namespace)
-        .metered_since(BOUNDED_METADATA)
+        .metered()
         .audit(Audit::data("delete range", object).within(&range.collection.namespace))
         .call(move |execution| execution.delete_range(&range)))
 }

@@ -11,10 +11,7 @@ use crate::proto::internal::v1 as internal;
 use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, revision_from, v1};
 use crate::state::audit::Audit;
 use crate::state::replication::PushTarget;
-use crate::types::{
-    ClusterId, Code, Name, OPTIONAL_FILES, PUSHED_MIRRORS, Permission, ReplicationAction, Reply,
-    Revision, Scope,
-};
+use crate::types::{ClusterId, Name, Permission, ReplicationAction, Reply, Revision, Scope};
 
 /// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
 /// cluster call a remote again.
@@ -44,10 +41,8 @@ pub fn start_replication(request: v1::StartReplicationRequest) -> Result<Plan, D
     // The replication stores its options, and a session is not one of them.
     let options = v1::StartReplicationRequest { session: None, ..request };
     let scope = validate_options(&options)?;
-    let mut rules = if options.remote.is_empty() && options.mirror {
-        owner_of(&scope)
-            .since(PUSHED_MIRRORS, Code::InvalidArgument)
-            .audit(Audit::data("receive mirror", &scope))
+    let rules = if options.remote.is_empty() && options.mirror {
+        owner_of(&scope).audit(Audit::data("receive mirror", &scope))
     } else if options.remote.is_empty() {
         owner_of(&scope).audit(Audit::data("receive push", &scope))
     } else {
@@ -56,9 +51,6 @@ pub fn start_replication(request: v1::StartReplicationRequest) -> Result<Plan, D
         // A remote has permissions in another cluster, which the owner of a namespace may lack.
         Rules::admin().metered().audit(Audit::data(action, object))
     };
-    if options.without_files {
-        rules = rules.since(OPTIONAL_FILES, Code::Incompatible);
-    }
     Ok(rules.call(move |execution| {
         execution.start_replication(&scope, &options)?;
         Ok(Reply::Started)
@@ -170,7 +162,7 @@ pub fn upload(message: internal::Upload) -> Result<Plan, DecodeError> {
 /// The rules for the commands of a push's sender. They need an administrator, because a push uses a
 /// remote.
 fn sender() -> Rules {
-    Rules::admin().since(PUSHED_MIRRORS, Code::Incompatible)
+    Rules::admin()
 }
 
 fn owner_of(scope: &Scope) -> Rules {

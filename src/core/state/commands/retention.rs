@@ -6,7 +6,7 @@ use crate::proto::{
     DecodeError, collection_from, invalid, note_from, revision_from, scope_from, v1,
 };
 use crate::state::audit::Audit;
-use crate::types::{BOUNDED_METADATA, Failure, Name, OpenHold, Permission};
+use crate::types::{Failure, Name, OpenHold, Permission};
 
 pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     let scope = scope_from(request.collection, &request.namespace)?;
@@ -15,7 +15,7 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
     let note = note_from(request.note)?;
     Ok(Rules::needs(Permission::Own, &scope.namespace)
         .stores_data_if(!note.message.is_empty())
-        .metered_since(BOUNDED_METADATA)
+        .metered()
         .despite_protection()
         .audit(Audit::data("create tag", format!("{scope}@{tag}")).within(&scope.namespace))
         .call(move |execution| execution.create_tag(&scope, &tag, &revision, note)))

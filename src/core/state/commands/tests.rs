@@ -21,10 +21,7 @@ fn rules_of(command: &Command) -> String {
     assert_eq!(stores_data(command), plan.stores_data(), "{command:?}");
     let mut rules = needed_grants(&plan);
     rules.extend(plan.stores_data().then(|| "stores".to_owned()));
-    rules.extend(plan.rules.metered_since.map(|level| match level {
-        1 => "metered".to_owned(),
-        _ => format!("metered since {level}"),
-    }));
+    rules.extend(plan.rules.is_metered.then(|| "metered".to_owned()));
     if let Some(audit) = plan.rules.audit {
         let reply = match command {
             Command::RedeemToken(_) => Reply::Node(NodeId(2)),
@@ -65,7 +62,7 @@ fn records_and_collections() -> Vec<Row> {
         (put_to("c", "k", "v"), "default=write, stores, metered"),
         (patch_in("c", "k", "{}"), "default=write, stores, metered"),
         (Command::write([Write::delete(&c(), "k"), Write::delete(&d(), "k")].into()), "a=write, b=write, metered"),
-        (delete_range("c", "a", "b"), r#"default=own, metered since 3, Data of clients: delete range <default/c from "a" to "b">"#),
+        (delete_range("c", "a", "b"), r#"default=own, metered, Data of clients: delete range <default/c from "a" to "b">"#),
         (Command::OPEN_SESSION, ""),
         (Command::create_namespace(name("a")), "a=own, stores, Data of clients: create namespace <a>"),
         (Command::drop_namespace(name("a")), "a=own, Data of clients: drop namespace <a>"),
@@ -84,7 +81,7 @@ fn records_and_collections() -> Vec<Row> {
         (Command::clone_collection(clone), "a=read, b=own, stores, Clones of clients: clone collection <a/c to b/d>"),
         (Command::materialize_collection(c(), true), "a=own, stores, Data of clients: materialize collection <a/c>"),
         (Command::materialize_collection(c(), false), "a=own, Data of clients: materialize collection <a/c>"),
-        (Command::create_tag(tag), "a=own, metered since 3, Data of clients: create tag <a/c@t>"),
+        (Command::create_tag(tag), "a=own, metered, Data of clients: create tag <a/c@t>"),
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
         (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
         (v1::SetProtectionRequest { namespace: "a".into(), is_protected: true, session: None }.into(), "admin, Access of all: protect namespace <a>"),
@@ -201,7 +198,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::release_pin(node), "admin"),
         (Command::step_clock(1, false), "admin"),
         (Command::step_clock(0, true), "admin, Access of clients: confirm clock <>"),
-        (internal::RaiseFeatureLevel { level: 2, confirmed: vec![1] }.into(), "admin, Access of all: finalize upgrade <feature level 2>"),
+        (internal::RaiseFeatureLevel { level: 5, confirmed: vec![1] }.into(), "admin, Access of all: finalize upgrade <feature level 5>"),
         (Command::COMPUTE_DIGEST, "operate"),
         (ScrubCommand::Start(Default::default()).into(), "operate, Data of all: start scrub <all data>"),
         (ScrubCommand::Advance(Default::default()).into(), "operate"),

@@ -19,7 +19,7 @@ use crate::state::read::lookup::Lookup;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows::KeyRange;
 use crate::state::write::Values;
-use crate::types::{Code, CollectionName, EXPIRY_EVENTS, Failure, LayerId};
+use crate::types::{Code, CollectionName, Failure, LayerId};
 
 impl Execution<'_> {
     /// Whether a frozen layer needs `delete_expired_ahead` before it thaws.
@@ -101,7 +101,7 @@ impl Execution<'_> {
     ) -> Result<Vec<ExpiryKey>, StateError> {
         let is_ahead = now.not_before(watermark.time) != now;
         let mut rows = Vec::new();
-        if !is_ahead || self.state.feature_level() < EXPIRY_EVENTS {
+        if !is_ahead {
             return Ok(rows);
         }
         // In this order, the encoded keys ascend.

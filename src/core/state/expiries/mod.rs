@@ -164,11 +164,6 @@ impl ExpiryKey {
     }
 }
 
-/// Whether a layer has versions from before feature level 3 that the index still lacks.
-pub fn is_unindexed(view: &dyn View, layer: LayerId) -> Result<bool, StateError> {
-    Ok(rows::find::<AtIndex>(view, &Key::UnindexedExpiries(layer))?.is_some())
-}
-
 /// The index after which all expiries of a layer are still known.
 pub fn trimmed_to(view: &dyn View, layer: LayerId) -> Result<Index, StateError> {
     Ok(rows::find::<AtIndex>(view, &Key::TrimmedExpiries(layer))?.map_or(0, |row| row.index))

@@ -1,13 +1,7 @@
 //! Keeps the expiry index in sync with the versions of a layer.
-//!
-//! An upgrade cannot read all records in one entry. So it only marks the layers that may have
-//! records with an expiry, and a pass of garbage collection, which is then due immediately, indexes
-//! these records.
 
-use super::{
-    ExpiryKey, ExpiryTable, LayerClock, decode_key, is_unindexed, set_back_at, trimmed_to,
-};
-use crate::codec::stored::{AtIndex, Commit, Layer, Pass, Record, RunningTime};
+use super::{ExpiryKey, ExpiryTable, LayerClock, decode_key, set_back_at, trimmed_to};
+use crate::codec::stored::{AtIndex, Commit, Layer, Record, RunningTime};
 use crate::kv::View;
 use crate::limits::GARBAGE_STEP_ROWS_MAX;
 use crate::state::apply::Execution;
@@ -19,7 +13,7 @@ use crate::state::read::range_deletions::RangeDeletion;
 use crate::state::rows;
 use crate::state::visibility::window_at;
 use crate::state::visibility::{oldest_readable, published_at};
-use crate::types::{EXPIRY_EVENTS, Index, LayerId};
+use crate::types::{Index, LayerId};
 
 /// The lowest index up to which `trim_expiries` would delete a row.
 pub fn first_to_trim(
@@ -46,17 +40,13 @@ impl Execution<'_> {
     /// Removes a version from the expiry index. Call it for a version that is deleted before any
     /// reader has seen it.
     pub fn unindex_expiry(&mut self, id: LayerId, key: &[u8], version: Index, record: &Record<'_>) {
-        if let Record::Value { expires: Some(deadline), .. } = record
-            && self.indexes_expiries()
-        {
+        if let Record::Value { expires: Some(deadline), .. } = record {
             self.transaction.delete(&Key::Expiry(ExpiryKey::stored(id, key, version, *deadline)));
         }
     }
 
     pub fn put_expiry(&mut self, row: ExpiryKey) {
-        if self.indexes_expiries() {
-            self.transaction.put(&Key::Expiry(row), &AtIndex { index: 0 });
-        }
+        self.transaction.put(&Key::Expiry(row), &AtIndex { index: 0 });
     }
 
     /// Updates the expiry index according to the decisions of one step of garbage collection.
@@ -68,10 +58,9 @@ impl Execution<'_> {
         decisions: &[Vec<GcDecision>],
         deletions: &[RangeDeletion],
     ) -> Result<(), StateError> {
-        if !self.indexes_expiries() || !layer.stored.has_expiry {
+        if !layer.stored.has_expiry {
             return Ok(());
         }
-        let is_unindexed = is_unindexed(&self.transaction, id)?;
         let horizon = oldest_readable(&self.transaction, id, layer)?;
         for (key, decisions) in keys.iter().zip(decisions) {
             for (position, version) in key.versions.iter().enumerate() {
@@ -84,8 +73,8 @@ impl Execution<'_> {
                         && decisions[..position]
                             .last()
                             .map_or(key.newer.is_some(), |newer| *newer == GcDecision::Delete);
-                    if (is_unindexed || outlives_successor) && row.value(clock.view)?.is_none() {
-                        let index = if outlives_successor { replaced()?.unwrap_or(0) } else { 0 };
+                    if outlives_successor && row.value(clock.view)?.is_none() {
+                        let index = replaced()?.unwrap_or(0);
                         self.transaction.put(&Key::Expiry(row), &AtIndex { index });
                     }
                     continue;
@@ -133,48 +122,16 @@ impl Execution<'_> {
         Ok(Some(index))
     }
 
-    /// Marks the layers that may have records with an expiry as not indexed yet. Call it in the
-    /// entry that raises the feature level.
-    pub fn begin_indexing_expiries(&mut self) -> Result<(), StateError> {
-        let mut unindexed = Vec::new();
-        for row in rows::layers().rows(&self.transaction) {
-            let (id, layer) = row?;
-            if layer.stored.has_expiry {
-                unindexed.push(id);
-            }
-        }
-        let upgrade = AtIndex { index: self.index() };
-        for id in unindexed {
-            self.transaction.put(&Key::UnindexedExpiries(id), &upgrade);
-        }
-        Ok(())
-    }
-
-    /// Marks a layer as indexed, if this pass began after the upgrade. Call it at the end of a
-    /// pass.
-    pub fn end_indexing_expiries(&mut self, id: LayerId, pass: &Pass) -> Result<(), StateError> {
-        let key = Key::UnindexedExpiries(id);
-        if self.find::<AtIndex>(&key)?.is_some_and(|upgrade| upgrade.index < pass.began_at) {
-            self.transaction.delete(&key);
-        }
-        Ok(())
-    }
-
     /// Deletes the bookkeeping rows of a layer's expiry index. Call it when the layer is removed;
     /// both tables are empty by then.
     pub fn remove_expiry_index(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-        if self.indexes_expiries() && layer.stored.has_expiry {
-            self.transaction.delete(&Key::UnindexedExpiries(id));
+        if layer.stored.has_expiry {
             self.transaction.delete(&Key::TrimmedExpiries(id));
         }
         if set_back_at(&self.transaction, id)? > 0 {
             self.transaction.delete(&Key::TimeSetBack(id));
         }
         Ok(())
-    }
-
-    fn indexes_expiries(&self) -> bool {
-        self.state.feature_level() >= EXPIRY_EVENTS
     }
 }
 

@@ -78,16 +78,10 @@ impl Execution<'_> {
     /// Like `take_chunk`, for a chunk that existed when a node proposed this entry.
     pub(super) fn take_known_chunk(&mut self, digest: &Bytes) -> Result<ChunkRow, RequestError> {
         let row = self.take_chunk(digest)?.ok_or_else(just_deleted)?;
-        if self.has_strict_identity()
-            && !row.is_visible(&self.transaction, self.client.as_deref())?
-        {
+        if !row.is_visible(&self.transaction, self.client.as_deref())? {
             return Err(just_deleted());
         }
         Ok(row)
-    }
-
-    pub(super) fn new_chunk(&self, size: u64) -> ChunkRow {
-        ChunkRow { size, has_all_uses: self.has_strict_identity(), ..ChunkRow::default() }
     }
 
     /// Stores the row of a chunk, and queues it if it has no references.
@@ -165,15 +159,13 @@ impl Execution<'_> {
             Some(row) => row,
             None => {
                 let excess_bytes = self.excess_of_list(bytes, &children)?;
-                ChunkRow { level, excess_bytes, ..self.new_chunk(size) }
+                ChunkRow { level, excess_bytes, size, ..ChunkRow::default() }
             }
         };
         self.open_list(&mut row, &children, namespace)?;
-        if self.has_exact_quotas() {
-            let namespace = Name::parse("namespace", namespace)?;
-            children.iter().try_for_each(|child| self.refund_upload(&namespace, &child.digest))?;
-            self.charge_upload(&namespace, &digest, &row)?;
-        }
+        let payer = Name::parse("namespace", namespace)?;
+        children.iter().try_for_each(|child| self.refund_upload(&payer, &child.digest))?;
+        self.charge_upload(&payer, &digest, &row)?;
         self.put_uploaded(&digest, row, namespace);
         Ok(())
     }
@@ -181,9 +173,6 @@ impl Execution<'_> {
     /// The bytes of a new list, and of the lists below it, that the size of their content does not
     /// pay for.
     fn excess_of_list(&self, list: &[u8], children: &[ChunkRef]) -> Result<u64, StateError> {
-        if !self.has_exact_quotas() {
-            return Ok(0);
-        }
         let free_bytes = content_bytes(children) / CONTENT_BYTES_PER_LIST_BYTE;
         let mut excess_bytes = (list.len() as u64).saturating_sub(free_bytes);
         for child in children.iter().filter(|child| child.is_list()) {

@@ -1,5 +1,5 @@
 //! Closes the side channel of deduplication: hides from a namespace that another one has the same
-//! chunk. Since feature level 3.
+//! chunk.
 //!
 //! A chunk is deleted some time after its last use. If it stayed visible because others use it, a client could
 //! confirm a guess at their content: send it, wait, and ask whether it is missing.
@@ -17,9 +17,6 @@
 //!
 //! Claims can delay a deletion, but never cause one. A claim may lose track of what holds it: a
 //! client then sends the chunk again, or gets a new claim by reading the file (`sharing.rs`).
-//!
-//! The references from earlier feature levels have no use rows. A namespace that relies on them has no claim,
-//! and keeps the chunk as long as it exists.
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
@@ -84,18 +81,13 @@ impl ChunkRow {
     /// The wait after which a namespace that has the chunk may lose it; None while the namespace
     /// uses the chunk.
     pub fn wait_of(&self, namespace: &str) -> Option<Wait> {
-        match self.claims.get(namespace) {
-            Some(claim) => claim.wait(),
-            None => self.unreferenced_wait(),
-        }
+        self.claims.get(namespace)?.wait()
     }
 
     /// The namespaces for which only the grace period keeps the chunk.
     pub fn deleted_by(&self) -> impl Iterator<Item = Name> {
-        let has_deleted = |namespace: &&String| {
-            let wait = self.claims.get(*namespace).map_or(self.final_wait(), ChunkClaim::wait);
-            wait.is_some_and(|wait| !wait.is_uploaded)
-        };
+        let has_deleted =
+            |namespace: &&String| self.wait_of(namespace).is_some_and(|wait| !wait.is_uploaded);
         self.namespaces
             .iter()
             .filter(has_deleted)
@@ -106,14 +98,10 @@ impl ChunkRow {
         self.final_wait().is_some_and(|wait| wait.is_over(sweep, now))
     }
 
-    fn unreferenced_wait(&self) -> Option<Wait> {
-        let wait = Wait { since_ms: self.since_ms, is_uploaded: self.is_uploaded };
-        (self.references == 0).then_some(wait)
-    }
-
     /// The wait after which the chunk itself is deleted.
     fn final_wait(&self) -> Option<Wait> {
-        if self.claims.is_empty() { self.unreferenced_wait() } else { None }
+        let wait = Wait { since_ms: self.since_ms, is_uploaded: self.is_uploaded };
+        (self.claims.is_empty() && self.references == 0).then_some(wait)
     }
 
     /// The keys of the chunk in the two queues of the sweep. In each queue, the key belongs to the
@@ -132,9 +120,7 @@ impl ChunkRow {
             return;
         };
         self.namespaces.remove(position);
-        if position < self.namespace_indexes.len() {
-            self.namespace_indexes.remove(position);
-        }
+        self.namespace_indexes.remove(position);
     }
 }
 
@@ -144,9 +130,7 @@ impl Execution<'_> {
     pub(super) fn note_namespace(&self, row: &mut ChunkRow, namespace: &str) {
         row.remove_namespace(namespace);
         row.namespaces.insert(0, namespace.to_owned());
-        if self.has_strict_identity() {
-            row.namespace_indexes.insert(0, self.index());
-        }
+        row.namespace_indexes.insert(0, self.index());
         if let Some(evicted) = row.namespaces.get(CHUNK_NAMESPACES_MAX) {
             match row.claims.get_mut(evicted) {
                 // An open claim stays until a sweep releases the children, which is too much work
@@ -160,36 +144,18 @@ impl Execution<'_> {
     }
 
     /// Returns the claim of a namespace, after adding one if the namespace does not have the chunk.
-    /// None if the namespace needs no claim.
     pub(super) fn claim<'row>(
         &self,
         row: &'row mut ChunkRow,
         namespace: &str,
-    ) -> Result<Option<&'row mut ChunkClaim>, StateError> {
-        if self.has_strict_identity() && !row.is_in(&self.transaction, namespace)? {
+    ) -> Result<&'row mut ChunkClaim, StateError> {
+        if !row.is_in(&self.transaction, namespace)? {
             self.note_namespace(row, namespace);
             // Reset the claim: what held it for an earlier namespace with this name must not hold
             // it now.
             row.claims.entry(namespace.to_owned()).or_default().release(self.time());
         }
-        Ok(row.claims.get_mut(namespace))
-    }
-
-    /// Gives a namespace a chunk for as long as the chunk exists, because of a reference from an
-    /// earlier feature level. An open claim stays until a sweep releases its children. `row` comes
-    /// from `take_chunk`.
-    pub(super) fn add_unclaimed(
-        &self,
-        row: &mut ChunkRow,
-        namespace: &str,
-    ) -> Result<(), StateError> {
-        if row.claims.get(namespace).is_some_and(|claim| claim.is_open) {
-            self.claim(row, namespace)?;
-        } else {
-            row.claims.remove(namespace);
-            self.note_namespace(row, namespace);
-        }
-        Ok(())
+        row.claims.get_mut(namespace).ok_or_else(miscounted)
     }
 
     /// Records that a collection has gained (`by` is 1) or lost (`by` is -1) a version that
@@ -201,13 +167,9 @@ impl Execution<'_> {
         id: CollectionId,
         by: i64,
     ) -> Result<(), StateError> {
-        if !self.has_strict_identity() {
-            return Ok(());
-        }
         let key = Key::ChunkUse(digest.clone(), id);
         let unused = ChunkUse { versions: 0, since_index: self.index() };
         let mut used = rows::message(&self.transaction, &key)?.unwrap_or(unused);
-        // A version from an earlier feature level was never counted.
         used.versions = used.versions.saturating_add_signed(by);
         if used.versions == 0 {
             self.transaction.delete(&key);
@@ -221,10 +183,7 @@ impl Execution<'_> {
         if by > 0
             && let Some(owner) = quotas::owner(&self.transaction, id)?
         {
-            let claim = self.claim(row, owner.namespace.as_str())?;
-            if let Some(claim) = claim {
-                claim.hold_by(id);
-            }
+            self.claim(row, owner.namespace.as_str())?.hold_by(id);
         }
         Ok(())
     }
@@ -237,25 +196,13 @@ impl Execution<'_> {
         children: &[ChunkRef],
         namespace: &str,
     ) -> Result<(), StateError> {
-        if !self.has_strict_identity() {
-            return Ok(());
-        }
-        let Some(claim) = self.claim(list, namespace)? else {
-            for ChunkRef { digest, .. } in children {
-                let mut child = self.take_chunk(digest)?.ok_or_else(miscounted)?;
-                self.add_unclaimed(&mut child, namespace)?;
-                self.put_chunk(digest, &child);
-            }
-            return Ok(());
-        };
+        let claim = self.claim(list, namespace)?;
         let was_open = std::mem::replace(&mut claim.is_open, true);
         for ChunkRef { digest, .. } in children {
             let mut child = self.take_chunk(digest)?.ok_or_else(miscounted)?;
             let claim = self.claim(&mut child, namespace)?;
             // An open list is counted already, unless the child has evicted the namespace since.
-            if let Some(claim) = claim
-                && (!was_open || claim.lists == 0)
-            {
+            if !was_open || claim.lists == 0 {
                 claim.lists += 1;
             }
             self.put_chunk(digest, &child);

@@ -184,12 +184,14 @@ pub fn hide_incomplete_files(
     let mut batch = Batch::default();
     let mut search = Search { view, is_lost: &|id, _| lost.contains(&id), read_rows: 0 };
     for (layer, _) in rows::layers().all(view)? {
-        let with_chunks =
-            |key: &[u8], row: &[u8]| Ok((key.to_vec(), references(&rows::decode_record(row)?)?));
+        let with_chunks = |key: &[u8], row: &[u8]| {
+            let (record, stamp) = rows::decode_stamped(row)?;
+            Ok((key.to_vec(), references(&record)?, stamp))
+        };
         for version in rows::records(layer).map(view, with_chunks) {
-            let (key, chunks) = version?;
+            let (key, chunks, stamp) = version?;
             if search.lacks_content(chunks)? {
-                batch.put(Family::Records, key, stored::encode(&Record::Tombstone));
+                batch.put(Family::Records, key, stored::encode_record(Record::Tombstone, stamp));
             }
         }
     }

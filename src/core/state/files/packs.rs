@@ -13,7 +13,7 @@
 
 use crate::pack::{Extent, PackId, parse_index};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRow};
-use crate::types::{COMPRESSED_PACKS, Code, Digest, Failure, Name, Node, NodeId};
+use crate::types::{Code, Digest, Failure, Name, Node, NodeId};
 use ratoon_api::files::ChunkRef;
 
 use super::{is_quorum, is_reusable, miscounted, pack, pack_of, storage, too_late};
@@ -38,11 +38,7 @@ impl Execution<'_> {
     pub(super) fn add_pack(&mut self, new: &NewPack, add: &AddChunks) -> Result<(), RequestError> {
         let id = PackId { deadline_ms: new.deadline_ms, digest: Digest::of(&new.index) };
         let saved_bytes = |index: &[Extent]| index.iter().map(Extent::saved_bytes).sum::<u64>();
-        // At an earlier level, the result must be that of a release that knows no compression.
-        let may_be_compressed = self.state.feature_level() >= COMPRESSED_PACKS;
-        let index =
-            parse_index(&new.index).filter(|index| may_be_compressed || saved_bytes(index) == 0);
-        let index = index.ok_or_else(|| {
+        let index = parse_index(&new.index).ok_or_else(|| {
             Failure::new(Code::InvalidArgument, "the index of a pack is malformed")
         })?;
         // After the deadline, nodes delete a pack that no row references.
@@ -62,17 +58,9 @@ impl Execution<'_> {
         });
         let pack_id = id.to_bytes();
         let is_upload = add.replaces.is_empty();
-        if is_upload {
-            // A quota counts the sizes of files, however they are stored.
-            let content_bytes = row.bytes + row.saved_bytes;
-            self.charge_legacy_upload(&Name::parse("namespace", &add.namespace)?, content_bytes)?;
-        }
         for Extent { chunk: ChunkRef { digest, size, .. }, offset, length } in index {
             let mut known = self.take_chunk(&digest)?;
-            if is_upload
-                && self.has_strict_identity()
-                && let Some(old) = &mut known
-            {
+            if is_upload && let Some(old) = &mut known {
                 old.is_duplicate |= !old.namespaces.contains(&add.namespace);
             }
             let joins_pack = match &known {
@@ -90,7 +78,7 @@ impl Execution<'_> {
             if joins_pack && let Some(old) = &known {
                 self.leave_pack(old)?;
             }
-            let mut chunk = known.unwrap_or_else(|| self.new_chunk(size));
+            let mut chunk = known.unwrap_or_else(|| ChunkRow { size, ..ChunkRow::default() });
             if joins_pack {
                 chunk.pack = pack_id.clone();
                 chunk.offset = offset;

@@ -57,7 +57,7 @@ impl ChunkRow {
     ) -> Result<Vec<Name>, StateError> {
         let mut namespaces = Vec::new();
         for (name, index) in self.uploaders() {
-            if client.has(&name, Permission::Read) && is_own_upload(view, &name, index)? {
+            if client.has(&name, Permission::Read) && namesakes::existed_at(view, &name, index)? {
                 namespaces.push(name);
             }
         }
@@ -74,33 +74,19 @@ impl ChunkRow {
         is_chosen: impl Fn(&Name) -> bool,
     ) -> Result<bool, StateError> {
         for (namespace, index) in self.uploaders().filter(|(name, _)| is_chosen(name)) {
-            if is_own_upload(view, &namespace, index)? {
+            if namesakes::existed_at(view, &namespace, index)? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// The namespaces that have uploaded it, each with the index of its last upload if that is known.
-    fn uploaders(&self) -> impl Iterator<Item = (Name, Option<Index>)> {
-        self.namespaces.iter().enumerate().filter_map(|(position, name)| {
-            let index = self.namespace_indexes.get(position).copied();
-            Some((Name::parse("namespace", name).ok()?, index))
-        })
+    /// The namespaces that have uploaded it, each with the index of its last upload. A later namespace
+    /// with the same name does not have the chunk.
+    fn uploaders(&self) -> impl Iterator<Item = (Name, Index)> {
+        let uploads = self.namespaces.iter().zip(&self.namespace_indexes);
+        uploads.filter_map(|(name, index)| Some((Name::parse("namespace", name).ok()?, *index)))
     }
-}
-
-/// Whether a namespace has made the upload at this index itself, and not an earlier namespace with
-/// the same name.
-fn is_own_upload(
-    view: &dyn View,
-    namespace: &Name,
-    index: Option<Index>,
-) -> Result<bool, StateError> {
-    // An upload without an index counts as made at the upgrade. Until then, the name is enough.
-    let index = if index.is_some() { index } else { namesakes::strict_since(view)? };
-    let Some(index) = index else { return Ok(true) };
-    namesakes::existed_at(view, namespace, index)
 }
 
 impl PackRow {

@@ -19,8 +19,8 @@ use crate::proto::internal::v1::{AddChunks, ChunkRow, ChunkUse, SharedChunk};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{catalog, read, rows};
-use crate::types::{CollectionId, Index, Name, RegisteredClient, STRICT_IDENTITY};
+use crate::state::{catalog, rows};
+use crate::types::{CollectionId, Index, Name, RegisteredClient};
 
 /// The collections that a namespace reads through, each with the last index that it sees there.
 type Sources = BTreeMap<CollectionId, Index>;
@@ -36,21 +36,16 @@ pub fn plan_sharing(
     if unheld.is_empty() {
         return Ok(None);
     }
-    let has_claims = read::feature_level(view)? >= STRICT_IDENTITY;
-    let sources = if has_claims { sources(view, namespace)? } else { Sources::new() };
+    let sources = sources(view, namespace)?;
     let mut add = AddChunks { namespace: namespace.to_string(), ..AddChunks::default() };
     for (digest, row) in unheld {
         let collection_id = find_use(view, &sources, &digest)?;
         if collection_id.is_none() && row.is_visible(view, Some(client))? {
             continue;
         }
-        if has_claims {
-            add.shared.push(SharedChunk { digest, collection_id });
-        } else {
-            add.known.push(digest);
-        }
+        add.shared.push(SharedChunk { digest, collection_id });
     }
-    let is_needed = !add.shared.is_empty() || !add.known.is_empty();
+    let is_needed = !add.shared.is_empty();
     Ok(is_needed.then_some(add))
 }
 
@@ -62,9 +57,6 @@ pub fn plan_opening(
     list: &Chunk,
 ) -> Result<Option<AddChunks>, StateError> {
     let children = list.children();
-    if read::feature_level(view)? < STRICT_IDENTITY {
-        return plan_sharing(view, client, namespace, &children);
-    }
     if unheld(view, client, &children)?.is_empty() {
         return Ok(None);
     }
@@ -140,9 +132,6 @@ fn find_use(
 
 impl Execution<'_> {
     pub(super) fn share_chunks(&mut self, add: &AddChunks) -> Result<(), RequestError> {
-        if !self.has_strict_identity() {
-            return Ok(());
-        }
         for shared in &add.shared {
             self.share_chunk(shared, &add.namespace)?;
         }
@@ -165,13 +154,8 @@ impl Execution<'_> {
     fn share_chunk(&mut self, shared: &SharedChunk, namespace: &str) -> Result<(), RequestError> {
         let SharedChunk { digest, collection_id } = shared;
         let mut row = self.take_known_chunk(digest)?;
-        if collection_id.is_none() && !row.has_all_uses {
-            self.add_unclaimed(&mut row, namespace)?;
-        }
         let claim = self.claim(&mut row, namespace)?;
-        if let Some(claim) = claim
-            && let Some(id) = *collection_id
-        {
+        if let Some(id) = *collection_id {
             let key = Key::ChunkUse(digest.clone(), id);
             if rows::message::<ChunkUse>(&self.transaction, &key)?.is_some() {
                 claim.hold_by(id);

@@ -1,5 +1,5 @@
 //! Quota accounting for uploads: charges a namespace for chunks from their arrival until a record
-//! is charged for them. Since feature level 3.
+//! is charged for them.
 //!
 //! Each chunk that a namespace sends gets an *upload* row, whether or not the cluster has the chunk
 //! already. The row is deleted when a list or a record of that namespace references the chunk,
@@ -71,9 +71,6 @@ impl Execution<'_> {
         digest: &Bytes,
         chunk: &ChunkRow,
     ) -> Result<(), StateError> {
-        if !self.has_exact_quotas() {
-            return Ok(());
-        }
         self.refund_upload(namespace, digest)?;
         let since_ms = self.time().monotonic_ms;
         let bytes = quotas::chunk_bytes(chunk);

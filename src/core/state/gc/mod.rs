@@ -25,6 +25,7 @@ use super::commits::{last_commit, last_of_age};
 use super::error::{RequestError, StateError};
 use super::expiries::{self, for_all_readers};
 use super::key::{Key, RetainedBy, version_row, versions_of};
+use super::quotas::type_charge;
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::RangeDeletion;
@@ -100,7 +101,6 @@ impl Execution<'_> {
         } else if pass.everything {
             self.remove_layer(purge.layer, &layer, &deletions)?;
         } else {
-            self.end_indexing_expiries(purge.layer, &pass)?;
             self.end_pass(purge.layer, layer, &pass, &deletions)?;
         }
         Ok(removed.reply(has_ended))
@@ -224,8 +224,8 @@ impl Execution<'_> {
                         self.count_references(Some(layer.collection_id), &version.chunks, -1)?;
                     removed.add(version.bytes);
                     removed.of_publications.add(version.index, version.stamp);
-                    let type_charge = self.type_charge(version.index, version.type_bytes)?;
-                    layer.type_bytes.0 = layer.type_bytes.0.saturating_sub(type_charge);
+                    layer.type_bytes =
+                        layer.type_bytes.saturating_sub(type_charge(version.type_bytes));
                     let stored = &mut layer.stored;
                     subtract(&mut stored.versions, 1)?;
                     subtract(&mut stored.bytes, version.bytes)?;
@@ -401,7 +401,7 @@ impl Execution<'_> {
         }
         for group in groups {
             removed.add(group.row_bytes);
-            self.remove_group(&mut layer, group)?;
+            self.remove_group(&mut layer, group);
         }
         self.trim_watermarks(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
         self.trim_windows(id, &layer)?;

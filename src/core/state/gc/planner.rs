@@ -536,9 +536,6 @@ impl Inspector<'_> {
     }
 
     fn is_pass_due(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<bool, StateError> {
-        if layer.stored.has_expiry && expiries::is_unindexed(self.view, id)? {
-            return Ok(true);
-        }
         let elapsed_ms = self.now.monotonic_ms.saturating_sub(layer.passed_ms);
         if elapsed_ms < PASS_INTERVAL_MS_MIN {
             return Ok(false);
@@ -618,7 +615,7 @@ impl Inspector<'_> {
         let mut last_index = 0;
         for row in versions(self.view, &left) {
             let VersionRow { key, version, row_bytes } = row?;
-            if rows >= self.sizes.rows || bytes + lookup.reread_bytes >= self.sizes.bytes {
+            if rows >= self.sizes.rows || bytes >= self.sizes.bytes {
                 if first_key.as_ref() == Some(&key) {
                     // This key has more versions than a step may read.
                     purge.to_above = last_index - 1;

@@ -45,7 +45,7 @@ pub struct Version {
     pub expires: Option<RunningTime>,
     /// The chunks that it references if it is a file.
     pub chunks: Vec<ChunkRef>,
-    pub stamp: Option<Stamp>,
+    pub stamp: Stamp,
 }
 
 /// Versions of one key: all of them, or those in one step.

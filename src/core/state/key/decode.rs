@@ -89,7 +89,6 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
         LAYER => number(rest).map(Key::Layer),
         STORED_EXPIRY => ExpiryKey::decode(ExpiryTable::Stored, rest).map(Key::Expiry),
         COLLECTED_EXPIRY => ExpiryKey::decode(ExpiryTable::Collected, rest).map(Key::Expiry),
-        UNINDEXED_EXPIRIES => number(rest).map(Key::UnindexedExpiries),
         TRIMMED_EXPIRIES => number(rest).map(Key::TrimmedExpiries),
         EXPIRY_CURSOR => number(rest).map(Key::ExpiryCursor),
         TIME_SET_BACK => number(rest).map(Key::TimeSetBack),
@@ -128,7 +127,6 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
             let (ms, owner) = rest.split_first_chunk::<8>()?;
             Some(Key::Due(u64::from_be_bytes(*ms), Expiring::decode(owner)?))
         }
-        QUOTA => name("namespace", rest).map(Key::Quota),
         ACCOUNT => std::str::from_utf8(rest).ok()?.parse().ok().map(Key::Account),
         PREFIX_LENGTHS => rest.is_empty().then_some(Key::PrefixLengths),
         INCOMING => number(rest).map(Key::Incoming),
@@ -171,7 +169,6 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
             .map(|(client, id)| Key::TokenRestriction(client, TokenId(id.to_be_bytes()))),
         INVITATION => collection_name(rest)
             .map(|names| Key::Invitation { guest: names.namespace, namespace: names.name }),
-        STRICT_SINCE => rest.is_empty().then_some(Key::StrictSince),
         LOCK => lock_name(rest).map(Key::Lock),
         SESSION => number(rest).map(Key::Session),
         KEYED_ANSWER => client_and_number(rest).map(|(client, key)| Key::KeyedAnswer(client, key)),

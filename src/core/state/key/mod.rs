@@ -48,7 +48,6 @@ pub const SLOT: u8 = 0x1a;
 pub const MERGE: u8 = 0x1b;
 pub const REMOTE: u8 = 0x1c;
 pub const REPLICATION: u8 = 0x1d;
-pub const QUOTA: u8 = 0x1e;
 pub const PUSH: u8 = 0x1f;
 pub const NODE: u8 = 0x20;
 pub const REMOVED_NODE: u8 = 0x21;
@@ -62,7 +61,6 @@ pub const CLONE_AUDIT: u8 = 0x28;
 pub const AUDIT_SHARE: u8 = 0x29;
 pub const TOKEN_RESTRICTION: u8 = 0x2a;
 pub const INVITATION: u8 = 0x2b;
-pub const STRICT_SINCE: u8 = 0x2c;
 pub const PRIORITY: u8 = 0x2d;
 pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
@@ -94,7 +92,6 @@ pub const INCOMING: u8 = 0x62;
 pub const UPLOAD: u8 = 0x63;
 pub const UPLOAD_ORDER: u8 = 0x64;
 pub const CHUNK_USE: u8 = 0x68;
-pub const UNINDEXED_EXPIRIES: u8 = 0xa0;
 pub const TRIMMED_EXPIRIES: u8 = 0xa1;
 pub const STORED_EXPIRY: u8 = 0xa2;
 pub const COLLECTED_EXPIRY: u8 = 0xa3;
@@ -202,8 +199,6 @@ pub enum Key {
     Remote(Name),
     Replication(Scope),
     Push(PushTarget),
-    /// The quota of a namespace. Feature level 3 replaces it with an account.
-    Quota(Name),
     Account(NamespacePattern),
     PrefixLengths,
     Incoming(CollectionId),
@@ -232,8 +227,6 @@ pub enum Key {
         guest: Name,
         namespace: Name,
     },
-    /// When the cluster was upgraded to `STRICT_IDENTITY`.
-    StrictSince,
     Session(u64),
     /// The cached response to a command of a client, by its idempotency key.
     KeyedAnswer(Name, u64),
@@ -263,8 +256,6 @@ pub enum Key {
     },
     /// A version of a record, by its deadline.
     Expiry(ExpiryKey),
-    /// The index of the upgrade before which the versions of this layer got no `Expiry`.
-    UnindexedExpiries(LayerId),
     /// The index up to which expiries of this layer are trimmed.
     TrimmedExpiries(LayerId),
     /// The row of the expiry index at which the thaw of this layer continues.
@@ -415,7 +406,6 @@ impl Key {
             Key::Log { collection_id, index } => numbered(LOG, *collection_id, !index),
             Key::Deadline(owner) => tagged(DEADLINE, &[&owner.encode()]),
             Key::Due(ms, owner) => tagged(DUE, &[&ms.to_be_bytes(), &owner.encode()]),
-            Key::Quota(name) => tagged(QUOTA, &[name.as_str().as_bytes()]),
             Key::Account(pattern) => tagged(ACCOUNT, &[pattern.to_string().as_bytes()]),
             Key::PrefixLengths => vec![PREFIX_LENGTHS],
             Key::Incoming(id) => tagged(INCOMING, &[&id.to_be_bytes()]),
@@ -444,7 +434,6 @@ impl Key {
             Key::Invitation { guest, namespace } => {
                 of_client(INVITATION, guest, namespace.as_str().as_bytes())
             }
-            Key::StrictSince => vec![STRICT_SINCE],
             Key::Lock(name) => lock_key(name),
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
             Key::KeyedAnswer(client, key) => of_client(KEYED_ANSWER, client, &key.to_be_bytes()),
@@ -469,7 +458,6 @@ impl Key {
                 [&layer.to_be_bytes()[..], &index.to_be_bytes(), key].concat()
             }
             Key::Expiry(expiry) => expiry.encode(),
-            Key::UnindexedExpiries(layer) => tagged(UNINDEXED_EXPIRIES, &[&layer.to_be_bytes()]),
             Key::TrimmedExpiries(layer) => tagged(TRIMMED_EXPIRIES, &[&layer.to_be_bytes()]),
             Key::ExpiryCursor(layer) => tagged(EXPIRY_CURSOR, &[&layer.to_be_bytes()]),
             Key::TimeSetBack(layer) => tagged(TIME_SET_BACK, &[&layer.to_be_bytes()]),

@@ -74,7 +74,6 @@ fn any_key() -> impl Strategy<Value = Key> {
             .prop_map(|(name, id)| Key::TokenRestriction(name.name, TokenId(id))),
         collection_name()
             .prop_map(|name| Key::Invitation { guest: name.name, namespace: name.namespace }),
-        Just(Key::StrictSince),
         number().prop_map(|id| Key::Deadline(Expiring::Collection(id))),
         (number(), collection_name())
             .prop_map(|(ms, name)| Key::Due(ms, Expiring::Namespace(name.name))),
@@ -87,7 +86,6 @@ fn any_key() -> impl Strategy<Value = Key> {
         collection_name().prop_map(|name| Key::BranchBase(name.namespace)),
         Just(Key::PrefixLengths),
         number().prop_map(Key::Incoming),
-        number().prop_map(Key::UnindexedExpiries),
         number().prop_map(Key::TrimmedExpiries),
         number().prop_map(Key::ExpiryCursor),
         number().prop_map(Key::TimeSetBack),

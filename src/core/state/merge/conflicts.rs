@@ -15,7 +15,6 @@
 
 use crate::codec::stored::Layer;
 use crate::proto::internal::v1::{Merge, MergePart};
-use crate::proto::v1::log_entry::Kind;
 use crate::types::{Code, Failure};
 
 use crate::state::apply::Execution;
@@ -29,17 +28,6 @@ fn written_during_load(part: &MergePart, key: &[u8]) -> RequestError {
 }
 
 impl Execution<'_> {
-    /// Whether a merge compares a key again after a client has written it. A load never does. Below
-    /// `SERIAL_LARGE_WRITES`, a reset does not either, and both leave the key as the client has
-    /// written it.
-    pub(super) fn compares_written_keys(&self, merge: &Merge) -> bool {
-        match merge.kind() {
-            Kind::Import => false,
-            Kind::Reset => self.has_serial_large_writes(),
-            _ => true,
-        }
-    }
-
     /// Fails if a client has written a key of this run since the load began.
     pub(super) fn refuse_written_keys(
         &self,
@@ -47,9 +35,6 @@ impl Execution<'_> {
         layer: &Layer,
         run: &SortedRecords<'_>,
     ) -> Result<(), RequestError> {
-        if !self.has_serial_large_writes() {
-            return Ok(());
-        }
         match self.written_in_window(part.target_layer, layer, run)?.first() {
             Some(key) => Err(written_during_load(part, key)),
             None => Ok(()),
@@ -64,7 +49,7 @@ impl Execution<'_> {
         part: &MergePart,
         key: &[u8],
     ) -> Result<(), RequestError> {
-        if merge.is_load() && self.has_serial_large_writes() {
+        if merge.is_load() {
             return Err(written_during_load(part, key));
         }
         Ok(())

@@ -14,8 +14,7 @@ use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, Replacing, merg
 use crate::proto::v1::{Replacement, log_entry::Kind};
 use crate::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
 use crate::types::{
-    CHECKED_LOADS, Code, CollectionName, Failure, Index, Name, Note, Permission, Reply,
-    ShownDuration,
+    Code, CollectionName, Failure, Index, Name, Note, Permission, Reply, ShownDuration,
 };
 
 use super::kept_keys::is_kept;
@@ -162,9 +161,6 @@ impl Execution<'_> {
         run: &ValidRun,
         staged: u64,
     ) -> Result<u64, StateError> {
-        if self.state.feature_level() < CHECKED_LOADS {
-            return Ok(0);
-        }
         let mut keys = Vec::from_iter(run.kept_keys());
         let writes = run.len() - keys.len();
         if staged < writes as u64 {

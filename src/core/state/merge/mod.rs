@@ -481,10 +481,8 @@ impl Execution<'_> {
             self.require_quota(&target.namespace, bytes as u64)?;
         }
         self.begin_attempt(&mut merge, false)?;
-        if self.has_bounded_metadata() {
-            self.require_merge_capacity(&merge)?;
-            merge.enlarge_steps();
-        }
+        self.require_merge_capacity(&merge)?;
+        merge.enlarge_steps();
         self.transaction.put_message(&Key::Merge(self.index()), &merge);
         Ok(Reply::Started)
     }

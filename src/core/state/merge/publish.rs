@@ -12,8 +12,8 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
 use crate::state::prefixes::ROOT_COLLECTION;
 use crate::state::read::read_view::ReadView;
+use crate::state::rows;
 use crate::state::write::Values;
-use crate::state::{catalog, rows};
 
 impl Merge {
     /// The names that the merge gives to added, restored and renamed collections.
@@ -66,11 +66,6 @@ impl Execution<'_> {
         }
         self.record_arrangement(merge, &target)?;
         self.require_one_place_each(&target.namespace, placed)?;
-        if merge.kind() == Kind::Update && target.name.is_none() {
-            let mut row = catalog::require_namespace(&self.transaction, &target.namespace)?;
-            row.source.iter_mut().for_each(|source| source.cloned_to = merge.began_index());
-            self.transaction.put(&Key::Namespace(target.namespace), &row);
-        }
         merge.status_mut().changed = changed;
         Ok(self.release_sides(merge)?)
     }

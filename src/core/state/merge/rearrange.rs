@@ -14,9 +14,7 @@ use crate::codec::stored::{Applied, Encoded};
 use crate::proto::collection_from;
 use crate::proto::internal::v1::{BranchBase, LogRow, Merge, Pairing, Partner, Rearrangement};
 use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{
-    COMPLETE_MERGES, Code, CollectionId, CollectionName, Dependants, Failure, Index, Name, Scope,
-};
+use crate::types::{Code, CollectionId, CollectionName, Dependants, Failure, Index, Name, Scope};
 
 use super::ROW_COST_BYTES;
 use crate::state::apply::Execution;
@@ -79,15 +77,12 @@ fn conflict(name: &CollectionName, reason: &str) -> Failure {
 impl Execution<'_> {
     /// Stores the first base of a namespace that this entry has cloned from its source at `source_index`.
     pub fn begin_branch(&mut self, clone: &Name, source_index: Index) -> Result<(), StateError> {
-        if !self.has_complete_merges() {
-            return Ok(());
-        }
         let mut base = BranchBase::default();
         for row in rows::collections(Some(clone)).rows(&self.transaction) {
             let (name, entry) = row?;
             let origin = catalog::newest_descriptor(&self.transaction, entry.collection_id)?.origin;
             if let Some(origin) = origin
-                && !is_internal(&self.transaction, &name)?
+                && !is_internal(&name)
             {
                 let in_clone =
                     Partner { collection_id: entry.collection_id, shared_to: self.index() };
@@ -103,9 +98,6 @@ impl Execution<'_> {
     /// Deletes the merge base of a namespace that is being dropped, and releases its dropped
     /// collections. Its merges can no longer be reverted.
     pub fn forget_merges_of(&mut self, namespace: &Name) -> Result<(), RequestError> {
-        if !self.has_complete_merges() {
-            return Ok(());
-        }
         self.transaction.delete(&Key::BranchBase(namespace.clone()));
         for (member, dropped_index) in dropped_members(&self.transaction, &namespace.into())? {
             self.end_undo(member.id, dropped_index)?;
@@ -122,10 +114,12 @@ impl Execution<'_> {
         from_index: Index,
     ) -> Result<Branch, RequestError> {
         let view = &self.transaction;
+        if let Some(name) = clone.collection() {
+            return Ok(Branch { pairs: vec![Pair::of_clone(view, name)?], additions: Vec::new() });
+        }
+
         let rules = merge.rules.clone().unwrap_or_default();
-        let Some(arrangement) = Arrangement::of(view, clone, direction, from_index, &rules)? else {
-            return Branch::of(view, clone, direction, from_index);
-        };
+        let arrangement = Arrangement::of(view, clone, direction, from_index, &rules)?;
         self.count_metadata((arrangement.decisions.len() * ROW_COST_BYTES) as u64);
         self.require_base_at_rest(&clone.namespace)?;
         let mut branch = Branch::default();
@@ -148,9 +142,6 @@ impl Execution<'_> {
         target: &Scope,
         since: Index,
     ) -> Result<(), RequestError> {
-        if !self.has_complete_merges() {
-            return Ok(());
-        }
         let view = &self.transaction;
         let changed_index = match target.name {
             None => catalog::require_namespace(view, &target.namespace)?.rearranged_index,
@@ -238,7 +229,7 @@ impl Execution<'_> {
         merge: &mut Merge,
         target: &Scope,
     ) -> Result<(), RequestError> {
-        if !self.has_complete_merges() || target.name.is_some() {
+        if target.name.is_some() {
             return Ok(());
         }
         let mut added = BTreeMap::new();
@@ -262,10 +253,6 @@ impl Execution<'_> {
             self.transaction.put_message(&Key::BranchBase(clone), base);
         }
         Ok(())
-    }
-
-    fn has_complete_merges(&self) -> bool {
-        self.state.feature_level() >= COMPLETE_MERGES
     }
 
     /// Fails if a merge or an update of this clone is running. Of two concurrent merges of one

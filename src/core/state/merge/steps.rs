@@ -271,7 +271,8 @@ impl Execution<'_> {
         layer: &Layer,
         budget: &mut ScanBudget,
     ) -> Result<(Vec<Written>, bool), RequestError> {
-        let compares = self.compares_written_keys(merge);
+        // A load fails instead of comparing a key again.
+        let compares = !merge.is_load();
         let comparison = compares.then(|| self.comparison(merge, part, layer)).transpose()?;
         let bounds = merge.bounds_from(&Bytes::new());
         let mut comparing = comparison

@@ -4,7 +4,7 @@
 //! finds its accounts without a scan: one row lists the lengths of all prefixes that have an
 //! account.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::codec::stored::{Account, Charge, Counters, PrefixLengths};
 use crate::kv::View;
@@ -14,10 +14,10 @@ use crate::state::apply::Execution;
 use crate::state::collections::limit_reached;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{read, rows};
-use crate::types::{CollectionId, EXACT_QUOTAS, Name, NamespacePattern, Reply};
+use crate::state::rows;
+use crate::types::{CollectionId, Name, NamespacePattern, Reply};
 
-use super::{charges, clamped, legacy};
+use super::{charges, clamped};
 
 /// The share of a quota from which space counts as scarce, so that any garbage is worth collecting.
 const SCARCE_PERCENT: u64 = 50;
@@ -49,9 +49,6 @@ impl Account {
 
 /// Of the quotas that cover a namespace, the one with the least room.
 pub fn quota_of(view: &dyn View, namespace: &Name) -> Result<Option<v1::Quota>, StateError> {
-    if read::feature_level(view)? < EXACT_QUOTAS {
-        return legacy::quota_of(view, namespace);
-    }
     let tightest = covering(view, namespace)?
         .into_iter()
         .min_by_key(|(_, account)| i128::from(account.bytes_max) - account.charge.total());
@@ -63,9 +60,6 @@ pub fn list_quotas(
     view: &dyn View,
     percent: u64,
 ) -> Result<Vec<(NamespacePattern, v1::Quota)>, StateError> {
-    if read::feature_level(view)? < EXACT_QUOTAS {
-        return legacy::list_quotas(view, percent);
-    }
     let mut listed = Vec::new();
     for row in rows::accounts().rows(view) {
         let (pattern, account) = row?;
@@ -122,11 +116,6 @@ impl Execution<'_> {
         pattern: &NamespacePattern,
         bytes_max: u64,
     ) -> Result<Reply, RequestError> {
-        if let NamespacePattern::Exact(namespace) = pattern
-            && !self.has_exact_quotas()
-        {
-            return self.set_legacy_quota(namespace, bytes_max);
-        }
         let key = Key::Account(pattern.clone());
         match (self.find::<Account>(&key)?, bytes_max) {
             (None, 0) => {}
@@ -152,22 +141,6 @@ impl Execution<'_> {
             self.index_prefixes()?;
         }
         Ok(Reply::Done)
-    }
-
-    /// Converts the quotas of an earlier feature level.
-    pub fn open_accounts(&mut self) -> Result<(), RequestError> {
-        if self.state.counters.quotas > 0 {
-            let quotas = BTreeMap::from_iter(rows::quotas().all(&self.transaction)?);
-            let charges = charges::count(&self.transaction, |name| quotas.contains_key(name))?;
-            for (namespace, quota) in quotas {
-                let charge = charges.get(&namespace).copied().unwrap_or_default();
-                let account = Account { bytes_max: quota.bytes_max, charge };
-                self.transaction.put(&Key::Account((&namespace).into()), &account);
-                self.transaction.delete(&Key::Quota(namespace));
-            }
-        }
-        // This comes after the count, because `settle` charges what this entry changes.
-        self.register_all_incoming()
     }
 
     fn index_prefixes(&mut self) -> Result<(), StateError> {

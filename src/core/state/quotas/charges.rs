@@ -32,7 +32,7 @@ use super::metadata;
 /// it, empty values with short keys would be almost free.
 pub const VERSION_OVERHEAD_BYTES: u64 = 64;
 /// The length of a content type that the overhead already pays for.
-pub const INCLUDED_TYPE_BYTES: usize = 32;
+const INCLUDED_TYPE_BYTES: usize = 32;
 /// The least that an uploaded chunk costs. It pays for its rows.
 pub const UPLOAD_BYTES_MIN: u64 = 256;
 
@@ -102,7 +102,12 @@ pub fn layer_bytes(layer: &Layer) -> u64 {
 }
 
 fn version_bytes(layer: &Layer) -> u64 {
-    with_overhead(layer.stored.bytes, layer.stored.versions).saturating_add(layer.type_bytes.0)
+    with_overhead(layer.stored.bytes, layer.stored.versions).saturating_add(layer.type_bytes)
+}
+
+/// What a version costs for a content type of this length.
+pub fn type_charge(type_bytes: usize) -> u64 {
+    type_bytes.saturating_sub(INCLUDED_TYPE_BYTES) as u64
 }
 
 /// The cost of this many versions, whose keys and values have these bytes.
@@ -115,8 +120,7 @@ pub fn collection_bytes(view: &dyn View, id: CollectionId) -> Result<u64, StateE
 }
 
 /// The name under which a collection is charged: its last name, or the name under which a
-/// replication receives it. Below feature level 3, a collection has no such name until its
-/// replication has published it.
+/// replication receives it.
 pub fn owner(view: &dyn View, id: CollectionId) -> Result<Option<CollectionName>, StateError> {
     if let Some(descriptor) = catalog::descriptor_at(view, id, Index::MAX)? {
         return catalog::name_in(&descriptor).map(Some);

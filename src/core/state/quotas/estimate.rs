@@ -16,7 +16,7 @@ use super::charges::with_overhead;
 impl Execution<'_> {
     /// What copies of these records cost without their files.
     pub fn estimate_record_bytes(&self, Counts { records, bytes, .. }: Counts) -> u64 {
-        if self.has_exact_quotas() { with_overhead(bytes, records) } else { bytes }
+        with_overhead(bytes, records)
     }
 
     /// The sizes of the files from a key on, as far as the budget reaches. The counts of a layer omit them.

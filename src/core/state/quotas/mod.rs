@@ -28,12 +28,11 @@
 //! - A tombstone that lets garbage collection free a record always fits (`exempt_tombstone`).
 //! - Work that needs the same content twice for a while gets an *overdraft* (`allow_overdraft`).
 //!
-//! A cluster without quotas keeps no accounts. Feature levels 1 and 2 use `legacy.rs` instead.
+//! A cluster without quotas keeps no accounts.
 
 mod accounts;
 mod charges;
 mod estimate;
-pub mod legacy;
 mod metadata;
 
 use std::collections::BTreeMap;
@@ -42,22 +41,18 @@ use std::fmt::Display;
 use crate::codec::stored::{Account, Charge};
 use crate::kv::View;
 use crate::limits::UPLOAD_IDLE_MS;
-use crate::types::{
-    Code, CollectionId, EXACT_QUOTAS, Failure, Index, Name, NamespacePattern, STRICT_IDENTITY,
-    ShownDuration, ShownSize,
-};
+use crate::types::{Code, CollectionId, Failure, Name, NamespacePattern, ShownDuration, ShownSize};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::namesakes::strict_since;
 use super::replication::is_updated_by_replication;
-use charges::{Change, INCLUDED_TYPE_BYTES};
+use charges::Change;
 
 pub use accounts::{has_room_for_changes, is_space_scarce, list_quotas, quota_of};
 pub use charges::{
     UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES, chunk_bytes, collection_bytes, layer_bytes, owner,
-    uploads_by_namespace,
+    type_charge, uploads_by_namespace,
 };
 
 /// The largest overdraft: the size of the quota itself.
@@ -68,7 +63,6 @@ pub const FULL_OVERDRAFT: u64 = u64::MAX;
 pub struct Ledger {
     tombstone_bytes: BTreeMap<CollectionId, u64>,
     overdraft_bytes: u64,
-    legacy: legacy::Ledger,
 }
 
 /// What the running entry changes in one account.
@@ -207,37 +201,13 @@ pub fn clamped(bytes: i128) -> u64 {
 }
 
 impl Execution<'_> {
-    pub fn has_exact_quotas(&self) -> bool {
-        self.state.feature_level() >= EXACT_QUOTAS
-    }
-
     pub fn has_accounts(&self) -> bool {
-        self.has_exact_quotas() && self.state.counters.quotas > 0
-    }
-
-    /// What a version costs for a content type of this length.
-    pub fn type_charge(&self, version: Index, type_bytes: usize) -> Result<u64, StateError> {
-        self.charge_since_upgrade(version, type_bytes.saturating_sub(INCLUDED_TYPE_BYTES))
-    }
-
-    /// The charge for bytes that earlier feature levels left out of the sums of a layer. The
-    /// upgrade cannot read all rows to add them, so these bytes stay free in versions from before
-    /// the upgrade, and deleting such a version refunds nothing.
-    pub fn charge_since_upgrade(&self, version: Index, bytes: usize) -> Result<u64, StateError> {
-        if bytes == 0 || !self.has_exact_quotas() {
-            return Ok(0);
-        }
-        const { assert!(EXACT_QUOTAS == STRICT_IDENTITY) };
-        let upgraded_at = strict_since(&self.transaction)?.unwrap_or(0);
-        Ok(if version >= upgraded_at { bytes as u64 } else { 0 })
+        self.state.counters.quotas > 0
     }
 
     /// Charges all that this entry has written, so call it once. Fails if that exceeds a quota, unless it
     /// `may_overdraw`.
     pub fn settle(&mut self, may_overdraw: bool) -> Result<(), RequestError> {
-        if !self.has_exact_quotas() {
-            return self.charge_legacy_growth(may_overdraw);
-        }
         for posting in self.postings(self.changes()?)? {
             if !may_overdraw {
                 posting.check(self.ledger.overdraft_bytes)?;
@@ -261,10 +231,7 @@ impl Execution<'_> {
     }
 
     /// Fails unless a namespace can store this much more than the entry has written. It reserves nothing.
-    pub fn require_quota(&mut self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
-        if let Some(mut quota) = self.legacy_quota(namespace)? {
-            return self.fit_legacy_quota(namespace, &mut quota, bytes, 0);
-        }
+    pub fn require_quota(&self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
         let mut change = self.changes()?.remove(namespace).unwrap_or_default();
         change.growth.stored_bytes += i128::from(bytes);
         for posting in self.postings([(namespace.clone(), change)].into())? {
@@ -284,13 +251,6 @@ impl Execution<'_> {
             *self.ledger.tombstone_bytes.entry(id).or_default() +=
                 key_bytes + VERSION_OVERHEAD_BYTES;
         }
-    }
-
-    /// Forgets the exceptions and the growth of the running command. Call it after refused work was
-    /// rolled back.
-    pub fn reset_ledger(&mut self) {
-        self.forget_legacy_growth();
-        self.ledger = Ledger::default();
     }
 
     fn changes(&self) -> Result<BTreeMap<Name, Change>, StateError> {

@@ -32,7 +32,7 @@ use crate::state::{catalog, rows};
 
 /// One collection on the three sides of a merge. None: that side does not have it.
 pub struct Sides {
-    /// Its name in the base. Empty: the name is unknown.
+    /// Its name in the base.
     pub base: Option<String>,
     pub ours: Option<Side>,
     pub theirs: Option<Side>,

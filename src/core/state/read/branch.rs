@@ -5,8 +5,6 @@
 //! an update, it is the revision of the source that the clone has received. Neither direction
 //! accepts a revision from before the base, so there is always exactly one base.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crate::codec::stored::{Descriptor, Layer, MergeBase, Namespace, RunningTime};
 use crate::kv::View;
 use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Revision, Scope};
@@ -135,10 +133,9 @@ pub(super) fn source_id(
     })
 }
 
-/// Whether a collection does not count as content of its namespace. That applies to omitted
-/// collections, and to unfinished S3 uploads.
-pub fn is_internal(view: &dyn View, name: &CollectionName) -> Result<bool, StateError> {
-    Ok(catalog::is_omitted(view, name)? || name.name.as_str() == UPLOADS_COLLECTION)
+/// Whether a collection does not count as content of its namespace: it has unfinished S3 uploads.
+pub fn is_internal(name: &CollectionName) -> bool {
+    name.name.as_str() == UPLOADS_COLLECTION
 }
 
 /// The collections of a scope that existed at an index, and still do.
@@ -150,7 +147,7 @@ pub fn members(
     let mut members = Vec::new();
     for (name, entry) in catalog::collections_in(view, scope)? {
         let descriptor = catalog::newest_descriptor(view, entry.collection_id)?;
-        let is_content = descriptor.created.index <= index && !is_internal(view, &name)?;
+        let is_content = descriptor.created.index <= index && !is_internal(&name);
         if is_content || scope.name.is_some() {
             members.push((Member { name, id: entry.collection_id }, descriptor));
         }
@@ -172,7 +169,7 @@ pub fn dropped_members(
     let mut found = Vec::new();
     for row in rows::dropped(Some(&scope.namespace)).rows(view) {
         let ((name, id), dropped) = row?;
-        if dropped.index > created_index && !is_internal(view, &name)? {
+        if dropped.index > created_index && !is_internal(&name) {
             found.push((Member { name, id }, dropped.index));
         }
     }
@@ -208,87 +205,17 @@ pub fn members_as_of(
     Ok(found)
 }
 
-impl Branch {
-    /// Pairs the collections of a clone with the collections of its source. `index` is the revision
-    /// of the side whose changes are merged. For namespaces, `pairing.rs` replaces this from
-    /// feature level 3 on.
-    pub fn of(
-        view: &dyn View,
-        clone: &Scope,
-        direction: Direction,
-        index: Index,
-    ) -> Result<Branch, RequestError> {
-        let source = source_of(view, clone)?;
-        if let Some(names) = clone.collection().zip(source.collection()) {
-            let member = |name| {
-                catalog::collection(view, &name)
-                    .map(|entry| Member { name, id: entry.collection_id })
-            };
-            let pair = Pair { clone: member(names.0)?, source: member(names.1)?, is_related: true };
-            return Ok(Branch { pairs: vec![pair], additions: Vec::new() });
-        }
-        // The target is taken at its current revision.
-        let (source_index, clone_index) = match direction {
-            Direction::Merge => (Index::MAX, index),
-            Direction::Update => (index, Index::MAX),
-        };
-        let namespace = catalog::require_namespace(view, &clone.namespace)?;
-        require_same_collections(clone, &namespace, clone_index)?;
-        let sources = members(view, &source, source_index)?;
-        let by_id: BTreeMap<_, _> = sources.iter().map(|(member, _)| (member.id, member)).collect();
-        let by_name: BTreeMap<_, _> =
-            by_id.values().map(|member| (&member.name.name, *member)).collect();
-        let mut branch = Branch::default();
-        for (member, Descriptor { created, .. }) in members(view, clone, clone_index)? {
-            let base = stored_base(view, member.id)?;
-            let is_new = created.index > namespace.created_index && base.is_none();
-            let related = source_id(view, member.id)?.and_then(|id| by_id.get(&id));
-            let namesake = if is_new { by_name.get(&member.name.name) } else { None };
-            if let Some(source) = related.or(namesake) {
-                let source = (*source).clone();
-                let is_related = related.is_some();
-                branch.pairs.push(Pair { clone: member, source, is_related });
-            } else if direction == Direction::Update {
-                continue;
-            } else if is_new {
-                branch.additions.push(member);
-            } else if is_changed_since(
-                view,
-                member.id,
-                base.map_or(created.index, |base| base.since),
-            )? {
-                let hint = "its changes would be lost: drop it, or restore its source";
-                return Err(source_is_dropped(&(&member.name).into()).hint(hint).into());
-            }
-        }
-        let paired = branch.paired_sources()?;
-        if direction == Direction::Update {
-            // An older collection without a partner is one that the clone has dropped.
-            let cloned_to = namespace.source.map_or(0, |source| source.cloned_to);
-            let new = sources.into_iter().filter(|(member, descriptor)| {
-                descriptor.created.index > cloned_to && !paired.contains(&member.id)
-            });
-            branch.additions.extend(new.map(|(member, _)| member));
-        }
-        Ok(branch)
-    }
-
-    /// Fails if two collections have the same source.
-    fn paired_sources(&self) -> Result<BTreeSet<CollectionId>, Failure> {
-        let mut paired = BTreeSet::new();
-        match self.pairs.iter().find(|pair| !paired.insert(pair.source.id)) {
-            None => Ok(paired),
-            Some(Pair { clone, source, .. }) => {
-                let message =
-                    format!("{} and another collection both belong to {}", clone.name, source.name);
-                Err(Failure::new(Code::InvalidArgument, message)
-                    .hint("merge the collections one by one"))
-            }
-        }
-    }
-}
-
 impl Pair {
+    /// Pairs the clone of a single collection with its source. `pairing.rs` pairs namespaces.
+    pub fn of_clone(view: &dyn View, clone: CollectionName) -> Result<Pair, RequestError> {
+        let source = source_of(view, &(&clone).into())?;
+        let source = source.collection().expect("the source of a collection is a collection");
+        let member = |name| {
+            catalog::collection(view, &name).map(|entry| Member { name, id: entry.collection_id })
+        };
+        Ok(Pair { clone: member(clone)?, source: member(source)?, is_related: true })
+    }
+
     /// The base for a merge of the clone at an index, or for an update. None: it is empty.
     pub fn base(
         &self,
@@ -363,25 +290,6 @@ pub fn is_changed_since(
 mod tests {
     use super::*;
     use crate::state::testing::*;
-
-    #[test]
-    fn collections_are_paired_by_their_origin_and_new_ones_are_additions() {
-        let mut replica = Replica::with_collection();
-        replica.run(Command::clone_namespace(name("default"), name("lab"), Revision::Now)).unwrap();
-        replica.run(rename("lab/c", "lab/renamed")).unwrap();
-        replica.run(create_with_history("lab/c2", 0)).unwrap();
-        let of = |direction| {
-            Branch::of(&replica.view(), &"lab".parse().unwrap(), direction, replica.state.applied())
-                .unwrap()
-        };
-        let Branch { pairs, additions } = of(Direction::Merge);
-        assert_eq!(
-            [&pairs[0].clone.name, &pairs[0].source.name],
-            [&collection("lab/renamed"), &collection("c")]
-        );
-        assert_eq!(additions[0].name, collection("lab/c2"));
-        assert!(of(Direction::Update).additions.is_empty());
-    }
 
     #[test]
     fn a_change_is_known_after_it_has_left_the_history() {

@@ -142,7 +142,7 @@ impl Comparison {
         let mut differences = Vec::new();
         for (position, key) in keys.into_iter().take_while(is_in_page).enumerate() {
             let difference = self.at(&mut lookup, &key, &work_bytes)?;
-            let spent_bytes = work_bytes.get() as u64 + lookup.reread_bytes;
+            let spent_bytes = work_bytes.get() as u64;
             let is_over_budget = position >= budget.rows || spent_bytes > budget.bytes;
             if position > 0 && is_over_budget {
                 next_key = Some(key);
@@ -154,7 +154,7 @@ impl Comparison {
             differences,
             next_key,
             spent: ScanBudget { rows, bytes: work_bytes.get() as u64 },
-            range_bytes: range_bytes + lookup.range_bytes + lookup.reread_bytes,
+            range_bytes: range_bytes + lookup.range_bytes,
         })
     }
 

@@ -26,7 +26,7 @@ use crate::limits::DIFF_CHANGES_MAX;
 use crate::types::{Index, LayerId};
 
 use super::merge_iterator::ScanBudget;
-use super::range_deletions::{RangeDeletion, held_bytes_max};
+use super::range_deletions::RangeDeletion;
 use super::read_view::ReadView;
 use crate::state::catalog;
 use crate::state::change_log::{Changed, changes_from};
@@ -107,13 +107,6 @@ impl KeyRange {
     fn everything() -> KeyRange {
         KeyRange { start: Bytes::new(), end: None }
     }
-
-    fn extend_to(&mut self, end: Option<Bytes>) {
-        self.end = match (self.end.take(), end) {
-            (Some(own), Some(other)) => Some(own.max(other)),
-            _ => None,
-        };
-    }
 }
 
 /// The scan of one layer, which may cover several ranges.
@@ -163,27 +156,18 @@ impl Search<'_> {
         layers.keys().try_for_each(|id| self.scan(*id, &deleted, Versions::ALL))
     }
 
-    /// The ranges that a layer has deleted in these versions. If their bounds are too large to keep
-    /// in memory, the last range grows to cover the rest. That only adds candidates.
+    /// The ranges that a layer has deleted in these versions.
     fn deleted_ranges(
         &mut self,
         id: LayerId,
         versions: Versions,
     ) -> Result<Vec<KeyRange>, StateError> {
-        let mut ranges: Vec<KeyRange> = Vec::new();
-        let mut bounds_bytes = 0;
+        let mut ranges = Vec::new();
         for deletion in RangeDeletion::each(self.view, id) {
             let deletion = deletion?;
             self.found.range_bytes += deletion.cost_bytes();
-            if !versions.contains(deletion.index) {
-                continue;
-            }
-            bounds_bytes += deletion.bounds_bytes();
-            match ranges.last_mut() {
-                Some(last) if bounds_bytes > held_bytes_max(self.view) => {
-                    last.extend_to(deletion.end)
-                }
-                _ => ranges.push(KeyRange { start: deletion.start, end: deletion.end }),
+            if versions.contains(deletion.index) {
+                ranges.push(KeyRange { start: deletion.start, end: deletion.end });
             }
         }
         Ok(ranges)

@@ -13,7 +13,7 @@ use crate::proto::v1;
 use crate::types::{Code, CommitTime, Failure, Index, KeyBounds, MergeRules, Revision, Scope};
 
 use super::arrangement::Decision;
-use super::branch::{Branch, Direction, Member, Pair, members_as_of, source_of};
+use super::branch::{Direction, Member, Pair, members_as_of, source_of};
 use super::diff::{Comparison, Difference, Resolver};
 use super::lookup::Value;
 use super::merge_iterator::ScanBudget;
@@ -203,26 +203,18 @@ fn collections(
             Ok(all.into_iter().filter_map(Compared::of_reversal).collect())
         }
         Against::Source(direction, rules) => {
-            if let Some(arrangement) = Arrangement::of(view, scope, *direction, indexes[1], rules)?
-            {
-                let mut all = Vec::new();
-                for decision in arrangement.decisions {
-                    let pair = Pair::of(view, &decision, *direction)?;
-                    all.extend(
-                        Compared::of(decision).map(|compared| Compared { pair, ..compared }),
-                    );
-                }
-                return Ok(all);
-            }
-            let Branch { pairs, additions } = Branch::of(view, scope, *direction, indexes[1])?;
-            let pairs = pairs.into_iter().map(|pair| {
+            if let Some(name) = scope.collection() {
+                let pair = Pair::of_clone(view, name)?;
                 let sides = direction.sides(Some(pair.clone.clone()), Some(pair.source.clone()));
-                Compared { sides, pair: Some(pair), ..Compared::default() }
-            });
-            let additions = additions
-                .into_iter()
-                .map(|member| Compared { sides: [None, Some(member)], ..Compared::default() });
-            Ok(pairs.chain(additions).collect())
+                return Ok(vec![Compared { sides, pair: Some(pair), ..Compared::default() }]);
+            }
+
+            let mut all = Vec::new();
+            for decision in Arrangement::of(view, scope, *direction, indexes[1], rules)?.decisions {
+                let pair = Pair::of(view, &decision, *direction)?;
+                all.extend(Compared::of(decision).map(|compared| Compared { pair, ..compared }));
+            }
+            Ok(all)
         }
     }
 }

@@ -76,7 +76,7 @@ pub struct Lookup<'a> {
     view: &'a dyn View,
     /// A pool of cursors, which the layers use round-robin, from the lowest layer up.
     cursors: Vec<VersionCursor<'a>>,
-    deletions: BTreeMap<LayerId, RangeDeletionMap<'a>>,
+    deletions: BTreeMap<LayerId, RangeDeletionMap>,
     pub publications: Publications<'a>,
     /// The layers whose range deletions are never evicted.
     pinned: Vec<LayerId>,
@@ -84,8 +84,6 @@ pub struct Lookup<'a> {
     cached_bytes: u64,
     /// The cost of all range deletions that were loaded.
     pub range_bytes: u64,
-    /// The cost of moving the windows of their maps. Always 0 in apply.
-    pub reread_bytes: u64,
 }
 
 /// A cursor that avoids the seek if it is asked for an earlier version of the same key.
@@ -152,7 +150,6 @@ impl<'a> Lookup<'a> {
             pinned,
             cached_bytes: 0,
             range_bytes: 0,
-            reread_bytes: 0,
         }
     }
 
@@ -251,8 +248,7 @@ impl<'a> Lookup<'a> {
             self.range_bytes += map.cost_bytes;
             self.deletions.insert(layer.layer, map);
         }
-        let map = self.deletions.get_mut(&layer.layer).expect("it was loaded above");
-        map.over(key, layer.max_version, &mut self.reread_bytes)
+        Ok(self.deletions[&layer.layer].over(key, layer.max_version))
     }
 
     /// Evicts cached range deletions. The range deletions of the layers in use stay whatever their

@@ -259,13 +259,10 @@ impl<'a> MergeIterator<'a> {
         }
         let (key, version) = record_key(row)?;
         // A range deletion in a nearer layer hides every version of this one.
-        for nearer in &mut self.layers[..depth] {
-            let deleted_at = nearer.deleted_at(&key, &mut self.spent)?;
-            if deleted_at.is_some() {
-                return Ok(false);
-            }
+        if self.layers[..depth].iter().any(|nearer| nearer.deleted_at(&key).is_some()) {
+            return Ok(false);
         }
-        let deleted_at = self.layers[depth].deleted_at(&key, &mut self.spent)?;
+        let deleted_at = self.layers[depth].deleted_at(&key);
         Ok(deleted_at.is_none_or(|index| index <= version))
     }
 
@@ -312,7 +309,7 @@ impl<'a> MergeIterator<'a> {
 struct LayerIterator<'a> {
     cursor: Box<dyn Cursor + 'a>,
     layer: LayerRef,
-    deletions: RangeDeletionMap<'a>,
+    deletions: RangeDeletionMap,
     start: Vec<u8>,
     /// Row after the last.
     end: Vec<u8>,
@@ -350,12 +347,8 @@ impl<'a> LayerIterator<'a> {
     }
 
     /// The newest range deletion over a key that readers of the layer see.
-    fn deleted_at(
-        &mut self,
-        key: &[u8],
-        spent: &mut ScanBudget,
-    ) -> Result<Option<Index>, StateError> {
-        self.deletions.over(key, self.layer.max_version, &mut spent.bytes)
+    fn deleted_at(&self, key: &[u8]) -> Option<Index> {
+        self.deletions.over(key, self.layer.max_version)
     }
 
     /// The current row, if it is within bounds.

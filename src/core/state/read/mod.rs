@@ -63,7 +63,7 @@ pub use describe::{
     list_tags, list_tags_up_to, recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
-pub use feed::{open_watch, reports_all_expiries, start_watch, watch};
+pub use feed::{open_watch, start_watch, watch};
 pub use history::history;
 pub use log::log;
 pub use merge_iterator::ScanBudget;
@@ -285,7 +285,7 @@ pub fn multi_get(
         }
     };
     for (position, key) in keys.iter().enumerate() {
-        if read_bytes.get() + lookup.reread_bytes > SCAN_PAGE_READ_BYTES_MAX {
+        if read_bytes.get() > SCAN_PAGE_READ_BYTES_MAX {
             return Ok((records, position));
         }
         if let Some(record) = get_in(&mut lookup, &read_view, key, take)? {

@@ -8,7 +8,6 @@ use super::history::layer_spans;
 use super::lookup::Lookup;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use crate::state::catalog;
-use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::visibility::arrival_unix_ms;
 
@@ -39,17 +38,7 @@ pub fn published_unix_ms(
         let spans = layer_spans(view, collection_id, read_view)?;
         stamped_ms = stamped_unix_ms(view, spans.iter().flat_map(|span| &span.layers), record)?;
     }
-    if let Some(unix_ms @ 1..) = stamped_ms {
-        return Ok(unix_ms);
-    }
-    // The row is from a feature level without stamps.
-    if let Some(uploaded_ms @ 1..) = record.file().map(|file| file.modified_unix_ms) {
-        return Ok(uploaded_ms);
-    }
-    match known_time_of(view, record.version)? {
-        Some(committed) => Ok(committed.unix_ms),
-        None => Ok(catalog::newest_descriptor(view, collection_id)?.created.time.unix_ms),
-    }
+    Ok(stamped_ms.ok_or_else(|| StateError::corrupt("a record that was read is not stored"))?)
 }
 
 /// The modification time in a record's stamp; None if these layers do not have the record.

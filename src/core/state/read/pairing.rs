@@ -10,17 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::Namespace;
 use crate::kv::View;
 use crate::proto::internal::v1::{BranchBase, Pairing, Partner};
-use crate::types::{COMPLETE_MERGES, Code, CollectionId, Failure, Index, MergeRules, Scope};
+use crate::types::{Code, CollectionId, Failure, Index, MergeRules, Scope};
 
 use super::arrangement::{Decision, Side, Sides, decide};
 use super::branch::{
     Direction, Member, Pair, is_changed_since, members, require_same_collections, source_id,
     source_of,
 };
-use super::feature_level;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::{catalog, rows};
@@ -39,19 +37,13 @@ type Members = BTreeMap<CollectionId, Member>;
 impl Arrangement {
     /// Decides what a merge or an update does to a namespace. `index` is the revision of the side
     /// whose changes are merged.
-    ///
-    /// Returns None if the clone is a single collection, or if the feature level merges neither
-    /// drops nor renames. Then `Branch::of` applies.
     pub fn of(
         view: &dyn View,
         clone: &Scope,
         direction: Direction,
         index: Index,
         rules: &MergeRules,
-    ) -> Result<Option<Arrangement>, RequestError> {
-        if clone.name.is_some() || feature_level(view)? < COMPLETE_MERGES {
-            return Ok(None);
-        }
+    ) -> Result<Arrangement, RequestError> {
         let source = source_of(view, clone)?;
         let row = catalog::require_namespace(view, &clone.namespace)?;
         if direction == Direction::Merge {
@@ -59,10 +51,8 @@ impl Arrangement {
         }
         let clones = members_by_id(view, clone)?;
         let sources = members_by_id(view, &source)?;
-        let mut base = match rows::message(view, &Key::BranchBase(clone.namespace.clone()))? {
-            Some(base) => base,
-            None => presumed_base(view, &row, &clones, &sources)?,
-        };
+        let mut base: BranchBase = rows::message(view, &Key::BranchBase(clone.namespace.clone()))?
+            .ok_or_else(|| StateError::corrupt(format!("the clone {clone} has no merge base")))?;
         pair_fresh_clones(view, &mut base, &clones, &sources)?;
 
         let mut matched =
@@ -84,7 +74,7 @@ impl Arrangement {
         }
         let [target, _] = direction.sides(clone, &source);
         let decisions = decide(view, &target.namespace, &collections, rules)?;
-        Ok(Some(Arrangement { decisions, next_base }))
+        Ok(Arrangement { decisions, next_base })
     }
 }
 
@@ -211,37 +201,4 @@ fn pair_fresh_clones(
         }
     }
     Ok(())
-}
-
-/// The base of a clone from before `COMPLETE_MERGES`, until its first merge or update. It is
-/// unknown which side has changed what, and a drop did not then mean a request to drop the source.
-/// So every drop and rename is a conflict.
-fn presumed_base(
-    view: &dyn View,
-    row: &Namespace,
-    clones: &Members,
-    sources: &Members,
-) -> Result<BranchBase, StateError> {
-    let mut by_source = BTreeMap::new();
-    for member in clones.values() {
-        let Some(id) = source_id(view, member.id)? else { continue };
-        if clones.contains_key(&id) {
-            continue;
-        }
-        let has_same_name =
-            sources.get(&id).is_some_and(|source| source.name.name == member.name.name);
-        let name = if has_same_name { member.name.name.as_str() } else { "" };
-        by_source.entry(id).or_insert_with(|| {
-            Pairing::new(name, Partner::unshared(member.id), Partner::unshared(id))
-        });
-    }
-    let cloned_to = row.source.as_ref().map_or(0, |source| source.cloned_to);
-    for &id in sources.keys() {
-        if created_index(view, id)? <= cloned_to {
-            by_source
-                .entry(id)
-                .or_insert_with(|| Pairing::new("", Partner::default(), Partner::unshared(id)));
-        }
-    }
-    Ok(BranchBase { pairings: by_source.into_values().collect() })
 }

@@ -13,8 +13,7 @@ use crate::codec::stored::{
 use crate::kv::View;
 use crate::proto::internal::v1::LayerAt;
 use crate::types::{
-    COMPLETE_MERGES, Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Revision,
-    Scope, ShownTime,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Revision, Scope, ShownTime,
 };
 
 use super::sources;
@@ -162,7 +161,7 @@ fn require_one_meaning(
         let then = catalog::descriptor_at(view, id, index)?;
         Ok(then.as_ref().map(catalog::name_in).transpose()?.as_ref() == Some(name))
     };
-    if had_the_name(id)? || super::feature_level(view)? < COMPLETE_MERGES {
+    if had_the_name(id)? {
         return Ok(());
     }
     for (other, _) in namespace_tags(view, &name.namespace, tag)? {

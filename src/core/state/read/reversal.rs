@@ -68,9 +68,7 @@ pub fn reversals(
     for Candidate { member, dropped_index } in candidates {
         let key = Key::Log { collection_id: member.id, index };
         let Some(row) = rows::message::<LogRow>(view, &key)? else { continue };
-        let mut entry = row.entry.unwrap_or_default();
-        // Earlier feature levels have not marked their additions.
-        entry.added |= catalog::newest_descriptor(view, member.id)?.created.index == index;
+        let entry = row.entry.unwrap_or_default();
         siblings = row.siblings;
         found.push(Logged { member, dropped_index, entry, given_name: row.given_name });
     }

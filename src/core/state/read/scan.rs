@@ -84,7 +84,7 @@ fn fill(
             page.count += 1;
             page.count_bytes += visible.bytes();
             page.count_content_bytes =
-                Some(page.count_content_bytes().saturating_add(visible.content_bytes()));
+                page.count_content_bytes.saturating_add(visible.content_bytes());
             continue;
         }
         let record = record_of(visible, time, options.show == ScanShow::Keys);

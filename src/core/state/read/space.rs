@@ -95,9 +95,7 @@ fn measure(
                 Next::Paused(key) => return Ok(Some((depth, key))),
                 Next::End => break,
             };
-            if space.keys_read >= SPACE_PAGE_KEYS_MAX as u64
-                || lookup.reread_bytes + retention.reread_bytes > SCAN_PAGE_READ_BYTES_MAX
-            {
+            if space.keys_read >= SPACE_PAGE_KEYS_MAX as u64 {
                 return Ok(Some((depth, record.key)));
             }
             space.keys_read += 1;
@@ -120,8 +118,7 @@ struct LayerRetention<'a> {
     layer: Layer,
     records: Box<dyn Cursor + 'a>,
     /// All range deletions of the layer, including those that the clone does not see.
-    deletions: RangeDeletionMap<'a>,
-    reread_bytes: u64,
+    deletions: RangeDeletionMap,
     /// Indexes retained by others, sorted.
     others: Vec<Index>,
 }
@@ -159,7 +156,7 @@ impl LayerRetention<'_> {
         };
         let deletions = RangeDeletionMap::of(view, &whole)?;
         let records = view.cursor(Family::Records);
-        Ok(LayerRetention { id, layer, records, deletions, reread_bytes: 0, others })
+        Ok(LayerRetention { id, layer, records, deletions, others })
     }
 
     /// Whether a version that the clone reads would be deleted without the clone.
@@ -171,7 +168,7 @@ impl LayerRetention<'_> {
             Some((row, _)) => Some(split_version(row)?.1),
             None => self.records.status().map(|()| None)?,
         };
-        let deleted = self.deletions.over(&record.key, Index::MAX, &mut self.reread_bytes)?;
+        let deleted = self.deletions.over(&record.key, Index::MAX);
         let deleted = deleted.filter(|index| *index > record.version);
         let superseded_at = [newer, deleted, self.layer.closed_at].into_iter().flatten().min();
         let Some(superseded_at) = superseded_at else { return Ok(false) };

@@ -46,7 +46,7 @@ use crate::limits::{
 };
 use crate::proto::internal::v1::{ReceivePage, Replication, ReplicationProgress};
 use crate::proto::v1;
-use crate::types::{Code, CollectionName, Failure, Index, Name, PUSHED_MIRRORS, Reply, Scope};
+use crate::types::{Code, CollectionName, Failure, Index, Name, Reply, Scope};
 
 use super::apply::Execution;
 use super::collections::limit_reached;
@@ -290,8 +290,7 @@ impl Execution<'_> {
         step: Index,
         failure: &Failure,
     ) -> Result<Reply, RequestError> {
-        let is_refused_repetition = self.state.feature_level() >= PUSHED_MIRRORS
-            && step_of_copy(&self.transaction, scope)? == Some(step);
+        let is_refused_repetition = step_of_copy(&self.transaction, scope)? == Some(step);
         let replication = if is_refused_repetition {
             require_replication(&self.transaction, scope)?
         } else {

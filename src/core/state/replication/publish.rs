@@ -14,9 +14,7 @@ use crate::codec::stored::{CommitTime, Layer};
 use crate::limits::REPLICATION_VERIFY_MS;
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Member, Page, Published, Replication};
-use crate::types::{
-    Code, CollectionName, Failure, KEPT_TAGS, LayerId, Name, Scope, SettingsChange,
-};
+use crate::types::{Code, CollectionName, Failure, LayerId, Name, Scope, SettingsChange};
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
@@ -164,10 +162,7 @@ impl Execution<'_> {
     /// `--overwrite` of a mirror is not consent to drop tags, because most tags are created after
     /// the mirror has started.
     fn must_keep_tags(&self, replication: &Replication) -> bool {
-        match &replication.options {
-            Some(options) if options.mirror => self.state.feature_level() >= KEPT_TAGS,
-            options => options.as_ref().is_none_or(|options| options.overwrite == 0),
-        }
+        replication.options.as_ref().is_none_or(|options| options.mirror || options.overwrite == 0)
     }
 
     /// Keeps the collections with tags that the source has dropped. A fetch or push fails. A mirror

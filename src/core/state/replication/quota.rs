@@ -1,4 +1,4 @@
-//! How quotas treat what a *replication* receives from another cluster. Since feature level 3.
+//! How quotas treat what a *replication* receives from another cluster.
 //!
 //! Rows are charged as they arrive. A collection that is not published yet has no name, so an *incoming* row
 //! says which namespace pays for it.
@@ -64,23 +64,9 @@ impl Execution<'_> {
         scope: &Scope,
         member: &Member,
     ) -> Result<(), RequestError> {
-        if self.has_exact_quotas() {
-            let name = name_of(scope, member)?.name.to_string();
-            let incoming = Incoming { namespace: scope.namespace.to_string(), name };
-            self.transaction.put(&Key::Incoming(member.layer), &incoming);
-        }
-        Ok(())
-    }
-
-    /// Adds the incoming rows for the replications that began at an earlier feature level.
-    pub fn register_all_incoming(&mut self) -> Result<(), RequestError> {
-        let hidden_members = |scope, mut replication: Replication| {
-            replication.members.retain(|member| member.is_hidden);
-            Some((scope, replication.members))
-        };
-        for (scope, members) in select_replications(&self.transaction, None, hidden_members)? {
-            members.iter().try_for_each(|member| self.register_incoming(&scope, member))?;
-        }
+        let name = name_of(scope, member)?.name.to_string();
+        let incoming = Incoming { namespace: scope.namespace.to_string(), name };
+        self.transaction.put(&Key::Incoming(member.layer), &incoming);
         Ok(())
     }
 

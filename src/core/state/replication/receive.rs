@@ -24,15 +24,16 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::files::FILE_TYPE;
 use crate::limits::{
     CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, REPLICATION_COLLECTIONS_MAX, SCAN_BOUND_BYTES_MAX,
 };
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{Epoch, Page, Replication, SourceCollection, WantedRange};
-use crate::proto::{decode_fields, failure_to_proto, settings_from};
+use crate::proto::{decode_bounded, failure_to_proto, settings_from};
 use crate::types::{
-    CloneCollection, ClusterId, Code, Failure, Name, OPTIONAL_FILES, Permission, Revision, Scope,
-    SettingsChange, validate_content_type, validate_key, validate_value,
+    CloneCollection, ClusterId, Code, Failure, Name, Permission, Revision, Scope, SettingsChange,
+    validate_content_type, validate_key, validate_value,
 };
 
 use super::phase::Phase;
@@ -49,8 +50,6 @@ const WANTED_BYTES_MAX: usize = 128 * KIB;
 /// The same kind of limit for the number of ranges that one page invalidates, because each of them
 /// is compared with all wanted ranges.
 const INVALIDATED_RANGES_MAX: usize = 256;
-/// The last field of a page that release 0.3.0 knows. All replicas must skip the same fields.
-const LEVEL_2_PAGE_FIELD_MAX: u32 = 20;
 /// The work of comparing two ranges.
 const COMPARISON_COST_BYTES: usize = 4;
 
@@ -121,17 +120,19 @@ impl Execution<'_> {
         page: &Bytes,
         age_ms: u64,
     ) -> Result<(), RequestError> {
-        let has_new_fields = self.state.feature_level() >= OPTIONAL_FILES;
-        let number_max = if has_new_fields { u32::MAX } else { LEVEL_2_PAGE_FIELD_MAX };
-        let page: Page = decode_fields("page", page.clone(), number_max)?;
+        let page: Page = decode_bounded("page", page.clone())?;
         // Every page has the hash of the catalog, but most omit the catalog itself.
         let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
         validate(scope, &page, has_catalog)?;
         replication.require_sender(scope, &page)?;
-        replication.refuse_unwanted_files(&page)?;
         // Only the cursor of a watch has a prefix.
         let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
-        if has_prefix && self.has_bounded_metadata() {
+        if has_prefix {
+            return Err(malformed().into());
+        }
+        if replication.is_without_files()
+            && page.rows.iter().any(|row| row.content_type == FILE_TYPE)
+        {
             return Err(malformed().into());
         }
         if replication.is_archive() && !page.only_adds() {

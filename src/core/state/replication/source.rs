@@ -349,9 +349,6 @@ impl Source<'_> {
         let mut catalog = Vec::new();
         let mut has_mirror = is_mirror(self.view, &self.scope)?;
         for (name, entry) in collections_of(self.view, &self.scope)? {
-            if self.scope.name.is_none() && catalog::is_omitted(self.view, &name)? {
-                continue;
-            }
             let layer = catalog::layer(self.view, entry.layer)?;
             has_mirror |= layer.frozen.is_some_and(|frozen| frozen.reason == FreezeReason::Mirror);
             let mut read_view =

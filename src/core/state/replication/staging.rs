@@ -81,7 +81,7 @@ impl Execution<'_> {
             let received = replication.received.get_or_insert_default();
             received.records += written.rows as u64;
             received.bytes += written.bytes;
-            if written.rows > 0 && self.has_exact_quotas() {
+            if written.rows > 0 {
                 let staged = replication.staged.get_or_insert_default();
                 staged.has_values |= values.values().any(Option::is_some);
                 staged.obsolete_bytes =

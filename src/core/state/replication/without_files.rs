@@ -9,9 +9,9 @@
 use ratoon_api::files::FILE_TYPE;
 
 use super::refused;
-use crate::proto::internal::v1::{Page, PageRequest, Replication};
+use crate::proto::internal::v1::{PageRequest, Replication};
 use crate::state::error::RequestError;
-use crate::types::{Code, Failure, Scope};
+use crate::types::Scope;
 
 impl PageRequest {
     pub(super) fn wants_type(&self, content_type: &str) -> bool {
@@ -20,16 +20,6 @@ impl PageRequest {
 }
 
 impl Replication {
-    /// Fails if a page has files although the replication leaves files out. That happens with a
-    /// source before 0.4.0, which ignores the option.
-    pub(super) fn refuse_unwanted_files(&self, page: &Page) -> Result<(), Failure> {
-        if self.is_without_files() && page.rows.iter().any(|row| row.content_type == FILE_TYPE) {
-            return Err(Failure::new(Code::Incompatible, "the source cannot leave files out")
-                .hint("upgrade its nodes, or omit --without-files"));
-        }
-        Ok(())
-    }
-
     pub(super) fn require_files_to_promote(&self, scope: &Scope) -> Result<(), RequestError> {
         if self.is_without_files() {
             let hint = "create the mirror again with its files, and wait until it follows; \
@@ -39,7 +29,7 @@ impl Replication {
         Ok(())
     }
 
-    fn is_without_files(&self) -> bool {
+    pub(super) fn is_without_files(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.without_files)
     }
 }

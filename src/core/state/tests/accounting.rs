@@ -6,9 +6,7 @@ use ratoon_api::files::{Chunk, File};
 
 use super::quotas::{set_quota, used};
 use crate::pack::Pack;
-use crate::proto::internal::v1::{
-    AddChunks, NewPack, RaiseFeatureLevel, ReceivePage, SweepChunks, Upload,
-};
+use crate::proto::internal::v1::{AddChunks, NewPack, ReceivePage, SweepChunks, Upload};
 use crate::proto::{loaded_to, v1};
 use crate::state::quotas::{UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES};
 use crate::state::replication::UploadPages;
@@ -129,8 +127,8 @@ fn push_one_page(replica: &mut Replica) -> Result<Reply, Failure> {
 }
 
 /// `default/c` has a file with `content(0)`, and `lab/c` is empty. Neither has a history.
-pub fn two_namespaces(level: FeatureLevel, pattern: &str, bytes_max: u64) -> Replica {
-    let mut replica = Replica::at_level(level);
+pub fn two_namespaces(pattern: &str, bytes_max: u64) -> Replica {
+    let mut replica = Replica::new();
     replica.run(Command::create_namespace(name("lab"))).unwrap();
     for collection in ["c", "lab/c"] {
         replica.run(create_with_history(collection, 0)).unwrap();
@@ -163,7 +161,7 @@ pub fn sweep_after(replica: &mut Replica, ms: u64) {
 #[test]
 fn every_path_is_charged_once() {
     for (what, path) in PATHS {
-        let mut replica = two_namespaces(EXACT_QUOTAS, "lab", SIZE + 500);
+        let mut replica = two_namespaces("lab", SIZE + 500);
         path(&mut replica).expect(what);
         replica.run_steps();
         assert_eq!(charged(&replica) / SIZE, 1, "{what}");
@@ -174,7 +172,7 @@ fn every_path_is_charged_once() {
 fn every_path_stops_at_the_quota_of_a_namespace_or_a_pattern() {
     for pattern in ["lab", "la*"] {
         for (what, path) in PATHS {
-            let mut replica = two_namespaces(EXACT_QUOTAS, pattern, SIZE / 4);
+            let mut replica = two_namespaces(pattern, SIZE / 4);
             assert_eq!(path(&mut replica).expect_err(what).code, Code::QuotaExceeded, "{what}");
             replica.run_steps();
             assert!(charged(&replica) <= UPLOAD_BYTES_MIN, "{what}");
@@ -183,42 +181,31 @@ fn every_path_stops_at_the_quota_of_a_namespace_or_a_pattern() {
 }
 
 #[test]
-fn every_path_is_refunded_even_if_it_began_before_the_upgrade() {
-    for level in [EXACT_QUOTAS - 1, EXACT_QUOTAS] {
-        for (what, path) in PATHS {
-            let mut replica = two_namespaces(level, "lab", 2 * SIZE);
-            path(&mut replica).expect(what);
-            replica.run(RaiseFeatureLevel { level: EXACT_QUOTAS, confirmed: vec![1] }).unwrap();
-            charged(&replica);
-            // This cancels an unfinished push.
-            replica.run(Upload { scope: "lab/pushed".into(), end_step: None }).unwrap();
-            replica
-                .run(Command::change_replication(
-                    &"lab/pushed".parse().unwrap(),
-                    ReplicationAction::Drop,
-                ))
-                .unwrap();
-            replica.run_steps_after(DAY_MS);
-            replica.run(Command::purge_namespace(name("lab"))).expect(what);
-            replica.run_steps_after(DAY_MS);
-            sweep_after(&mut replica, 0);
-            replica.run(Command::create_namespace(name("lab"))).unwrap();
-            assert_eq!(charged(&replica), 0, "{what} at level {level}");
-        }
+fn every_path_is_refunded() {
+    for (what, path) in PATHS {
+        let mut replica = two_namespaces("lab", 2 * SIZE);
+        path(&mut replica).expect(what);
+        charged(&replica);
+        // This cancels an unfinished push.
+        replica.run(Upload { scope: "lab/pushed".into(), end_step: None }).unwrap();
+        replica
+            .run(Command::change_replication(
+                &"lab/pushed".parse().unwrap(),
+                ReplicationAction::Drop,
+            ))
+            .unwrap();
+        replica.run_steps_after(DAY_MS);
+        replica.run(Command::purge_namespace(name("lab"))).expect(what);
+        replica.run_steps_after(DAY_MS);
+        sweep_after(&mut replica, 0);
+        replica.run(Command::create_namespace(name("lab"))).unwrap();
+        assert_eq!(charged(&replica), 0, "{what}");
     }
 }
 
 #[test]
-fn the_upgrade_charges_an_unfinished_push_even_beyond_the_quota() {
-    let mut replica = two_namespaces(EXACT_QUOTAS - 1, "lab", 100);
-    push_one_page(&mut replica).unwrap();
-    replica.run(RaiseFeatureLevel { level: EXACT_QUOTAS, confirmed: vec![1] }).unwrap();
-    assert_eq!(charged(&replica), SIZE + 1 + VERSION_OVERHEAD_BYTES);
-}
-
-#[test]
 fn an_unused_upload_counts_only_against_other_uploads_until_it_expires() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", SIZE + 500);
+    let mut replica = two_namespaces("lab", SIZE + 500);
     upload(&mut replica, "lab", &content(1)).unwrap();
     replica.fork().run(put_to("lab/c", "k", &large())).unwrap();
     sweep_after(&mut replica, DAY_MS - 1);
@@ -229,7 +216,7 @@ fn an_unused_upload_counts_only_against_other_uploads_until_it_expires() {
 
 #[test]
 fn an_object_of_s3_parts_can_fill_the_quota() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", SIZE + 500);
+    let mut replica = two_namespaces("lab", SIZE + 500);
     replica.run(create_with_history("lab/s3.uploads", 0)).unwrap();
     upload(&mut replica, "lab", &content(1)).unwrap();
     put_file(&mut replica, "lab/s3.uploads", &content(1)).unwrap();
@@ -243,7 +230,7 @@ fn an_object_of_s3_parts_can_fill_the_quota() {
 
 #[test]
 fn a_replication_that_updates_a_collection_can_upload_its_new_content_beside_the_old() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "default", SIZE + 500);
+    let mut replica = two_namespaces("default", SIZE + 500);
     assert_refused(upload(&mut replica, "default", &content(1)), Code::QuotaExceeded);
     let push = v1::StartReplicationRequest {
         scope: "default/c".into(),
@@ -258,7 +245,7 @@ fn a_replication_that_updates_a_collection_can_upload_its_new_content_beside_the
 
 #[test]
 fn a_materialization_that_reaches_the_quota_is_cancelled() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", SIZE / 4);
+    let mut replica = two_namespaces("lab", SIZE / 4);
     replica.planner = Planner::new(SMALL);
     replica.edit("c", "a=1 b=1 c=1 d=1 e=1");
     let records = replica.shown("c");
@@ -272,7 +259,7 @@ fn a_materialization_that_reaches_the_quota_is_cancelled() {
 #[test]
 fn a_reset_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
     for step_rows in [0, 1] {
-        let mut replica = two_namespaces(EXACT_QUOTAS, "default", SIZE + 500);
+        let mut replica = two_namespaces("default", SIZE + 500);
         replica.run(set_history("c", DAY_MS)).unwrap();
         replica.edit("c", "a=1 b=1");
         let before = Revision::Index(replica.state.applied());
@@ -292,7 +279,7 @@ fn a_reset_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
 
 #[test]
 fn a_deleted_file_among_many_records_is_collected_near_the_quota() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "default", 2 * SIZE);
+    let mut replica = two_namespaces("default", 2 * SIZE);
     replica.write((0..50).map(|number| put(&number.to_string(), "")).collect()).unwrap();
     replica.edit("c", "f-");
     replica.run_steps_after(60_000);
@@ -301,7 +288,7 @@ fn a_deleted_file_among_many_records_is_collected_near_the_quota() {
 
 #[test]
 fn a_truncated_layer_is_charged_while_a_clone_keeps_it_after_a_purge() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", 2 * SIZE);
+    let mut replica = two_namespaces("lab", 2 * SIZE);
     replica.run(put_to("lab/c", "k", &large())).unwrap();
     replica.run(clone_now("lab/c", "lab/d")).unwrap();
     replica.run(truncate("lab/c")).unwrap();
@@ -312,7 +299,7 @@ fn a_truncated_layer_is_charged_while_a_clone_keeps_it_after_a_purge() {
 
 #[test]
 fn the_lists_of_collections_show_what_the_quota_counts() {
-    let mut replica = two_namespaces(EXACT_QUOTAS, "lab", 3 * SIZE);
+    let mut replica = two_namespaces("lab", 3 * SIZE);
     put_file(&mut replica, "lab/c", &content(0)).unwrap();
     replica.run(truncate("lab/c")).unwrap();
     let lab = name("lab");

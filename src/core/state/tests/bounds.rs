@@ -16,7 +16,6 @@ use crate::proto::internal::v1::{FeedCursor, Merge, Page, ReceivePage, Upload, m
 use crate::proto::v1;
 use crate::state::commands::stores_data;
 use crate::state::key::Key;
-use crate::state::read::diff::Comparison;
 use crate::state::read::lookup::Lookup;
 use crate::state::read::read_view::resolve;
 use crate::state::read::{self, Against, DiffOptions, ScanBudget};
@@ -42,8 +41,8 @@ fn delete_long_range(name: &str) -> Command {
 }
 
 /// The collections `c0`, `c1` and so on, each with so many long range deletions.
-fn with_collections(level: FeatureLevel, count: usize, ranges: usize) -> Replica {
-    let mut replica = Replica::at_level(level);
+fn with_collections(count: usize, ranges: usize) -> Replica {
+    let mut replica = Replica::new();
     for name in names("c", count) {
         replica.run(create_with_history(&name, 60_000)).unwrap();
         for _ in 0..ranges {
@@ -69,18 +68,15 @@ fn namespace() -> Scope {
 
 #[test]
 fn the_range_deletions_of_a_layer_are_limited_in_bytes() {
-    let mut replica = with_collections(BOUNDED_METADATA - 1, 1, LONG_RANGES_MAX);
-    replica.fork().run(delete_long_range("c0")).unwrap();
-    replica.finalize();
+    let mut replica = with_collections(1, LONG_RANGES_MAX);
     assert_refused(replica.run(delete_long_range("c0")), Code::LimitReached);
 }
 
 #[test]
 fn a_batch_reads_the_range_deletions_of_each_layer_once_and_up_to_a_limit() {
     let count = BATCH_READ_BYTES_MAX / RANGE_BOUNDS_BYTES_MAX;
-    let mut replica = with_collections(BOUNDED_METADATA - 1, count, LONG_RANGES_MAX);
-    replica.write(put_to_all("c", count)).unwrap();
-    replica.finalize();
+    let mut replica = with_collections(count, LONG_RANGES_MAX);
+
     assert_refused(replica.write(put_to_all("c", count)), Code::BatchTooLarge);
     for clone in names("clone", count) {
         replica.run(clone_now("c0", &clone)).unwrap();
@@ -91,7 +87,7 @@ fn a_batch_reads_the_range_deletions_of_each_layer_once_and_up_to_a_limit() {
 #[test]
 fn a_lookup_keeps_the_range_deletions_of_few_layers() {
     let count = 2 * CACHED_LAYERS_MAX;
-    let replica = with_collections(BOUNDED_METADATA - 1, count, LONG_RANGES_MAX);
+    let replica = with_collections(count, LONG_RANGES_MAX);
     let view = replica.view();
     let mut lookup = Lookup::new(&view);
     let mut loads = |name: &str| {
@@ -110,7 +106,7 @@ fn a_lookup_keeps_the_range_deletions_of_few_layers() {
 #[test]
 fn range_deletions_end_the_pages_of_watches_and_diffs_and_the_steps_of_merges() {
     let count = 3 * CACHED_LAYERS_MAX;
-    let mut replica = with_collections(BOUNDED_METADATA, count, LONG_RANGES_MAX);
+    let mut replica = with_collections(count, LONG_RANGES_MAX);
     let mut cursor =
         read::start_watch(&replica.view(), &namespace(), &Revision::Now, false).unwrap();
     replica.write(put_to_all("c", count)).unwrap();
@@ -137,7 +133,7 @@ fn range_deletions_end_the_pages_of_watches_and_diffs_and_the_steps_of_merges() 
 #[test]
 fn a_merge_restarts_if_its_last_entry_would_read_too_many_range_deletions() {
     let count = BATCH_READ_BYTES_MAX / RANGE_BOUNDS_BYTES_MAX;
-    let mut replica = with_collections(BOUNDED_METADATA, 1, LONG_RANGES_MAX);
+    let mut replica = with_collections(1, LONG_RANGES_MAX);
     for clone in names("d", count) {
         replica.run(clone_now("c0", &clone)).unwrap();
     }
@@ -161,48 +157,6 @@ fn a_merge_restarts_if_its_last_entry_would_read_too_many_range_deletions() {
     replica.assert_shows("d0", "k=v");
 }
 
-#[test]
-fn reads_through_oversized_range_deletions_are_right_and_count_what_they_read_again() {
-    let count = 3 * LONG_RANGES_MAX;
-    let mut replica = with_collections(BOUNDED_METADATA - 1, 1, 0);
-    for number in 0..2 * count {
-        replica.run(put_to("c0", &format!("{number:04}z"), "v")).unwrap();
-    }
-    replica.run(clone_now("c0", "d")).unwrap();
-    let d = collection("d");
-    for number in 0..count {
-        let start = long_key(2 * number);
-        let end = long_key(2 * number + 1);
-        replica
-            .run(Command::delete_range(DeleteRange { collection: d.clone(), start, end }))
-            .unwrap();
-    }
-    let view = replica.view();
-    let kept: Vec<Bytes> =
-        (0..count).map(|number| format!("{:04}z", 2 * number + 1).into()).collect();
-    for reverse in [false, true] {
-        let page = read::scan(&view, &d, &ScanOptions { reverse, ..Default::default() }).unwrap();
-        let mut keys: Vec<_> = page.records.into_iter().map(|record| record.key).collect();
-        keys.sort();
-        assert_eq!(keys, kept);
-    }
-
-    let (_, source) = resolve(&view, &collection("c0"), &Revision::Now).unwrap();
-    let (_, clone) = resolve(&view, &d, &Revision::Now).unwrap();
-    let comparison =
-        Comparison { ours: source, theirs: clone, base: None, resolver: Default::default() };
-    let page = comparison
-        .page(&view, &KeyBounds::default(), ScanBudget { rows: 1_000, bytes: u64::MAX })
-        .unwrap();
-    assert_eq!(page.differences.len(), count);
-
-    let far_apart = [&kept[0], &kept[count - 1]];
-    let keys: Vec<Bytes> = far_apart.into_iter().cycle().take(100).cloned().collect();
-    let (records, looked_up) = read::multi_get(&view, &d, &keys, &Revision::Now, false).unwrap();
-    assert_eq!(records.len(), looked_up);
-    assert!(looked_up < keys.len());
-}
-
 fn long_tag(tag: &str, index: Index) -> v1::CreateTagRequest {
     v1::CreateTagRequest {
         namespace: "default".into(),
@@ -215,7 +169,7 @@ fn long_tag(tag: &str, index: Index) -> v1::CreateTagRequest {
 
 #[test]
 fn too_many_tags_of_one_index_end_a_page_of_the_log_and_fail_the_next() {
-    let mut replica = with_collections(BOUNDED_METADATA, 1, 0);
+    let mut replica = with_collections(1, 0);
     let crowded = replica.state.applied();
     for tag in names("t", NOTES_ANSWER_BYTES_MAX / MESSAGE_BYTES_MAX) {
         replica.run(long_tag(&tag, crowded)).unwrap();
@@ -230,16 +184,12 @@ fn too_many_tags_of_one_index_end_a_page_of_the_log_and_fail_the_next() {
 
 #[test]
 fn the_tag_of_a_namespace_is_metered() {
-    for (level, expected) in
-        [(BOUNDED_METADATA - 1, None), (BOUNDED_METADATA, Some(Code::Overloaded))]
-    {
-        let mut replica = with_collections(level, 100, 0);
-        let client = replica.create_client("app", &["default=own"]);
-        let tag = long_tag("t", replica.state.applied());
-        assert!(stores_data(&tag.clone().into()));
-        let refusal = (0..400).find_map(|_| replica.run_as(&client, tag.clone()).err());
-        assert_eq!(refusal.map(|failure| failure.code), expected);
-    }
+    let mut replica = with_collections(100, 0);
+    let client = replica.create_client("app", &["default=own"]);
+    let tag = long_tag("t", replica.state.applied());
+    assert!(stores_data(&tag.clone().into()));
+    let refusal = (0..400).find_map(|_| replica.run_as(&client, tag.clone()).err());
+    assert_eq!(refusal.map(|failure| failure.code), Some(Code::Overloaded));
 }
 
 fn push(replica: &mut Replica, scope: &str, edit: fn(&mut Page)) -> Result<Reply, Failure> {
@@ -259,9 +209,8 @@ fn the_cursor_of_a_page_has_no_prefix() {
     let edit = |page: &mut Page| {
         page.cursor = Some(FeedCursor { prefix: "p".into(), ..FeedCursor::default() });
     };
-    let mut replica = Replica::at_level(BOUNDED_METADATA - 1);
-    push(&mut replica, "default/old", edit).unwrap();
-    replica.finalize();
+    let mut replica = Replica::new();
+
     assert_refused(push(&mut replica, "default/new", edit), Code::InvalidArgument);
 }
 
@@ -271,9 +220,8 @@ fn the_replication_of_a_push_is_charged_as_metadata() {
         page.lineage[0].cluster = vec![1; size_of::<ClusterId>()].into();
         page.lineage = vec![page.lineage[0].clone(); 5_000];
     };
-    let mut replica = two_namespaces(EXACT_QUOTAS - 1, "lab", MIB as u64);
+    let mut replica = two_namespaces("lab", MIB as u64);
     push(&mut replica, "lab/old", edit).unwrap();
-    replica.finalize();
     let refusal = names("lab/p", 10).find_map(|scope| push(&mut replica, &scope, edit).err());
     assert_eq!(refusal.unwrap().code, Code::QuotaExceeded);
     replica
@@ -285,7 +233,7 @@ fn the_replication_of_a_push_is_charged_as_metadata() {
 #[test]
 fn deleted_content_beyond_the_allowance_stops_uploads_until_it_is_swept() {
     for is_listed in [false, true] {
-        let mut replica = two_namespaces(EXACT_QUOTAS, "lab", MIB as u64);
+        let mut replica = two_namespaces("lab", MIB as u64);
         for byte in 0..2 {
             let mut root = Chunk::new(vec![byte; 600_000].into(), false).unwrap();
             upload(&mut replica, "lab", &root).unwrap();
@@ -312,7 +260,7 @@ fn deleted_content_beyond_the_allowance_stops_uploads_until_it_is_swept() {
 
 #[test]
 fn merges_with_long_rules_are_few_and_take_large_steps() {
-    let mut replica = with_collections(BOUNDED_METADATA - 1, 2, 0);
+    let mut replica = with_collections(2, 0);
     let [first, second] = ["c0", "c1"].map(|source| {
         let clone = format!("default/{source}-clone");
         replica.run(clone_now(source, &clone)).unwrap();
@@ -324,11 +272,7 @@ fn merges_with_long_rules_are_few_and_take_large_steps() {
         };
         v1::MergeRequest { clone, rules: Some(rules), step_rows: 1, ..Default::default() }
     });
-    let mut old = replica.fork();
-    old.begin_merge(first.clone());
-    old.begin_merge(second.clone());
 
-    replica.finalize();
     let began_index = replica.begin_merge(first);
     assert_refused(replica.run(second.clone()), Code::LimitReached);
     let other = replica.create_client("other", &["default=own"]);
@@ -339,13 +283,12 @@ fn merges_with_long_rules_are_few_and_take_large_steps() {
 
 #[test]
 fn a_drop_materializes_no_clone_of_another_owner() {
-    let mut replica = two_namespaces(OWNED_COPIES - 1, "lab", MIB as u64);
+    let mut replica = two_namespaces("lab", MIB as u64);
     replica.run(clone_now("c", "lab/d")).unwrap();
     let stranger = replica.create_client("stranger", &["default=own", "lab=write"]);
     let owner = replica.create_client("owner", &["default=own", "lab=own"]);
     let drop = || drop_with("c", Dependants::Materialize);
-    replica.fork().run_as(&stranger, drop()).unwrap();
-    replica.finalize();
+
     assert_refused(replica.run_as(&stranger, drop()), Code::PermissionDenied);
     replica.run_as(&owner, drop()).unwrap();
 }

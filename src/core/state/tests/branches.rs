@@ -141,17 +141,6 @@ fn a_new_collection_goes_both_ways_and_outlives_its_branch() {
 }
 
 #[test]
-fn below_level_3_a_merge_drops_no_collection_and_loses_no_change() {
-    let mut replica = cloned_namespace_in(Replica::at_level(2));
-    replica.run(Command::drop_collection(collection("lab/c"))).unwrap();
-    replica.run(merge("lab", MergeOptions::default())).unwrap();
-    replica.assert_shows("c", "");
-    replica.edit("lab/e", "a=1");
-    replica.run(drop_with("e", Dependants::Detach)).unwrap();
-    assert_refused(replica.run(merge("lab", MergeOptions::default())), Code::CollectionNotFound);
-}
-
-#[test]
 fn a_collection_that_gets_its_name_after_the_review_is_not_merged() {
     let mut replica = cloned_namespace();
     replica.run(Command::create_namespace(name("other"))).unwrap();

@@ -2,8 +2,7 @@
 
 use crate::kv::Family;
 use crate::limits::SLOT_IDLE_MS_MAX;
-use crate::proto::internal::v1::{AdvanceMerge, RaiseFeatureLevel};
-use crate::state::catalog;
+use crate::proto::internal::v1::AdvanceMerge;
 use crate::state::change_log::changes_from;
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
@@ -34,42 +33,37 @@ fn watched(replica: &Replica, after: Index, is_latest: bool) -> Result<String, F
 }
 
 #[test]
-fn from_its_feature_level_on_a_batch_shares_a_row_and_watches_see_no_difference() {
-    let mut replica = Replica::at_level(GROUPED_CHANGES - 1);
+fn the_keys_of_a_batch_share_a_row_and_watches_see_each() {
+    let mut replica = Replica::new();
     replica.run(create_with_history("c", 0)).unwrap();
     let from = replica.state.applied();
     replica.write(["c", "a", "b"].map(|key| put(key, "1")).into()).unwrap();
-    assert_eq!(replica.count(Family::Changes), 3);
-    replica.run(RaiseFeatureLevel { level: GROUPED_CHANGES, confirmed: vec![1] }).unwrap();
+    assert_eq!(replica.count(Family::Changes), 1);
     replica.write(["c", "a", "b"].map(|key| put(key, "2")).into()).unwrap();
-    assert_eq!(replica.count(Family::Changes), 4);
+    assert_eq!(replica.count(Family::Changes), 2);
     assert_eq!(watched(&replica, from, false).unwrap(), "a=1 b=1 c=1 a=2 b=2 c=2");
     replica.run_steps_after(60_000);
     assert_eq!(replica.count(Family::Changes), 0);
 }
 
 #[test]
-fn a_batch_logs_the_same_changes_at_every_feature_level() {
-    let logs = |level| {
-        let mut replica = Replica::at_level(level);
-        for name in ["c", "d"] {
-            replica.run(Command::create_collection(collection(name))).unwrap();
-        }
-        replica.edit("c", "50x=old");
-        // The keys descend, alternate between the collections, and need several groups.
-        let puts = (0..200).rev().zip(["c", "d"].iter().cycle());
-        let puts = puts.map(|(key, name)| Write::put(&collection(name), key.to_string(), "new"));
-        replica.write(puts.chain([delete("50x"), delete("absent")]).collect()).unwrap();
-        ["c", "d"].map(|name| {
-            let view = replica.view();
-            let id = replica.layer_of(name);
-            let changes = changes_from(&view, id, 0, Default::default()).map(Result::unwrap);
-            (Vec::from_iter(changes), catalog::layer(&view, id).unwrap().changes.bytes)
-        })
-    };
-    let grouped = logs(GROUPED_CHANGES);
-    assert_eq!(grouped.each_ref().map(|(changes, _)| changes.len()), [102, 100]);
-    assert_eq!(grouped, logs(GROUPED_CHANGES - 1));
+fn a_batch_logs_its_changes_by_collection_and_key() {
+    let mut replica = Replica::new();
+    for name in ["c", "d"] {
+        replica.run(Command::create_collection(collection(name))).unwrap();
+    }
+    replica.edit("c", "50x=old");
+    // The keys descend, alternate between the collections, and need several groups.
+    let puts = (0..200).rev().zip(["c", "d"].iter().cycle());
+    let puts = puts.map(|(key, name)| Write::put(&collection(name), key.to_string(), "new"));
+    replica.write(puts.chain([delete("50x"), delete("absent")]).collect()).unwrap();
+    let logged = ["c", "d"].map(|name| {
+        let view = replica.view();
+        let changes = changes_from(&view, replica.layer_of(name), 0, Default::default());
+        Vec::from_iter(changes.map(Result::unwrap).map(|it| (it.version, it.key)))
+    });
+    assert_eq!(logged.each_ref().map(Vec::len), [102, 100]);
+    assert!(logged.iter().all(|changes| changes.is_sorted_by(|one, next| one < next)));
 }
 
 /// python-etcd3 #729: a watch that had stopped within a transaction lost or repeated events.

@@ -5,9 +5,7 @@ use prost::Message;
 use ratoon_api::files::{Chunk, File};
 
 use crate::pack::{Pack, PackId, StoredChunk};
-use crate::proto::internal::v1::{
-    AddChunks, HoldPacks, NewPack, PackRow, RaiseFeatureLevel, SweepChunks,
-};
+use crate::proto::internal::v1::{AddChunks, HoldPacks, NewPack, PackRow, SweepChunks};
 use crate::proto::v1::ChunkList;
 use crate::state::files;
 use crate::state::testing::*;
@@ -179,14 +177,12 @@ fn the_last_holder_of_a_pack_stays_until_the_corruption_is_certain() {
 }
 
 #[test]
-fn a_compressed_pack_is_malformed_until_the_level_is_raised() {
-    let mut replica = Replica::at_level(COMPRESSED_PACKS - 1);
+fn the_bytes_that_compression_saves_are_counted() {
+    let mut replica = Replica::new();
     let text = Chunk::new("text ".repeat(200).into(), false).unwrap();
-    let pack = Pack::of_stored(u64::MAX, vec![StoredChunk::new(text, COMPRESSED_PACKS)]);
+    let pack = Pack::of_stored(u64::MAX, vec![StoredChunk::new(text)]);
     let new = NewPack { index: pack.pieces[0].clone(), ..new_pack(u64::MAX, &[]).1 };
-    assert_refused(add_pack(&mut replica, new.clone()), Code::InvalidArgument);
-    let raise = RaiseFeatureLevel { level: COMPRESSED_PACKS, confirmed: vec![1] };
-    assert_eq!(replica.run(Command::from(raise)), Ok(Reply::Started));
+
     add_pack(&mut replica, new).unwrap();
     let storage = files::storage(&replica.view()).unwrap();
     let stored = pack.pieces[1].len() as u64;

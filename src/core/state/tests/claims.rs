@@ -24,7 +24,7 @@ const SCRIPTS: [&str; 7] = [
 /// After each step of a script: whether `lab` can use its guess and the list of it, and what it is charged.
 /// In the step `theirs`, another namespace stores `secret`, if `is_listed` below a list.
 fn observe(script: &str, guess: &Chunk, secret: &Chunk, is_listed: bool) -> Vec<(bool, bool, u64)> {
-    let mut replica = two_namespaces(STRICT_IDENTITY, "lab", u64::MAX);
+    let mut replica = two_namespaces("lab", u64::MAX);
     let prober = replica.create_client("prober", &["lab=write"]);
     let owner = replica.create_client("owner", &["default=write"]);
     let list = Chunk::new(list_of(guess).into(), true).unwrap();
@@ -90,7 +90,7 @@ fn a_right_guess_expires_and_is_charged_like_a_wrong_one() {
 
 #[test]
 fn only_an_operator_sees_that_a_file_for_an_object_store_was_on_the_nodes_already() {
-    let mut replica = two_namespaces(STRICT_IDENTITY, "lab", u64::MAX);
+    let mut replica = two_namespaces("lab", u64::MAX);
     let store = SetFileStoreRequest { namespace: "lab".into(), url: "s3://packs".into() };
     replica.run(FileCommand::SetStore(store)).unwrap();
     upload(&mut replica, "lab", &content(0)).unwrap();

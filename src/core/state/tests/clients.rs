@@ -303,24 +303,21 @@ fn the_tokens_of_an_administrator_end_with_its_key_or_its_permissions() {
 
 #[test]
 fn a_client_that_floods_the_audit_displaces_only_its_own_entries() {
-    for level in [FAIR_AUDIT - 1, FAIR_AUDIT] {
-        let mut replica = Replica::at_level(level);
-        let owner = replica.create_client("owner", &["default=own"]);
-        let flooder = replica.create_client("flooder", &[]);
-        let mut indexes = Vec::new();
-        replica.run_as(&owner, Command::create_collection(collection("c"))).unwrap();
-        for number in 0..10 {
-            if number == 3 {
-                replica.finalize();
-                replica.state.counters.audited[0] = AUDIT_ENTRIES_MAX;
-            }
-            let token = BearerToken { client: name("flooder"), secret: [number; 20] };
-            replica.run_as(&flooder, Command::create_access_token(&token, 1, Vec::new())).unwrap();
-            indexes.push(replica.state.applied());
+    let mut replica = Replica::new();
+    let owner = replica.create_client("owner", &["default=own"]);
+    let flooder = replica.create_client("flooder", &[]);
+    let mut indexes = Vec::new();
+    replica.run_as(&owner, Command::create_collection(collection("c"))).unwrap();
+    for number in 0..10 {
+        if number == 3 {
+            replica.state.counters.audited[0] = AUDIT_ENTRIES_MAX;
         }
-        let audit = read::audit(&replica.view(), 0).unwrap();
-        let of = |client| audit.iter().filter(move |entry| entry.client == client);
-        assert_eq!(of("owner").count(), 1);
-        assert_eq!(Vec::from_iter(of("flooder").map(|entry| entry.index)), indexes[7..]);
+        let token = BearerToken { client: name("flooder"), secret: [number; 20] };
+        replica.run_as(&flooder, Command::create_access_token(&token, 1, Vec::new())).unwrap();
+        indexes.push(replica.state.applied());
     }
+    let audit = read::audit(&replica.view(), 0).unwrap();
+    let of = |client| audit.iter().filter(move |entry| entry.client == client);
+    assert_eq!(of("owner").count(), 1);
+    assert_eq!(Vec::from_iter(of("flooder").map(|entry| entry.index)), indexes[7..]);
 }

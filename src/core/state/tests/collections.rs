@@ -108,11 +108,10 @@ fn the_number_of_collections_is_limited() {
 
 #[test]
 fn one_entry_drops_a_limited_part_of_a_bucket_and_only_what_has_not_changed() {
-    let mut replica = Replica::at_level(BOUNDED_NAMESPACES - 1);
-    for number in 0..=crate::limits::CLONES_PER_COMMAND_MAX {
+    let mut replica = Replica::new();
+    for number in 0..3 {
         replica.run(create_with_history(&format!("c{number}"), 60_000)).unwrap();
     }
-    replica.finalize();
     let drop = |empty_at, collections: &[&str]| {
         let collections = collections.iter().map(|name| (*name).to_owned()).collect();
         let namespace = "default".into();
@@ -123,7 +122,8 @@ fn one_entry_drops_a_limited_part_of_a_bucket_and_only_what_has_not_changed() {
         })
     };
     let empty_at = replica.state.applied();
-    assert_refused(replica.run(drop(empty_at, &[])), Code::LimitReached);
+    let too_many = ["c0"; crate::limits::CLONES_PER_COMMAND_MAX + 1];
+    assert_refused(replica.run(drop(empty_at, &too_many)), Code::LimitReached);
     replica.edit("c1", "a=1");
     assert_refused(replica.run(drop(empty_at, &["c0", "c1"])), Code::NamespaceNotEmpty);
     replica.run(drop(empty_at, &["c0"])).unwrap();

@@ -51,8 +51,8 @@ fn clone_for(target: &str, grants: &[&str]) -> Command {
 }
 
 /// The client `app` may write to `default/c`, and has a credential of each kind.
-fn with_app(level: FeatureLevel) -> Replica {
-    let mut replica = Replica::at_level(level);
+fn with_app() -> Replica {
+    let mut replica = Replica::new();
     replica.run(Command::create_collection(collection("c"))).unwrap();
     replica.create_client("app", &["default=write"]);
     replica.run(Command::create_access_token(&token(0), TTL_MS, Vec::new())).unwrap();
@@ -100,7 +100,7 @@ fn a_revoked_credential_begins_no_request_continues_none_and_commits_none() {
     ];
     for (commands, revoked) in cases {
         for kind in ALL {
-            let mut replica = with_app(STRICT_IDENTITY);
+            let mut replica = with_app();
             let request = authenticate(&replica, kind).unwrap();
             for command in &commands {
                 replica.run(command.clone()).unwrap();
@@ -118,7 +118,7 @@ fn a_revoked_credential_begins_no_request_continues_none_and_commits_none() {
 
 #[test]
 fn a_request_stops_when_its_token_expires() {
-    let mut replica = with_app(STRICT_IDENTITY);
+    let mut replica = with_app();
     let request = authenticate(&replica, Token).unwrap();
     replica.clock_ms += TTL_MS;
     replica.put("time", "passes");
@@ -126,28 +126,10 @@ fn a_request_stops_when_its_token_expires() {
 }
 
 #[test]
-fn before_the_upgrade_entries_name_no_s3_key_but_its_requests_stop_with_it() {
-    let mut replica = with_app(STRICT_IDENTITY - 1);
-    let request = authenticate(&replica, S3).unwrap();
-    assert_eq!(request.principal(), authenticate(&replica, Key).unwrap().principal());
-    replica.run(set_s3_key("second")).unwrap();
-    assert_eq!(confirm(&replica, &request), Err(Code::Unauthenticated));
-}
-
-#[test]
-fn the_upgrade_revokes_the_credentials_of_disabled_clients() {
-    let mut replica = with_app(STRICT_IDENTITY - 1);
-    replica.run(set_disabled(true)).unwrap();
-    replica.finalize();
-    replica.run(set_disabled(false)).unwrap();
-    assert_eq!(ALL.map(|kind| authenticate(&replica, kind).is_some()), [true, false, false]);
-}
-
-#[test]
 fn a_gained_permission_lifts_a_denial_and_only_a_lost_one_stops_a_request() {
     for kind in ALL {
         for gain in [set_grants(&["d*=own"]), clone_for("pr", &["app=read"])] {
-            let mut replica = with_app(STRICT_IDENTITY);
+            let mut replica = with_app();
             let request = authenticate(&replica, kind).unwrap();
             let now = replica.state.time();
             replica.state.register().confirm_denial(&request, now).unwrap();
@@ -166,7 +148,7 @@ fn a_gained_permission_lifts_a_denial_and_only_a_lost_one_stops_a_request() {
 #[test]
 fn the_drop_of_a_clone_stops_only_the_requests_that_rely_on_it() {
     for kind in ALL {
-        let mut replica = with_app(STRICT_IDENTITY);
+        let mut replica = with_app();
         replica.run(clone_for("pr", &["app=write"])).unwrap();
         let [in_clone, elsewhere] = ["pr", "default"].map(|namespace| {
             let request = authenticate(&replica, kind).unwrap();
@@ -186,7 +168,7 @@ fn the_drop_of_a_clone_stops_only_the_requests_that_rely_on_it() {
 
 #[test]
 fn an_invitation_begins_after_the_rows_of_its_clone_and_ends_before_them() {
-    let mut replica = with_app(STRICT_IDENTITY);
+    let mut replica = with_app();
     for target in ["dropped", "kept"] {
         replica.run(clone_for(target, &["app=read"])).unwrap();
     }
@@ -203,9 +185,8 @@ fn an_invitation_begins_after_the_rows_of_its_clone_and_ends_before_them() {
 
 #[test]
 fn invitations_are_independent_of_the_grants_and_end_with_the_guest() {
-    let mut replica = with_app(STRICT_IDENTITY - 1);
+    let mut replica = with_app();
     replica.run(clone_for("old", &["app=write"])).unwrap();
-    replica.finalize();
     for number in 0..=GRANTS_MAX {
         replica.run(clone_for(&format!("pr-{number}"), &["app=read"])).unwrap();
     }
@@ -229,10 +210,9 @@ fn invitations_are_independent_of_the_grants_and_end_with_the_guest() {
 
 #[test]
 fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() {
-    let mut replica = with_app(STRICT_IDENTITY - 1);
+    let mut replica = with_app();
     let create = Command::create_access_token(&token(1), TTL_MS, vec!["*=read".into()]);
-    assert_refused(replica.run(create.clone()), Code::Incompatible);
-    replica.finalize();
+
     replica.run(create).unwrap();
     replica.run(clone_for("pr", &["app=own"])).unwrap();
 
@@ -251,7 +231,7 @@ fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() 
 
 #[test]
 fn an_s3_request_reads_no_invitations_from_the_disk() {
-    let mut replica = with_app(STRICT_IDENTITY);
+    let mut replica = with_app();
     replica.run(clone_for("pr", &["app=read"])).unwrap();
     let row = key::Key::Invitation { guest: name("app"), namespace: name("pr") };
     replica.put_row(row.family(), row.encode(), "unreadable");
@@ -262,7 +242,7 @@ fn an_s3_request_reads_no_invitations_from_the_disk() {
 
 #[test]
 fn a_restricted_token_revokes_itself_but_no_other_token() {
-    let mut replica = with_app(STRICT_IDENTITY);
+    let mut replica = with_app();
     replica.run(Command::create_access_token(&token(1), TTL_MS, vec!["*=read".into()])).unwrap();
     let bearer = replica.state.register().bearer(&token(1), replica.state.time()).unwrap();
     let revoke = |number| v1::RevokeAccessTokenRequest {

@@ -139,9 +139,10 @@ fn dropped_collections_are_listed_until_they_are_collected() {
 
 #[test]
 fn long_lists_of_collections_have_pages() {
-    let mut replica = Replica::at_level(BOUNDED_NAMESPACES - 1);
-    let names = (0..=COLLECTIONS_PAGE_MAX).map(|number| collection(&format!("c{number:04}")));
-    let names: Vec<CollectionName> = names.collect();
+    let mut replica = Replica::new();
+    replica.run(Command::create_namespace(name("lab"))).unwrap();
+    let names = (0..COLLECTIONS_PAGE_MAX).map(|number| collection(&format!("c{number:04}")));
+    let names: Vec<CollectionName> = names.chain([collection("lab/c")]).collect();
     for name in &names {
         replica.run(Command::create_collection(name.clone())).unwrap();
     }

@@ -3,7 +3,6 @@
 use crate::kv::Family;
 use crate::state::testing::*;
 use crate::state::{ContentDigest, DigestRun, content_digest};
-use crate::types::LAYERED_DIGEST;
 
 fn digest(replica: &mut Replica) -> ContentDigest {
     content_digest(&replica.view()).unwrap()
@@ -108,8 +107,8 @@ fn clones_do_not_multiply_the_work_of_a_digest_even_if_their_source_changes() {
 }
 
 /// Has rows that only the clone `d` reads, in its own layer and in that of its source.
-fn with_clone(level: u32) -> Replica {
-    let mut replica = Replica::at_level(level);
+fn with_clone() -> Replica {
+    let mut replica = Replica::new();
     replica.run(Command::create_collection(collection("c"))).unwrap();
     replica.edit("c", "a=old b=1");
     replica.run(clone_now("c", "d")).unwrap();
@@ -121,7 +120,7 @@ fn with_clone(level: u32) -> Replica {
 
 #[test]
 fn a_digest_covers_every_row_that_a_clone_reads() {
-    let mut replica = with_clone(LAYERED_DIGEST);
+    let mut replica = with_clone();
     let intact = digest(&mut replica).digest;
     for family in [Family::Records, Family::Ranges] {
         assert!(replica.count(family) > 0);
@@ -131,13 +130,4 @@ fn a_digest_covers_every_row_that_a_clone_reads() {
             assert_ne!(digest(&mut corrupt).digest, intact);
         }
     }
-}
-
-#[test]
-fn a_digest_at_a_released_level_keeps_its_value() {
-    let digest = digest(&mut with_clone(2)).digest;
-    assert_eq!(
-        digest.to_string(),
-        "1af4aa5817c99378397dd8dcc744f57ff160f7ce0b57a584d8c0514c40aa0ece"
-    );
 }

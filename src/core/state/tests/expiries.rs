@@ -13,7 +13,7 @@ use crate::state::{key, read};
 const HOUR_MS: u64 = 3_600_000;
 
 fn index_rows(replica: &Replica) -> usize {
-    let tags = [key::STORED_EXPIRY, key::COLLECTED_EXPIRY, key::UNINDEXED_EXPIRIES];
+    let tags = [key::STORED_EXPIRY, key::COLLECTED_EXPIRY];
     replica.rows(Family::Meta).keys().filter(|row| tags.contains(&row[0])).count()
 }
 
@@ -126,20 +126,6 @@ fn a_lost_expiry_is_a_gap() {
     assert_refused(watch.poll(&replica), Code::BelowGcHorizon);
     watch.is_latest = false;
     assert_refused(watch.poll(&replica), Code::BelowGcHorizon);
-}
-
-#[test]
-fn records_from_before_the_upgrade_are_indexed_after_it() {
-    let mut replica = Replica::at_level(EXPIRY_EVENTS - 1);
-    replica.run(create_with_history("c", HOUR_MS)).unwrap();
-    replica.run(expiring("c", "a", 10_000)).unwrap();
-    assert_eq!(index_rows(&replica), 0);
-    let mut watch = Watch::now(&replica, "default/c");
-    replica.finalize();
-    replica.run_steps();
-    assert_eq!(index_rows(&replica), 1);
-    replica.run_steps_after(20_000);
-    assert_eq!(watch.poll(&replica).unwrap(), "a expired");
 }
 
 #[derive(Clone, Debug)]

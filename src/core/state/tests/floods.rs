@@ -176,37 +176,31 @@ fn put_long_type(replica: &mut Replica, key: &str) -> Result<Reply, Failure> {
 }
 
 #[test]
-fn content_types_and_ends_from_before_the_upgrade_are_neither_charged_nor_refunded() {
-    const OLD_BYTES: u64 = 3 + 64;
-    const NEW_BYTES: u64 = OLD_BYTES + CONTENT_TYPE_BYTES_MAX as u64 - 32;
-    let mut replica = Replica::at_level(EXACT_QUOTAS - 1);
-    replica.run(create_with_history("c", 0)).unwrap();
+fn content_types_and_ends_are_charged_and_refunded() {
+    const RECORD_BYTES: u64 = 3 + 64 + CONTENT_TYPE_BYTES_MAX as u64 - 32;
+    let mut replica = Replica::with_history(0);
     replica.run(set_quota("default", QUOTA_BYTES as u64)).unwrap();
-    put_long_type(&mut replica, "old").unwrap();
-    delete_up_to_long_key(&mut replica);
-    replica.finalize();
-    let upgraded = replica.state.applied();
     put_long_type(&mut replica, "new").unwrap();
     delete_up_to_long_key(&mut replica);
-    assert_eq!(used(&replica, "default"), OLD_BYTES + NEW_BYTES);
+    assert_eq!(used(&replica, "default"), RECORD_BYTES);
 
     let mut copied = replica.fork();
     copied.run(clone_now("c", "d")).unwrap();
     copied.run(Command::materialize_collection(collection("d"), true)).unwrap();
     copied.run_steps();
-    assert_eq!(used(&copied, "default"), 2 * (OLD_BYTES + NEW_BYTES));
+    assert_eq!(used(&copied, "default"), 2 * RECORD_BYTES);
 
     let id = replica.layer_of("c");
+    let change_bytes =
+        |replica: &Replica| catalog::layer(&replica.view(), id).unwrap().changes.bytes;
+    assert_eq!(change_bytes(&replica), 16 + 3 + 16 + KEY_BYTES_MAX as u64);
     replica.clock_ms += 1_000;
-    for (to, left) in [(upgraded, 16 + 3 + 16 + KEY_BYTES_MAX as u64), (Index::MAX, 0)] {
-        replica.run(trim_changes(id, to)).unwrap();
-        assert_eq!(catalog::layer(&replica.view(), id).unwrap().changes.bytes, left);
-    }
-    for (deletion, left) in [("old-", NEW_BYTES), ("new-", 0)] {
-        replica.edit("c", deletion);
-        replica.run_steps_after(60_000);
-        assert_eq!(used(&replica, "default"), left);
-    }
+    replica.run(trim_changes(id, Index::MAX)).unwrap();
+    assert_eq!(change_bytes(&replica), 0);
+
+    replica.edit("c", "new-");
+    replica.run_steps_after(60_000);
+    assert_eq!(used(&replica, "default"), 0);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use crate::codec::stored::{Commit, RunningTime};
+use crate::codec::stored::{Stamp, Visible};
 use crate::kv::Family;
 use crate::state::gc::rules::{GcDecision, GcRules, KeyVersions, Version};
 use crate::state::testing::*;
@@ -251,7 +252,7 @@ proptest! {
             index += gap;
             let expires = if *is_value { *expires } else { None };
             let expires = expires.map(|ms| RunningTime { ms, assumed_ahead_ms: 0 });
-            Version { index, bytes: 1, type_bytes: 0, is_tombstone: !is_value, expires, chunks: Vec::new(), stamp: None }
+            Version { index, bytes: 1, type_bytes: 0, is_tombstone: !is_value, expires, chunks: Vec::new(), stamp: Stamp { visible: Visible::AtOnce, unix_ms: 1 } }
         }).collect();
         versions.reverse();
         let taken: Vec<u64> = versions.iter().map(|version| version.index).collect();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::kv::Family;
-use crate::limits::{GARBAGE_STEP_BYTES_MAX, LOADS_OF_CLIENT_MAX, MIB};
+use crate::limits::LOADS_OF_CLIENT_MAX;
 use crate::proto::{loaded_to, v1};
 use crate::state::read;
 use crate::state::testing::*;
@@ -12,11 +12,7 @@ const IDLE_MS: u64 = 10_000;
 
 /// The collection `c` with `a=1 b=1`, and the writers `app` and `other`.
 fn with_writers() -> Replica {
-    with_writers_at(Release::THIS.levels.highest)
-}
-
-fn with_writers_at(level: FeatureLevel) -> Replica {
-    let mut replica = Replica::at_level(level);
+    let mut replica = Replica::new();
     replica.run(create_with_history("c", 60_000)).unwrap();
     replica.edit("c", "a=1 b=1");
     for client in ["app", "other"] {
@@ -124,18 +120,6 @@ fn a_load_into_a_clone_sees_the_records_of_its_source() {
 }
 
 #[test]
-fn at_level_2_a_key_that_another_client_writes_meanwhile_keeps_its_value() {
-    let mut replica = with_writers_at(2);
-    let load = Load::begin(&mut replica, "c").unwrap();
-    replica.edit("c", "a=3 c=3");
-    load.send(&mut replica, "a=2 b=2 c- d=2 e=2").unwrap();
-    replica.edit("c", "b- d=3 f=3");
-    assert_eq!(load.publish(&mut replica, 5), Ok(1));
-    replica.assert_shows("c", "a=3 c=3 d=3 e=2 f=3");
-    assert_eq!(records(&replica), 5);
-}
-
-#[test]
 fn a_load_into_a_collection_with_inexact_counts_can_be_undone() {
     let mut replica = with_writers();
     let earlier = Revision::Index(replica.state.applied());
@@ -147,24 +131,6 @@ fn a_load_into_a_collection_with_inexact_counts_can_be_undone() {
     let log = read::log(&replica.view(), &(&collection("d")).into(), Index::MAX).unwrap();
     let before = replica.shown_at("d", Revision::Index(log.entries[0].undo_index.unwrap()));
     assert_eq!(before.unwrap(), "a=1 b=1");
-}
-
-#[test]
-fn the_catch_up_takes_back_limited_bytes_in_steps_that_a_writer_cannot_shorten() {
-    // `Load::begin` asks for steps of two rows.
-    let entries_to_publish = |value_bytes: usize| {
-        let mut replica = with_writers_at(2);
-        let load = Load::begin(&mut replica, "c").unwrap();
-        let keys = GARBAGE_STEP_BYTES_MAX / MIB as u64 + 1;
-        for key in 0..keys {
-            load.send(&mut replica, &format!("{key}={}", "v".repeat(value_bytes))).unwrap();
-            replica.edit("c", &format!("{key}=3"));
-        }
-        let before = replica.state.applied();
-        assert_eq!(load.publish(&mut replica, keys), Ok(0));
-        read::describe_merge(&replica.view(), &name("default"), load.0).unwrap().index - before
-    };
-    assert_eq!([1, MIB].map(entries_to_publish), [1, 2]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Locks: one holder at a time, whatever happens to their collection, and whatever older clients do.
+//! Locks: one holder at a time, whatever happens to their collection.
 
 use crate::kv::Family;
 use crate::proto::v1;
@@ -19,11 +19,6 @@ fn acquire(replica: &mut Replica, name: &LockName) -> Result<Index, Failure> {
 
 fn guarded(fence: Index) -> Command {
     Command::write([cron().guard(fence), put("k", "v")].into())
-}
-
-fn record_lock() -> Command {
-    let heartbeat = put("cron/alive", LOCK_ALIVE).expires(Expiry::AfterMs(1_000));
-    Command::write([put("cron", LOCK_HELD), heartbeat].into())
 }
 
 #[test]
@@ -99,35 +94,12 @@ fn no_command_on_its_collection_frees_a_lock() {
 }
 
 #[test]
-fn a_lock_and_the_records_of_older_clients_exclude_each_other() {
-    let expiring_record = write_to("c", write("cron", Condition::Absent, expiring_action(6_000)));
-    for claim in [record_lock(), expiring_record] {
-        let mut replica = Replica::at_level(CLUSTER_LOCKS - 1);
-        replica.run(Command::create_collection(collection("c"))).unwrap();
-        assert_refused(acquire(&mut replica, &cron()), Code::Incompatible);
-        replica.run(claim.clone()).unwrap();
-        let old_fence = replica.state.applied();
-        replica.finalize();
-        replica.clock_ms += 5_999;
-        assert_refused(acquire(&mut replica, &cron()), Code::ConditionFailed);
-        replica.run(guarded(old_fence)).unwrap();
-
-        replica.clock_ms += 1;
-        let fence = acquire(&mut replica, &cron()).unwrap();
-        assert_refused(replica.run(guarded(old_fence)), Code::ConditionFailed);
-        assert_refused(replica.run(claim.clone()), Code::ConditionFailed);
-        replica.run(cron().release_request(fence)).unwrap();
-        replica.run(claim).unwrap();
-    }
-}
-
-#[test]
-fn a_branch_leaves_the_record_lock_of_its_source_alone() {
+fn a_lock_and_a_record_may_have_the_same_key() {
     let mut replica = Replica::with_collection();
-    replica.run(record_lock()).unwrap();
-    replica.run(clone_now("c", "branch")).unwrap();
-    acquire(&mut replica, &lock_name("branch", "cron")).unwrap();
-    assert_eq!(replica.shown("branch"), replica.shown("c"));
+    replica.put("cron", "before");
+    let fence = acquire(&mut replica, &cron()).unwrap();
+    replica.put("cron", "after");
+    replica.run(guarded(fence)).unwrap();
 }
 
 #[test]

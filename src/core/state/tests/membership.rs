@@ -180,5 +180,4 @@ fn a_priority_is_stored_until_its_node_is_removed() {
     assert_refused(replica.run(set(3, 1)), Code::NodeNotFound);
     replica.conf_change(Command::remove_node(TWO), members(&[1], &[]));
     assert!(crate::state::rows::priorities().all(&replica.view()).unwrap().is_empty());
-    assert_refused(Replica::at_level(2).run(set(1, 1)), Code::Incompatible);
 }

@@ -30,8 +30,8 @@ fn chunk() -> Chunk {
 }
 
 impl Past {
-    fn at_level(level: FeatureLevel) -> Past {
-        let mut replica = Replica::at_level(level);
+    fn new() -> Past {
+        let mut replica = Replica::new();
         let owner = replica.create_client("owner", &["*=own"]);
         replica.run(Command::create_namespace(name("pr"))).unwrap();
         let cursor = read::start_watch(&replica.view(), &pr(), &Revision::Now, false).unwrap();
@@ -64,7 +64,6 @@ impl Past {
             })
             .unwrap();
         replica.advance_merge(load, 3);
-        replica.finalize();
         Past { index: replica.state.applied(), replica, owner, cursor, load }
     }
 
@@ -111,24 +110,19 @@ impl Past {
 
 #[test]
 fn only_an_administrator_reaches_what_a_dropped_namespace_has_left() {
-    for level in [STRICT_IDENTITY - 1, STRICT_IDENTITY] {
-        let mut past = Past::at_level(level);
-        assert_eq!(
-            past.open_ways(&past.owner),
-            "undrop clone list usage chunk merge watch slot hold"
-        );
-        past.drop_namespace();
-        assert_eq!(past.open_ways(&past.owner), "");
-        past.replica.run(Command::create_namespace(name("pr"))).unwrap();
-        assert_eq!(past.open_ways(&past.owner), "");
-        let administrator = RegisteredClient::first([0; 32]);
-        assert_eq!(past.open_ways(&administrator), "undrop clone list usage chunk merge");
-    }
+    let mut past = Past::new();
+    assert_eq!(past.open_ways(&past.owner), "undrop clone list usage chunk merge watch slot hold");
+    past.drop_namespace();
+    assert_eq!(past.open_ways(&past.owner), "");
+    past.replica.run(Command::create_namespace(name("pr"))).unwrap();
+    assert_eq!(past.open_ways(&past.owner), "");
+    let administrator = RegisteredClient::first([0; 32]);
+    assert_eq!(past.open_ways(&administrator), "undrop clone list usage chunk merge");
 }
 
 #[test]
 fn a_chunk_is_visible_again_only_after_the_new_namespace_has_uploaded_it() {
-    let mut past = Past::at_level(STRICT_IDENTITY);
+    let mut past = Past::new();
     let reader = past.replica.create_client("reader", &["pr=read"]);
     past.drop_namespace();
     past.replica.run(Command::create_namespace(name("pr"))).unwrap();
@@ -142,7 +136,7 @@ fn a_chunk_is_visible_again_only_after_the_new_namespace_has_uploaded_it() {
 
 #[test]
 fn a_watch_that_is_up_to_date_sees_the_drop_of_its_namespace() {
-    let mut past = Past::at_level(STRICT_IDENTITY);
+    let mut past = Past::new();
     let cursor = read::start_watch(&past.replica.view(), &pr(), &Revision::Now, false).unwrap();
     past.drop_namespace();
     assert_eq!(past.watch(cursor), Ok(vec![Kind::Drop]));
@@ -150,7 +144,7 @@ fn a_watch_that_is_up_to_date_sees_the_drop_of_its_namespace() {
 
 #[test]
 fn no_cursor_opens_a_watch_of_a_dropped_namespace() {
-    let mut past = Past::at_level(STRICT_IDENTITY);
+    let mut past = Past::new();
     past.drop_namespace();
     let size = ScanBudget { rows: 100, bytes: 10_000 };
     for index in 1..=past.replica.state.applied() {

@@ -202,16 +202,3 @@ fn no_command_grows_a_namespace_beyond_what_can_be_cloned_tagged_and_dropped() {
     replica.run(tag).unwrap();
     replica.run(Command::purge_namespace(name("full"))).unwrap();
 }
-
-#[test]
-fn a_bucket_from_an_earlier_level_keeps_its_collections_and_accepts_new_prefixes() {
-    let mut replica = Replica::at_level(BOUNDED_NAMESPACES - 1);
-    for number in 0..NAMESPACE_COLLECTIONS_MAX {
-        replica.run(create(&format!("p{number}"))).unwrap();
-    }
-    assert_eq!(store(&mut replica, "last", "a=1"), Place::Collection);
-    replica.finalize();
-    assert_eq!(store(&mut replica, "last", "b=1"), Place::Collection);
-    assert_eq!(store(&mut replica, "new", "a=1"), Place::Root);
-    replica.assert_shows("last", "a=1 b=1");
-}

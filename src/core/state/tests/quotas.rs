@@ -124,17 +124,6 @@ fn a_pattern_limits_the_sum_of_its_namespaces_including_dropped_ones() {
 }
 
 #[test]
-fn before_the_upgrade_a_pattern_writes_the_same_as_an_invalid_name() {
-    let [pattern, invalid] = ["lab-*", "lab-?"].map(|namespace| {
-        let mut replica = Replica::at_level(EXACT_QUOTAS - 1);
-        replica.run(Command::OPEN_SESSION).unwrap();
-        let outcome = replica.run_in(replica.state.applied(), 1, set_quota(namespace, 1).into());
-        (outcome.reply.unwrap_err().code, replica.all_rows())
-    });
-    assert_eq!(pattern, invalid);
-}
-
-#[test]
 fn a_full_namespace_can_restore_a_dropped_collection() {
     let mut replica = full();
     replica.run(drop_with("c", Dependants::Refuse)).unwrap();

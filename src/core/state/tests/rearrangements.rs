@@ -232,9 +232,8 @@ fn a_side_can_be_chosen_for_one_collection() {
     let mut replica = branched(Replica::new());
     change(&mut replica, "shop", "put a k=2, put b k=2");
     change(&mut replica, "pr", "drop a, drop b");
-    replica.run(merge(options.clone(), 0)).unwrap();
+    replica.run(merge(options, 0)).unwrap();
     assert_eq!(content(&replica, "shop"), "b(k=2)");
-    assert_refused(branched(Replica::at_level(2)).run(merge(options, 0)), Code::KeyEmpty);
 }
 
 #[test]
@@ -312,26 +311,6 @@ fn the_condition_of_a_merge_notices_drops_and_renames() {
         replica.fork().run(command.clone()).unwrap();
         change(&mut replica, "shop", steps);
         assert_refused(replica.run(command), Code::ConditionFailed);
-    }
-}
-
-#[test]
-fn in_a_clone_from_before_level_3_every_drop_and_rename_is_a_conflict() {
-    for steps in ["put a k=2, create c", "drop a", "rename a c"] {
-        for [target, other] in [["shop", "pr"], ["pr", "shop"]] {
-            let mut replica = branched(Replica::at_level(2));
-            change(&mut replica, other, steps);
-            replica.finalize();
-            let plain = replica.run(merge(towards(target, OnConflict::Refuse), 0));
-            assert_eq!(plain.is_ok(), steps.starts_with("put"), "{steps} in {other}");
-            let expected = content(&replica, other);
-            assert_merges(
-                replica,
-                [target, other],
-                merge(towards(target, OnConflict::Theirs), 0),
-                &expected,
-            );
-        }
     }
 }
 

@@ -267,14 +267,3 @@ fn only_an_owner_cancels_the_load_of_another_client() {
     replica.run_steps_after(20_000);
     replica.run(truncate("c")).unwrap();
 }
-
-#[test]
-fn replacements_packed_runs_and_cancellations_need_level_3() {
-    let mut replica = Replica::at_level(2);
-    assert_refused(replica.run(beginning(replacing(None), 0)), Code::Incompatible);
-    assert_refused(
-        Load { began_index: 1, records: 0 }.send(&mut replica, "a=1"),
-        Code::Incompatible,
-    );
-    assert_refused(replica.run(cancellation()), Code::Incompatible);
-}

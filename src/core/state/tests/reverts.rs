@@ -131,16 +131,14 @@ fn a_collection_that_a_merge_has_dropped_is_kept_as_long_as_the_log_says() {
 }
 
 #[test]
-fn a_merge_and_a_reset_from_before_level_3_can_be_reverted() {
-    let mut replica = branched(Replica::at_level(2));
+fn a_reset_and_the_merge_before_it_can_be_reverted() {
+    let mut replica = branched(Replica::new());
     let start = Revision::Index(replica.state.applied());
     change(&mut replica, "pr", "put a k=2, create c, put c k=c");
     let merged = complete(&mut replica, "pr", merge(OnConflict::Refuse, 0)).unwrap();
     let reset =
         complete(&mut replica, "shop", Command::reset(collection("shop/a"), start, 0)).unwrap();
     let undo = |index| revert("shop", index, OnConflict::Refuse, 0);
-    assert_refused(replica.run(undo(reset)), Code::Incompatible);
-    replica.finalize();
     replica.run(undo(reset)).unwrap();
     replica.assert_shows("shop/a", "k=2");
     replica.run(undo(merged)).unwrap();

@@ -50,8 +50,8 @@ fn tree(byte: u8) -> [Chunk; 3] {
     [leaf, list, root]
 }
 
-fn world(level: FeatureLevel) -> Replica {
-    let mut replica = Replica::at_level(level);
+fn world() -> Replica {
+    let mut replica = Replica::new();
     for namespace in ["a", "b", "c", "victim"] {
         replica.run(Command::create_namespace(name(namespace))).unwrap();
         replica.run(set_quota(namespace, u64::MAX)).unwrap();
@@ -196,21 +196,14 @@ fn charges(replica: &Replica, namespace: &str) -> (u64, i128) {
 }
 
 /// What an attacker who guesses `tree(1)` sees after each step, while the victim works with `tree(secret)`.
-/// The victim has stored its first file at `level`.
-fn observe(level: FeatureLevel, secret: u8, steps: &[(&str, Step)]) -> Vec<String> {
-    let mut replica = world(level);
+fn observe(secret: u8, steps: &[(&str, Step)]) -> Vec<String> {
+    let mut replica = world();
     let attacker = Actor::new(&mut replica, "attacker", &["a=own", "b=own", "c=own"]);
     let readers =
         OWN_NAMESPACES.map(|own| Actor::new(&mut replica, own, &[&format!("{own}=read")]));
     let victim =
         Actor { tree: tree(secret), ..Actor::new(&mut replica, "victim", &["victim=own"]) };
-    // A list from an earlier level is charged less, which docs/internals/packs.md lists as a known
-    // leak.
-    let top = if level < STRICT_IDENTITY { 0 } else { 2 };
-    victim.act(&mut replica, "victim/x", Step::SendAndPut(top)).unwrap();
-    if level < STRICT_IDENTITY {
-        replica.finalize();
-    }
+    victim.act(&mut replica, "victim/x", Step::SendAndPut(2)).unwrap();
     let purges = OWN_COLLECTIONS.map(|place| (place, Step::Purge));
     let waits = [("a/x", Step::Wait(DAY_MS)); 8];
     let mut observed = Vec::new();
@@ -245,8 +238,8 @@ proptest! {
     ) {
         let mut steps = vec![("a/x", Step::SendAndPut(top)), ("a/x", transfer)];
         steps.extend(later);
-        let right = observe(STRICT_IDENTITY, 1, &steps);
-        let wrong = observe(STRICT_IDENTITY, 2, &steps);
+        let right = observe(1, &steps);
+        let wrong = observe(2, &steps);
         for (right, wrong) in right.iter().zip(&wrong) {
             prop_assert_eq!(right, wrong);
         }
@@ -254,46 +247,39 @@ proptest! {
 }
 
 #[test]
-fn a_guess_that_is_moved_or_cloned_reveals_neither_an_old_nor_a_new_file() {
-    for level in [STRICT_IDENTITY - 1, STRICT_IDENTITY] {
-        for transfer in TRANSFERS {
-            let steps = [("a/x", Step::SendAndPut(2)), ("a/x", transfer), ("b/y", Step::Download)];
-            assert_eq!(observe(level, 1, &steps), observe(level, 2, &steps));
-        }
+fn a_guess_that_is_moved_or_cloned_reveals_no_file() {
+    for transfer in TRANSFERS {
+        let steps = [("a/x", Step::SendAndPut(2)), ("a/x", transfer), ("b/y", Step::Download)];
+        assert_eq!(observe(1, &steps), observe(2, &steps));
     }
 }
 
-/// `a/x` has a file from `level`, and `b/y` is its clone. Returns the owner of both, and a reader of the clone.
-fn cloned_file(level: FeatureLevel) -> (Replica, Actor, Actor) {
-    let mut replica = world(level);
+/// `a/x` has a file, and `b/y` is its clone. Returns the owner of both, and a reader of the clone.
+fn cloned_file() -> (Replica, Actor, Actor) {
+    let mut replica = world();
     let owner = Actor::new(&mut replica, "owner", &["a=own", "b=own"]);
     let reader = Actor::new(&mut replica, "reader", &["b=read"]);
     owner.act(&mut replica, "a/x", Step::SendAndPut(2)).unwrap();
     owner.act(&mut replica, "a/x", Step::CloneTo("b/y")).unwrap();
-    if level < STRICT_IDENTITY {
-        replica.finalize();
-    }
     (replica, owner, reader)
 }
 
 #[test]
 fn reading_a_clone_is_free_and_writes_only_the_first_time() {
-    for level in [STRICT_IDENTITY - 1, STRICT_IDENTITY] {
-        let (mut replica, owner, reader) = cloned_file(level);
-        let before = charges(&replica, "b");
-        reader.act(&mut replica, "b/y", Step::Download).unwrap();
-        assert_eq!(charges(&replica, "b"), before);
-        owner.act(&mut replica, "a/x", Step::Delete).unwrap();
-        wait_long(&mut replica);
-        let index = replica.state.applied();
-        reader.act(&mut replica, "b/y", Step::Download).unwrap();
-        assert_eq!(replica.state.applied(), index);
-    }
+    let (mut replica, owner, reader) = cloned_file();
+    let before = charges(&replica, "b");
+    reader.act(&mut replica, "b/y", Step::Download).unwrap();
+    assert_eq!(charges(&replica, "b"), before);
+    owner.act(&mut replica, "a/x", Step::Delete).unwrap();
+    wait_long(&mut replica);
+    let index = replica.state.applied();
+    reader.act(&mut replica, "b/y", Step::Download).unwrap();
+    assert_eq!(replica.state.applied(), index);
 }
 
 #[test]
 fn a_reader_has_a_deleted_file_for_the_grace_time_and_cannot_extend_it() {
-    let (mut replica, owner, reader) = cloned_file(STRICT_IDENTITY);
+    let (mut replica, owner, reader) = cloned_file();
     let roots = [reader.tree[2].reference.clone()];
     let late =
         files::plan_sharing(&replica.view(), &reader.client, &name("b"), &roots).unwrap().unwrap();
@@ -315,7 +301,7 @@ fn a_reader_has_a_deleted_file_for_the_grace_time_and_cannot_extend_it() {
 
 #[test]
 fn a_guest_cannot_confirm_a_later_write_to_the_source() {
-    let mut replica = world(STRICT_IDENTITY);
+    let mut replica = world();
     let guest = Actor::new(&mut replica, "guest", &["b=read"]);
     replica.run(clone_now("victim/x", "b/clone")).unwrap();
     for namespace in ["a", "victim"] {
@@ -331,7 +317,7 @@ fn a_guest_cannot_confirm_a_later_write_to_the_source() {
 
 #[test]
 fn an_evicted_namespace_reads_its_file_again_and_leaves_nothing_behind() {
-    let (mut replica, owner, reader) = cloned_file(STRICT_IDENTITY);
+    let (mut replica, owner, reader) = cloned_file();
     reader.act(&mut replica, "b/y", Step::Download).unwrap();
     for number in 0..CHUNK_NAMESPACES_MAX {
         let namespace = format!("other-{number}");

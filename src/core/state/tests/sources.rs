@@ -23,8 +23,8 @@ struct Clones {
 }
 
 impl Clones {
-    fn at_level(level: FeatureLevel) -> Clones {
-        let mut replica = Replica::at_level(level);
+    fn new() -> Clones {
+        let mut replica = Replica::new();
         replica.run(Command::create_namespace(name("prod"))).unwrap();
         replica.run(create_with_history("prod/c", 60_000)).unwrap();
         replica.edit("prod/c", "deleted=secret in-range=secret replaced=secret");
@@ -139,7 +139,7 @@ impl Clones {
 
 #[test]
 fn only_a_reader_of_the_source_sees_the_history_that_a_clone_inherits() {
-    let mut clones = Clones::at_level(STRICT_IDENTITY);
+    let mut clones = Clones::new();
     let guest = clones.replica.create_client("guest", &["pr=own"]);
     let reader = clones.replica.create_client("reader", &["pr=own", "prod=read"]);
     for clone in ["pr/c", "pr/d"] {
@@ -151,7 +151,7 @@ fn only_a_reader_of_the_source_sees_the_history_that_a_clone_inherits() {
 
 #[test]
 fn a_namesake_of_the_source_does_not_open_its_history() {
-    let mut clones = Clones::at_level(STRICT_IDENTITY);
+    let mut clones = Clones::new();
     let reader = clones.replica.create_client("reader", &["pr=own", "prod=read"]);
     let drop =
         v1::DropNamespaceRequest { name: "prod".into(), recursive: true, ..Default::default() };
@@ -170,17 +170,10 @@ fn a_truncation_or_a_materialization_uncovers_no_history_of_the_source() {
     for (command, history) in
         [(truncate("pr/c"), "- own public"), (materialize.into(), "own public")]
     {
-        let mut clones = Clones::at_level(STRICT_IDENTITY);
+        let mut clones = Clones::new();
         let guest = clones.replica.create_client("guest", &["pr=own"]);
         clones.replica.run(command).unwrap();
         clones.replica.run_steps();
         assert_eq!(clones.history(&guest, "pr/c"), history);
     }
-}
-
-#[test]
-fn below_its_level_an_entry_still_clones_the_history_of_the_source() {
-    let mut clones = Clones::at_level(STRICT_IDENTITY - 1);
-    let guest = clones.replica.create_client("guest", &["pr=own"]);
-    assert_eq!(clones.open_ways(&guest, "pr/c"), "clone");
 }

@@ -293,20 +293,3 @@ fn a_mirror_keeps_no_publication_for_a_page_that_is_published_at_once() {
     assert_eq!(history_of(&replica, "m", "a").len(), 2);
     assert_eq!(publications(&replica), before);
 }
-
-#[test]
-fn a_version_that_was_staged_before_the_upgrade_stays_but_is_refused_for_a_reset() {
-    let mut replica = Replica::at_level(SERIAL_LARGE_WRITES - 1);
-    replica.run(Command::create_collection(collection("t"))).unwrap();
-    load(&mut replica);
-    let published = replica.state.applied();
-    let record = current(&replica, "t");
-    replica.finalize();
-    let mistake = write("a", Condition::Version(record.version), put_action("mistake"));
-    replica.run(write_to("t", mistake)).unwrap();
-    let reset_to = |index| Command::reset(collection("t"), Revision::Index(index), 0);
-    let refusal = replica.run(reset_to(record.version)).unwrap_err();
-    assert!(refusal.hint.starts_with(&format!("reset to {published} ")), "{refusal:?}");
-    replica.run(reset_to(published)).unwrap();
-    assert_eq!(current(&replica, "t").value, record.value);
-}

@@ -35,7 +35,7 @@ use std::ops::RangeInclusive;
 
 use crate::codec::stored::Layer;
 use crate::kv::View;
-use crate::types::{Index, LayerId, SERIAL_LARGE_WRITES};
+use crate::types::{Index, LayerId};
 
 use super::apply::Execution;
 use super::change_log::first_version;
@@ -121,10 +121,6 @@ pub fn next_change(
 }
 
 impl Execution<'_> {
-    pub fn has_serial_large_writes(&self) -> bool {
-        self.state.feature_level() >= SERIAL_LARGE_WRITES
-    }
-
     /// Deletes what this module still stores for a layer whose records and changes are gone.
     pub fn remove_visibility(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
         for window in windows(&self.transaction, id, layer)? {

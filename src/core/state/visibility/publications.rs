@@ -11,7 +11,6 @@
 //! | staged | of its publication |
 //! | copied by a materialization | of its original, which the stamp repeats |
 //! | below an *adopted* layer: that of a collection which a merge has added | of that merge |
-//! | from before `SERIAL_LARGE_WRITES`, without a stamp | under which it is stored |
 
 use std::collections::BTreeMap;
 
@@ -31,7 +30,6 @@ const ADOPTION: Index = 0;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Published {
     pub index: Index,
-    /// The time of the publication; 0 if the row has no stamp.
     pub unix_ms: u64,
 }
 
@@ -47,13 +45,10 @@ pub struct DeletedRows(BTreeMap<(Index, Index), u64>);
 
 impl Published {
     /// The stamp for a copy of the row in another layer, where it is stored under `version`.
-    pub fn stamp_of_copy(self, version: Index) -> Option<Stamp> {
-        if self.unix_ms == 0 {
-            return None;
-        }
+    pub fn stamp_of_copy(self, version: Index) -> Stamp {
         let visible =
             if self.index == version { Visible::AtOnce } else { Visible::From(self.index) };
-        Some(Stamp { visible, unix_ms: self.unix_ms })
+        Stamp { visible, unix_ms: self.unix_ms }
     }
 }
 
@@ -83,14 +78,11 @@ impl<'a> Publications<'a> {
         nearer: impl IntoIterator<Item = LayerId>,
         layer: LayerId,
         version: Index,
-        stamp: Option<Stamp>,
+        Stamp { visible, unix_ms }: Stamp,
     ) -> Result<Published, StateError> {
         if let Some(adopted) = self.adoption_among(nearer)? {
             return Ok(adopted);
         }
-        let Some(Stamp { visible, unix_ms }) = stamp else {
-            return Ok(Published { index: version, unix_ms: 0 });
-        };
         let as_stored = Published { index: version, unix_ms };
         match visible {
             Visible::AtOnce => Ok(as_stored),
@@ -127,8 +119,8 @@ impl<'a> Publications<'a> {
 }
 
 impl DeletedRows {
-    pub fn add(&mut self, version: Index, stamp: Option<Stamp>) {
-        if let Some(Stamp { visible: Visible::With(id), .. }) = stamp {
+    pub fn add(&mut self, version: Index, stamp: Stamp) {
+        if let Visible::With(id) = stamp.visible {
             *self.0.entry((id, version)).or_default() += 1;
         }
     }
@@ -159,7 +151,7 @@ impl Execution<'_> {
         rows: usize,
     ) -> Result<Visible, StateError> {
         let Some(id) = open_id(layer) else { return Ok(Visible::AtOnce) };
-        if rows > 0 && self.has_serial_large_writes() {
+        if rows > 0 {
             let key = Key::Publication { layer: layer_id, id };
             let empty = Publication { first_version: version, ..Publication::default() };
             let mut publication = self.find(&key)?.unwrap_or(empty);
@@ -210,10 +202,8 @@ impl Execution<'_> {
 
     /// Marks a layer as adopted: everything below it counts as published at this index and time.
     pub fn put_adoption(&mut self, layer: LayerId, Published { index, unix_ms }: Published) {
-        if self.has_serial_large_writes() {
-            let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
-            self.transaction.put(&adoption_key(layer), &adoption);
-        }
+        let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
+        self.transaction.put(&adoption_key(layer), &adoption);
     }
 
     /// Moves the publications above the index `committed` to this entry. After a takeover, the old

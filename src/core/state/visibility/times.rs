@@ -38,21 +38,18 @@ pub fn arrival_unix_ms(view: &dyn View, layer: LayerId, version: Index) -> Resul
 }
 
 impl Execution<'_> {
-    /// The stamp of a row that this entry stores. None below `SERIAL_LARGE_WRITES`.
+    /// The stamp of a row that this entry stores.
     pub fn stamp(
         &self,
         layer: LayerId,
         visible: Visible,
         replaced: Option<Published>,
-    ) -> Result<Option<Stamp>, StateError> {
-        if !self.has_serial_large_writes() {
-            return Ok(None);
-        }
+    ) -> Result<Stamp, StateError> {
         let unix_ms = match replaced {
             Some(replaced) => self.time_after(layer, replaced)?,
             None => self.time().unix_ms,
         };
-        Ok(Some(Stamp { visible, unix_ms }))
+        Ok(Stamp { visible, unix_ms })
     }
 
     fn time_after(&self, layer: LayerId, replaced: Published) -> Result<u64, StateError> {
@@ -70,9 +67,6 @@ impl Execution<'_> {
 
     /// Records that the records of a layer appear under another name in this entry.
     pub fn put_arrival(&mut self, layer: LayerId) -> Result<(), StateError> {
-        if !self.has_serial_large_writes() {
-            return Ok(());
-        }
         let key = Key::Arrival(layer);
         let last_ms = self.find::<Arrival>(&key)?.map_or(0, |last| last.unix_ms);
         let arrival = Arrival { index: self.index(), unix_ms: self.time().unix_ms.max(last_ms) };

@@ -31,6 +31,7 @@ use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::quotas::type_charge;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
 
@@ -263,8 +264,7 @@ impl Execution<'_> {
         let bytes = (key.len() + record.value_bytes()) as u64;
         layer.stored.versions = layer.stored.versions.saturating_sub(1);
         layer.stored.bytes = layer.stored.bytes.saturating_sub(bytes);
-        let type_charge = self.type_charge(index, record.type_bytes())?;
-        layer.type_bytes.0 = layer.type_bytes.0.saturating_sub(type_charge);
+        layer.type_bytes = layer.type_bytes.saturating_sub(type_charge(record.type_bytes()));
         self.transaction.single_delete(Family::Records, row);
         self.unindex_expiry(id, &key, index, &record);
         self.remove_change(id, layer, index, &key)?;

@@ -13,21 +13,20 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ratoon_api::files::{chunks_of, content_bytes};
 
-use super::quotas::VERSION_OVERHEAD_BYTES;
+use super::quotas::{VERSION_OVERHEAD_BYTES, type_charge};
 use crate::codec::stored::{
     self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings, Visible,
 };
 use crate::kv::Family;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
 use crate::types::{
-    Action, Code, CollectionName, Condition, Expiry, Failure, GROUPED_CHANGES, Index, LayerId,
-    Reply, ShownDuration, Write, WriteBatch, escape,
+    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, Reply, ShownDuration,
+    Write, WriteBatch, escape,
 };
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, after_prefix, record_row, versions_of};
-use super::quotas::legacy::Growth;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
@@ -175,7 +174,6 @@ impl Execution<'_> {
         checked: Vec<CheckedWrite>,
         mut targets: Targets<'b>,
     ) -> Result<(), StateError> {
-        let groups_changes = self.state.feature_level() >= GROUPED_CHANGES;
         for (write, checked) in batch.writes.iter().zip(checked) {
             let Some(record) = checked.effect.record() else { continue };
             let Target { layer, row, changes, .. } =
@@ -189,11 +187,7 @@ impl Execution<'_> {
                 NewVersion { key: &write.key, record, old },
             )?;
             self.transaction.insert(put);
-            if groups_changes {
-                changes.push((&write.key, change));
-            } else {
-                self.log_change(*layer, row, &write.key, change);
-            }
+            changes.push((&write.key, change));
         }
         for mut target in targets.into_values() {
             self.log_all_changes(target.layer, &mut target.row, target.changes);
@@ -227,9 +221,7 @@ impl Execution<'_> {
         if !layers.any(|layer| layer.ranges) {
             return Ok(CoveredKeys::default());
         }
-        // Earlier feature levels have let one collection exceed the limit, and it must stay writable.
-        let is_limited = self.has_bounded_metadata() && targets.len() > 1;
-        let limit = if is_limited { BATCH_READ_BYTES_MAX as u64 } else { u64::MAX };
+        let limit = BATCH_READ_BYTES_MAX as u64;
         let keys = batch
             .writes
             .iter()
@@ -263,7 +255,6 @@ impl Execution<'_> {
         if !self.is_valid_guard(write)? {
             check_condition(write, live.map(|old| old.published.index))?;
         }
-        self.refuse_second_holder(write)?;
         let settings = &target.row.settings;
         let mut sum = None;
         let effect = match &write.action {
@@ -381,10 +372,10 @@ impl Execution<'_> {
                 (Some(_), Record::Tombstone) => written.add(key, &[]),
                 (_, Record::Value { value, .. }) => written.add(key, value),
             }
-            if let Some(Found { depth: 0, version, taken: value_bytes, .. }) = old {
+            if let Some(Found { depth: 0, taken: value_bytes, .. }) = old {
                 let empty_row_bytes = key.len() as u64 + VERSION_OVERHEAD_BYTES;
                 let mut row_bytes = empty_row_bytes + value_bytes as u64;
-                row_bytes += self.type_charge(version, old_type_bytes.get())?;
+                row_bytes += type_charge(old_type_bytes.get());
                 if record == Record::Tombstone {
                     row_bytes += empty_row_bytes;
                 }
@@ -488,7 +479,7 @@ impl Execution<'_> {
         };
         row.counts = updated_counts(row.counts, removed, added)
             .ok_or_else(|| StateError::corrupt(format!("the counts of layer {layer} are wrong")))?;
-        row.type_bytes.0 += self.type_charge(index, record.type_bytes())?;
+        row.type_bytes += type_charge(record.type_bytes());
         let stored = &mut row.stored;
         stored.versions += 1;
         stored.bytes += added.unwrap_or(key_bytes);
@@ -517,9 +508,6 @@ impl Execution<'_> {
         let file_bytes = self.count_references(Some(row.collection_id), &chunks, 1)?;
         stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
         self.complete_uploads(row.collection_id, &chunks)?;
-        let growth =
-            Growth { bytes: added.unwrap_or(key_bytes), file_bytes, is_refusable: added.is_some() };
-        self.note_legacy_growth(row.collection_id, growth);
         let version = record_row(layer, key, index);
         let encoded = stored::encode_record(record, stamp);
         Ok((change, self.transaction.chain_put(Family::Records, version, encoded)))

@@ -23,7 +23,6 @@ use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
 use ratoon_snapshot::manifest::Part;
 use ratoon_snapshot::proto::receiver::{Event, Input};
-use ratoon_snapshot::proto::wire::Request;
 use ratoon_snapshot::proto::{ByteRange, PullRequest};
 use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts};
 use ratoon_snapshot::store::{BuildOptions, SnapshotStore, Staging, StagingOptions};
@@ -213,30 +212,23 @@ fn text(megabytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chunks_are_compressed_only_for_a_receiver_that_accepts_it() {
+async fn chunks_are_compressed() {
     let founder = founder(5);
     let source = Source::with_content(&founder, 1, text(1));
     let root = TempDir::new().unwrap();
     let sink = start_sink(&founder, root.path(), &plenty());
     let address = source.node.address().to_string();
     let connection = sink.node.transport.endpoint.connect(NodeId(1), &address).await.unwrap();
-    for accepts_zstd in [false, true] {
-        let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 500_000 }];
-        let request = PullRequest::Ranges { snapshot: source.id, ranges };
-        let (mut send, mut answer) = connection.open_bi().await.unwrap();
-        send.write_frame(&encode_bulk_request(&BulkRequest::Pull(Request {
-            body: request,
-            accepts_zstd,
-        })))
-        .await
-        .unwrap();
-        let mut wire_bytes = 0;
-        while let Some(bytes) = answer.read_chunk(MIB).await.unwrap() {
-            wire_bytes += bytes.len();
-        }
-        let expected = if accepts_zstd { 1..200_000 } else { 500_000..501_000 };
-        assert!(expected.contains(&wire_bytes), "{wire_bytes}");
+
+    let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 500_000 }];
+    let request = PullRequest::Ranges { snapshot: source.id, ranges };
+    let (mut send, mut answer) = connection.open_bi().await.unwrap();
+    send.write_frame(&encode_bulk_request(&BulkRequest::Pull(request))).await.unwrap();
+    let mut wire_bytes = 0;
+    while let Some(bytes) = answer.read_chunk(MIB).await.unwrap() {
+        wire_bytes += bytes.len();
     }
+    assert!((1..200_000).contains(&wire_bytes), "{wire_bytes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,10 +42,9 @@ pub struct Credentials {
     pub token: String,
     pub token_id: String,
     pub s3_secret: String,
-    /// The console's read-only access token; `None` if the cluster's feature level has no such
-    /// tokens.
+    /// The console's read-only access token; `None` until it is created.
     pub console_token: Option<String>,
-    /// The address of the gateway; `None` if an earlier release has written the file.
+    /// The address of the gateway; `None` until it has first listened.
     pub gateway: Option<SocketAddr>,
 }
 
@@ -162,7 +161,7 @@ pub fn set_up(
     }
     settings.extend_from_slice(user_settings);
     let Config { listen, advertise, .. } = config(data, &settings)?;
-    // The nodes of earlier releases had no proxies.
+    // A new node has no proxies yet.
     let mut proxy = |advertised: &str| advertised.parse().unwrap_or_else(|_| ports.draw());
     let addresses = Addresses {
         raft: on_this_machine(listen.raft),

@@ -55,6 +55,7 @@ pub async fn run(context: &Context, arguments: DevArguments) -> Result<(), CliEr
     }
     if let Some(data) = &arguments.data {
         crate::service::require_owner(data)?;
+        crate::service::require_supported(&directory::data_of(data, 1))?;
     }
     // It is dropped last, so a temporary one is deleted after the nodes have exited.
     let directory = Directory::open(arguments.data.as_deref())?;
@@ -218,21 +219,16 @@ async fn prepare(client: &Client, saved: Option<Credentials>) -> Result<Credenti
         }
     };
     if credentials.console_token.is_none() {
-        credentials.console_token = create_console_token(client).await?;
+        credentials.console_token = Some(create_console_token(client).await?);
     }
     Ok(credentials)
 }
 
-async fn create_console_token(client: &Client) -> Result<Option<String>, CliError> {
+async fn create_console_token(client: &Client) -> Result<String, CliError> {
     let request = CreateAccessTokenRequest {
         client: String::new(),
         ttl_ms: ACCESS_TOKEN_TTL_MS_MAX,
         grants: console::READ_ONLY.map(String::from).into(),
     };
-    match client.create_access_token_with(request).await {
-        Ok(created) => Ok(Some(created.token)),
-        // An earlier release has created the directory.
-        Err(Failure { code: Code::Incompatible, .. }) => Ok(None),
-        Err(failure) => Err(failure.into()),
-    }
+    Ok(client.create_access_token_with(request).await?.token)
 }

@@ -92,7 +92,7 @@ struct Request(Liar, mpsc::UnboundedSender<Bytes>);
 impl SendStream for Request {
     async fn write(&mut self, frame: Bytes) -> io::Result<()> {
         let Liar { manifest, data, .. } = &self.0;
-        let answer = match wire::decode_request(&frame[4..]).unwrap().body {
+        let answer = match wire::decode_pull_request(&frame[4..]).unwrap() {
             PullRequest::Manifest { .. } => {
                 let follows = PullResponse::ManifestFollows { bytes: manifest.len() as u64 };
                 [&framed(&follows)[..], manifest].concat().into()

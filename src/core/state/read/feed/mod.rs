@@ -21,13 +21,11 @@ mod spans;
 use bytes::Bytes;
 
 use crate::codec::stored::{Cluster, Placement};
-use crate::kv::{Family, View};
+use crate::kv::View;
 use crate::limits::KEY_BYTES_MAX;
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::{self, event::Kind};
-use crate::types::{
-    Code, CollectionId, CollectionName, Digest, EXPIRY_EVENTS, Failure, Index, Revision, Scope,
-};
+use crate::types::{Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, Scope};
 
 use self::expiries::Position;
 use self::spans::Spans;
@@ -37,7 +35,7 @@ use super::page_cursor::invalid;
 use super::read_view::{require_applied, tag_row};
 use crate::state::commits::{index_at, last_commit, may_have_committed};
 use crate::state::error::{RequestError, StateError};
-use crate::state::key::{Key, UNINDEXED_EXPIRIES};
+use crate::state::key::Key;
 use crate::state::{catalog, epochs, namesakes, read, rows};
 
 /// A change. `changes.proto` explains the fields.
@@ -119,13 +117,6 @@ pub fn cursor_after(
         min_ms: if index == applied.index { applied.time.monotonic_ms } else { 0 },
         ..FeedCursor::default()
     })
-}
-
-/// Whether the cluster has the feature level for the events of expiries, and has indexed its older records.
-pub fn reports_all_expiries(view: &dyn View) -> Result<bool, StateError> {
-    let unindexed = rows::KeyRange::of_prefix(Family::Meta, vec![UNINDEXED_EXPIRIES]);
-    let is_indexed = unindexed.rows(view).next().transpose()?.is_none();
-    Ok(is_indexed && read::feature_level(view)? >= EXPIRY_EVENTS)
 }
 
 /// The cursor with which a watch begins.

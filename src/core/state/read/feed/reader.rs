@@ -27,7 +27,7 @@ use crate::kv::{Family, View};
 use crate::limits::{RANGE_CACHE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::internal::v1::FeedCursor;
 use crate::proto::v1::event::Kind;
-use crate::types::{BOUNDED_METADATA, CollectionId, EXPIRY_EVENTS, Index, Scope};
+use crate::types::{CollectionId, Index, Scope};
 
 use super::expiries::{Candidate, Candidates, EXTRA_SERIES_MAX, Position};
 use super::spans::{Span, Spans};
@@ -40,7 +40,7 @@ use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
-use crate::state::{catalog, read, rows, visibility};
+use crate::state::{catalog, rows, visibility};
 
 /// The `version` of a cursor that is before all events of its index and collection.
 const OPENING: Index = 0;
@@ -69,7 +69,6 @@ pub fn read_page(
         applied,
         is_latest,
         is_watch,
-        reports_expiries: is_watch && read::feature_level(view)? >= EXPIRY_EVENTS,
         series_left: EXTRA_SERIES_MAX,
         space_left: size,
         reads_left: ScanBudget {
@@ -89,7 +88,7 @@ pub fn read_page(
     reader.complete_last_event();
     let cost_bytes = SCAN_PAGE_READ_BYTES_MAX - reader.reads_left.bytes
         + (reader.catalog_rows * ROW_COST_BYTES) as u64
-        + reader.range_bytes()?;
+        + reader.range_bytes();
     Ok(FeedPage { cost_bytes, events: reader.events, cursor: reader.cursor, caught_up })
 }
 
@@ -111,7 +110,6 @@ struct Reader<'a> {
     /// Whether only the last change of each key is reported, with its current value.
     is_latest: bool,
     is_watch: bool,
-    reports_expiries: bool,
     series_left: usize,
     /// What the page may still return.
     space_left: ScanBudget,
@@ -180,7 +178,7 @@ impl Reader<'_> {
             let position = (self.cursor.index, self.cursor.collection_id);
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
-                if self.range_bytes()? > RANGE_CACHE_BYTES_MAX {
+                if self.range_bytes() > RANGE_CACHE_BYTES_MAX {
                     return Ok(Progress::PageFull);
                 }
             }
@@ -195,17 +193,6 @@ impl Reader<'_> {
         }
         self.move_to(self.applied.index + 1, 0);
         Ok(Progress::Finished)
-    }
-
-    /// What the range deletions that were loaded count toward this page.
-    fn range_bytes(&self) -> Result<u64, StateError> {
-        let bytes = self.lookup.range_bytes + self.lookup.reread_bytes + self.setup_bytes;
-        // Applying a log entry can read feeds of the latest changes, so the end of such a page
-        // depends on the feature level.
-        if bytes > 0 && self.is_latest && read::feature_level(self.view)? < BOUNDED_METADATA {
-            return Ok(0);
-        }
-        Ok(bytes)
     }
 
     fn move_to(&mut self, index: Index, collection_id: CollectionId) {
@@ -295,6 +282,11 @@ impl Reader<'_> {
         Ok(Progress::Finished)
     }
 
+    /// What the range deletions that were loaded count toward this page.
+    fn range_bytes(&self) -> u64 {
+        self.lookup.range_bytes + self.setup_bytes
+    }
+
     fn read_versions(
         &mut self,
         span: &Span,
@@ -313,7 +305,7 @@ impl Reader<'_> {
             }
             self.cursor.version = changed.version;
             self.cursor.key = changed.key.clone();
-            if self.reads_left.minus_bytes(self.lookup.reread_bytes).is_spent() {
+            if self.reads_left.is_spent() {
                 return Ok(Progress::PageFull);
             }
             self.reads_left.rows -= 1;
@@ -518,7 +510,7 @@ impl<'a> Reader<'a> {
         'a: 'l,
     {
         let Some(layer) = layer else { return Ok(None) };
-        if !self.reports_expiries {
+        if !self.is_watch {
             return Ok(None);
         }
         let FeedEvent { kind, index, collection_id, .. } = span.opening;
@@ -561,7 +553,7 @@ impl<'a> Reader<'a> {
         while let Some(candidate) = candidates.pop_at(index)? {
             self.cursor.version = EXPIRIES;
             self.cursor.key = candidate.position.encode();
-            if self.reads_left.minus_bytes(self.lookup.reread_bytes).is_spent() {
+            if self.reads_left.is_spent() {
                 return Ok(Progress::PageFull);
             }
             self.reads_left.rows -= 1;
@@ -670,7 +662,7 @@ impl<'a> Reader<'a> {
         value: &Value,
     ) -> Result<bool, StateError> {
         match value.expires {
-            Some(deadline) if self.reports_expiries && !self.is_latest => {
+            Some(deadline) if self.is_watch && !self.is_latest => {
                 LayerClock { view: self.view, id: span.layer, layer }
                     .has_passed(deadline, self.cursor.index)
             }

@@ -134,7 +134,7 @@ impl<'a> Content<'a> {
             shift: RunningTime::default(),
             ranges,
         };
-        let mut deletions = RangeDeletionMap::of(self.view, &whole)?;
+        let deletions = RangeDeletionMap::of(self.view, &whole)?;
         let mut named = Named { hides_duplicates: part.hides_duplicates, ..Named::default() };
         let mut last_key = Bytes::new();
         let mut found_bytes = 0_u64;
@@ -142,8 +142,7 @@ impl<'a> Content<'a> {
         let reserved_bytes = self.budget_bytes / 2;
         for row in versions(self.view, &rows::records(part.id)) {
             let VersionRow { key, version, .. } = row?;
-            let mut read_bytes = version.bytes;
-            let deleted_at = deletions.over(&key, whole.max_version, &mut read_bytes)?;
+            let deleted_at = deletions.over(&key, whole.max_version);
             let is_deleted = part.layer.closed_at.is_some()
                 || deleted_at.is_some_and(|index| index > version.index);
             found_bytes = found_bytes.saturating_add(content_bytes(&version.chunks));
@@ -151,7 +150,7 @@ impl<'a> Content<'a> {
                 if key == last_key || is_deleted { &mut named.older } else { &mut named.newest };
             chunks.extend(version.chunks);
             last_key = key;
-            self.spend(read_bytes);
+            self.spend(version.bytes);
             if found_bytes >= part.layer.stored.file_bytes || self.budget_bytes <= reserved_bytes {
                 break;
             }

@@ -126,8 +126,7 @@ fn an_upload_beyond_the_quota_is_refused_before_its_record() {
 #[test]
 fn compressed_files_count_with_their_stored_bytes() {
     let mut replica = Replica::with_collection();
-    put_file_as(&mut replica, "c", "ab", |chunk| StoredChunk::new(chunk, COMPRESSED_PACKS))
-        .unwrap();
+    put_file_as(&mut replica, "c", "ab", StoredChunk::new).unwrap();
     let stored_bytes = files::storage(&replica.view()).unwrap().bytes;
     assert!(stored_bytes < 100);
     assert_eq!(of(&replica, "c").0.file_bytes, stored_bytes);

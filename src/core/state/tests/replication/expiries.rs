@@ -262,11 +262,3 @@ fn a_mirror_is_not_cloned_while_that_would_revive_its_expired_records() {
     replica.run(clone_now("m", "clone")).unwrap();
     replica.assert_shows("clone", "later={\"v\":1}");
 }
-
-#[test]
-fn below_level_3_a_promotion_deletes_no_expired_record() {
-    let (mut replica, _) = with_source_ahead(Replica::at_level(2));
-    replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
-    replica.edit("m", "a=1");
-    assert!(replica.shown("m").contains("e0="));
-}

@@ -490,30 +490,6 @@ fn a_fetch_reserves_its_name_until_it_fails_for_good() {
 }
 
 #[test]
-fn from_level_3_on_a_name_that_looks_temporary_is_mirrored_and_tagged_like_any_other() {
-    let mut replica = Replica::at_level(2);
-    replica.run(Command::create_collection(collection("c"))).unwrap();
-    replica.run(Command::create_collection(collection("ratoon-tmp-1"))).unwrap();
-    replica.edit("ratoon-tmp-1", "a=1");
-    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
-    replica.run(Command::set_remote(remote, false)).unwrap();
-    replica.run(start("copy/", "default/", 0)).unwrap();
-    let mirrored_and_tagged = |replica: &mut Replica, tag: &str| {
-        replica.follow("copy/").unwrap();
-        let namespace = "default".to_owned();
-        replica
-            .run(v1::CreateTagRequest { namespace, tag: tag.into(), ..Default::default() })
-            .unwrap();
-        [("copy/ratoon-tmp-1", Revision::Now), ("ratoon-tmp-1", Revision::Tag(name(tag)))]
-            .map(|(collection, revision)| replica.shown_at(collection, revision).is_ok())
-    };
-    assert_eq!(mirrored_and_tagged(&mut replica, "before"), [false; 2]);
-    replica.finalize();
-    assert_eq!(mirrored_and_tagged(&mut replica, "after"), [true; 2]);
-    replica.assert_shows("copy/ratoon-tmp-1", "a=1");
-}
-
-#[test]
 fn a_mirror_of_a_namespace_creates_renames_and_drops_collections() {
     let mut replica = Replica::mirrored(&[]);
     let followed = |replica: &mut Replica| {
@@ -583,14 +559,6 @@ fn a_pushed_mirror_that_may_not_move_a_tagged_collection_waits_until_the_tag_is_
 }
 
 #[test]
-fn below_level_3_a_mirror_drops_a_tagged_collection() {
-    let mut replica = with_tag_on_dropped(Replica::at_level(2), start("copy/", "default/", 0));
-    replica.follow("copy/").unwrap();
-    replica.assert_shows("copy/d", "b=1");
-    assert_refused(replica.shown_at("copy.dropped/c", Revision::Now), Code::CollectionNotFound);
-}
-
-#[test]
 fn a_mirror_that_has_lost_contact_is_promoted_only_by_force() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.clock_ms += 3_600_000;
@@ -638,26 +606,6 @@ fn a_group_does_not_hide_the_fields_after_it() {
     let bytes = [&[0xa3, 0x06, 0xa4, 0x06][..], &[0x5a, 0].repeat(100_000)].concat();
     assert!(Page::decode(&bytes[..]).is_ok());
     assert!(decode_bounded::<Page>("page", bytes.into()).is_err());
-}
-
-#[test]
-fn below_level_3_a_page_is_applied_whatever_its_newer_fields_contain() {
-    let mut replica = Replica::at_level(2);
-    replica.run(Command::create_collection(collection("c"))).unwrap();
-    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
-    replica.run(Command::set_remote(remote, false)).unwrap();
-    replica.run(start("m", "c", 0)).unwrap();
-    replica.follow("m").unwrap();
-    replica.edit("c", "a=1");
-    let request = replica.replication("m").1.unwrap();
-    let page =
-        replication::read_pages(&replica.view(), &request, replica.clock_ms).unwrap().remove(0);
-    let mut crafted = page.encode_to_vec();
-    for number in 21..100 {
-        prost::encoding::string::encode(number, &"no number".to_owned(), &mut crafted);
-    }
-    replica.receive("m", &crafted).unwrap();
-    replica.assert_shows("m", "a=1");
 }
 
 mod fuzz {
