@@ -17,7 +17,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: ratoon
-      image: ratoon:0.4.0
+      image: ratoon:0.5.0-dev
       args: [recover, --take-over]
       securityContext:
         allowPrivilegeEscalation: false
