@@ -104,7 +104,7 @@ test-build: wheel faulty
 	$(BUILD) $(LIBRARY) --example bucket
 	$(ALONE) cargo build --locked --profile simulation $(SIMULATION) --bins --test campaigns
 
-pytest: wheel ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
+pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
 	@.ci/prepare pytest
 	$(BUILD) $(LIBRARY) --example bucket
 	RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt \

@@ -16,7 +16,7 @@ mod workloads;
 mod world;
 
 pub use figures::Figures;
-pub use run::{Options, Report, STEPS_DEFAULT, committed_logs, minimise, run};
+pub use run::{Options, Report, STEPS_DEFAULT, minimise, run};
 pub use trace::Listener;
 
 pub use workloads::Features;

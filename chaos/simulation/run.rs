@@ -7,10 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use anyhow::{Context, Result, anyhow, bail};
-use ratoon_core::state::Genesis;
-use ratoon_core::types::Committed;
 
-use crate::cluster::Cluster;
 use crate::figures::Figures;
 use crate::trace::Listener;
 use crate::workloads::{Features, TakeOver, Workloads};
@@ -48,23 +45,6 @@ pub struct Report {
 
 /// Runs one seed. A panic inside a cluster is a violation like any other.
 pub fn run(options: &Options) -> Report {
-    run_world(options).0
-}
-
-/// Runs one seed, and returns the first state and the committed entries of each cluster. There are
-/// none if a takeover gives a cluster two histories.
-pub fn committed_logs(seed: u64) -> Result<Vec<(Genesis, Vec<Committed>)>> {
-    let (report, world) = run_world(&Options { seed, ..Options::default() });
-    if let Some(violation) = report.violation {
-        bail!("seed {seed} fails: {violation}");
-    }
-    if report.features.take_over {
-        return Ok(Vec::new());
-    }
-    Ok(world.clusters.iter().map(Cluster::committed_log).collect())
-}
-
-fn run_world(options: &Options) -> (Report, World) {
     let mut random = Random::new(options.seed);
     // The features are drawn even if they are given, so that naming the drawn features reproduces
     // the run.
@@ -76,7 +56,7 @@ fn run_world(options: &Options) -> (Report, World) {
     let violation = result.err().map(|error| format!("{error:#}"));
     let figures = world.figures();
     let trace_hash = world.trace_hash();
-    (Report { features, figures, trace_hash, violation }, world)
+    Report { features, figures, trace_hash, violation }
 }
 
 /// Finds the shortest fault phase with which a seed still fails, by bisection from `steps` events.

@@ -141,10 +141,6 @@ impl Cluster {
         complete(self.connected().wait_until_listed(number));
     }
 
-    pub fn wait_until_voter(&mut self, number: NodeNumber) {
-        complete(self.connected().wait_until_voter(number));
-    }
-
     /// Waits until a running node leads.
     pub fn leader(&mut self) -> NodeNumber {
         complete(self.connected().leader())

@@ -316,6 +316,7 @@ class Node:
         self.address_flags = self.flags[2:]
         self.faults = Faults(self.data.with_suffix(".faults"), cluster.lab.library)
 
+        self.program = PROGRAM
         self.settings = dict(cluster.settings)
         if cluster.has_s3:
             self.s3 = self.settings["s3.listen"] = cluster.lab.new_address()
@@ -337,7 +338,7 @@ class Node:
     def configure(self, *flags: str) -> None:
         settings = [f"{name}={value}" for name, value in self.settings.items()]
         environment = self.cluster.lab.environment | self.faults.environment
-        self._act("configure", settings=settings, flags=flags, environment=environment, log=self.log)
+        self._act("configure", settings=settings, flags=flags, environment=environment, log=self.log, program=self.program)
 
     def launch(self, *flags: str) -> None:
         self.configure(*flags)

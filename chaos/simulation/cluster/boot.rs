@@ -19,7 +19,7 @@ use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::Storage;
 use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
-use ratoon_core::types::{Addresses, Committed, Node, NodeId, NodeKey, Register};
+use ratoon_core::types::{Addresses, Node, NodeId, NodeKey, Register};
 use ratoon_snapshot::proto::{RateLimit, Sender, receiver, sender};
 use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore, PinPolicy};
 
@@ -65,12 +65,6 @@ impl Cluster {
         state.write(&state::genesis(&genesis)).expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
-    }
-
-    /// The first state of a cluster that was founded anew, and all that it has committed.
-    pub fn committed_log(&self) -> (Genesis, Vec<Committed>) {
-        let entries = (2..).map_while(|index| self.checks.entry(index).cloned());
-        (self.genesis(), entries.collect())
     }
 
     /// Starts the only node, the operator and the faults.

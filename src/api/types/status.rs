@@ -62,8 +62,6 @@ impl v1::Collection {
     }
 }
 
-impl v1::ScanResponse {}
-
 impl PeerChannel {
     /// The sentence for logs, errors and the status.
     pub fn failure_text(&self) -> String {

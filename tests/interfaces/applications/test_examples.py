@@ -19,7 +19,6 @@ from support import DEADLINE_SECONDS, PROGRAM, ROOT, Http, command, wait_for
 import ratoon.dev
 
 EXAMPLES = ROOT / "docs/examples"
-"""`make applications-long` sets it: more faults, a real browser, and schemathesis."""
 
 
 def output_of(*line, **variables):

@@ -1,4 +1,4 @@
-//! Buckets with many, or with unusual, top-level prefixes. `make large-buckets` has the full size.
+//! Buckets with many, or with unusual, top-level prefixes. `test_large_buckets.py` has the full size.
 
 use futures::{StreamExt, stream};
 use ratoon_core::limits::{PREFIX_COLLECTIONS_MAX, REPLICATIONS_OF_NAMESPACE_MAX};

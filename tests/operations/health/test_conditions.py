@@ -206,7 +206,11 @@ def test_a_slot_exceeds_its_size(lab):
 
 @proves("upgrade_unfinalized")
 def test_a_cluster_runs_below_the_level_of_its_release(lab):
-    cluster = lab.cluster(settings={"bootstrap.feature_level": 1})
+    cluster = lab.cluster()
+    (node,) = cluster.nodes
+    node.stop()
+    node.program += "-faulty"
+    node.start()
     begins(cluster, "upgrade_unfinalized")
     cluster.ok("upgrade finalize")
     ends(cluster, "upgrade_unfinalized")

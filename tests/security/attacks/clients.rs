@@ -155,7 +155,10 @@ fn read_bytes(cluster: &Cluster) -> u64 {
 }
 
 /// Sends calls while the node is paused, so that they arrive together.
-async fn at_once<F: Future>(cluster: &Cluster, calls: impl Iterator<Item = F>) -> Vec<F::Output> {
+async fn at_once<F: Future>(
+    cluster: &mut Cluster,
+    calls: impl Iterator<Item = F>,
+) -> Vec<F::Output> {
     cluster.node_mut(1).pause().unwrap();
     let resume = async {
         tokio::time::sleep(QUIET / 4).await;
@@ -167,7 +170,7 @@ async fn at_once<F: Future>(cluster: &Cluster, calls: impl Iterator<Item = F>) -
 #[test]
 fn concurrent_callers_share_digests_and_verifications() {
     const CALLS: usize = 100;
-    let cluster = target();
+    let mut cluster = target();
     runtime().block_on(async {
         let api = Api::new(&cluster, 1);
         store_large(&api, 4).await;
@@ -177,11 +180,11 @@ fn concurrent_callers_share_digests_and_verifications() {
         let before = read_bytes(&cluster);
         let verify =
             async |_| api.snapshots().verify_snapshot(request.clone()).await.unwrap().into_inner();
-        let verified = at_once(&cluster, (0..CALLS).map(verify)).await;
+        let verified = at_once(&mut cluster, (0..CALLS).map(verify)).await;
         let verifications = ((read_bytes(&cluster) - before) / verified[0].bytes) as usize;
         let digest =
             async |_| api.cluster().digest(v1::DigestRequest {}).await.unwrap().into_inner();
-        let digests = at_once(&cluster, (0..CALLS).map(digest)).await;
+        let digests = at_once(&mut cluster, (0..CALLS).map(digest)).await;
         let rounds = digests.iter().map(|digest| digest.index).collect::<BTreeSet<_>>().len();
         println!("{CALLS} calls each: {verifications} verifications, {rounds} digests");
         assert!(verifications <= CALLS / 4 && rounds <= CALLS / 4);

@@ -47,7 +47,7 @@ pub struct Credentials {
     pub gateway: Option<SocketAddr>,
 }
 
-fn data_of(root: &Path, number: usize) -> PathBuf {
+pub(super) fn data_of(root: &Path, number: usize) -> PathBuf {
     root.join(format!("node-{number}"))
 }
 

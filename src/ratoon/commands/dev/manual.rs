@@ -65,6 +65,7 @@ enum Action {
         flags: Vec<String>,
         environment: BTreeMap<String, String>,
         log: PathBuf,
+        program: PathBuf,
     },
     Start {},
     MountSmallDisk {
@@ -153,11 +154,12 @@ impl Lab {
 
         match action {
             Action::Poll {} => {}
-            Action::Configure { settings, flags, environment, log } => {
+            Action::Configure { settings, flags, environment, log, program } => {
                 node.settings = settings;
                 node.start_flags = flags;
                 node.environment = environment.into_iter().collect();
                 node.log = log;
+                node.program = Some(program);
             }
             Action::Start {} => node.start()?,
             Action::MountSmallDisk { bytes } => node.mount_small_disk(bytes)?,
