@@ -72,7 +72,7 @@ fn an_address_that_leads_to_another_cluster_is_no_reason_to_remove_a_node() {
     let addresses = &mut other.node_mut(stranger).addresses;
     addresses.raft = cluster.node(3).addresses.raft;
     addresses.raft_advertised = addresses.raft;
-    other.init(stranger).unwrap();
+    let _running = other.with_voters(1);
 
     cluster.wait_for("advice about the address", |cluster| {
         let status = cluster.status()?;
