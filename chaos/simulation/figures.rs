@@ -231,9 +231,10 @@ figures! {
     Rare streams_broken "broken streams",
     /// Messages dropped by a full link.
     Rare congestion_drops "dropped by full links",
-    /// Nodes that were rolled back to the previous release.
+    /// Nodes that were rolled back to the old release.
     Rare downgrades "downgrades",
-    /// Feature levels raised; requests for that, and machines of the previous release, that were refused.
+    /// Feature levels raised; requests for that, and machines of the old release, that were
+    /// refused.
     Rare upgrades_finalized "upgrades finalized",
     Rare finalizations_refused "finalizations refused",
     Rare old_joiners_refused "old joiners refused",

@@ -115,8 +115,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Code::ReplicationNotFound`](crate::Code::ReplicationNotFound) if the collection or namespace is neither
-    /// a mirror nor a copy.
+    /// [`Code::ReplicationNotFound`](crate::Code::ReplicationNotFound) if the collection or
+    /// namespace is neither a mirror nor a copy.
     pub async fn replication(&self, scope: &Scope) -> Result<v1::Replication, Failure> {
         self.find_replications(scope.to_string()).await?.pop().ok_or_else(|| missing("replication"))
     }

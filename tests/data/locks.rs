@@ -78,6 +78,10 @@ fn a_lock_never_overwrites_another_record() {
     let runtime = Runtime::new().unwrap();
     let jobs = jobs(&cluster);
     cluster.put("default/jobs", "report", "text");
-    let refused = runtime.block_on(connect(&cluster, &runtime).lock(&jobs, "report", TTL));
-    assert_eq!(refused.err().map(|failure| failure.code), Some(Code::AlreadyExists));
+    let client = connect(&cluster, &runtime);
+    runtime.block_on(async {
+        let lock = client.lock(&jobs, "report", TTL).await.unwrap();
+        assert!(lock.release().await.unwrap());
+        assert_eq!(client.get(&jobs, "report").await.unwrap().unwrap().value, "text");
+    });
 }

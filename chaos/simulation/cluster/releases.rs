@@ -1,5 +1,6 @@
 //! A rolling upgrade among all other faults. The cluster begins with this release, and the operator
-//! restarts its nodes with the next release, rolls some back, and asks to finalize, often too early.
+//! restarts its nodes with the next release, rolls some back, and asks to finalize, often too
+//! early.
 //!
 //! Both releases are this build. The next release differs only in its version, and in that it
 //! supports `TEST_LEVEL`. A node of this release halts if the cluster gets that level.

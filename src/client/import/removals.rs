@@ -1,4 +1,5 @@
-//! Finds what a replacement removes, where the cluster does not: for plain batches and for a dry run.
+//! Finds what a replacement removes, where the cluster does not: for plain batches and for a dry
+//! run.
 //!
 //! One scan of the prefix finds the records that the input lacks. The limit is checked against exactly these, and
 //! no others are deleted. So a record that another client adds or writes after the scan stays.

@@ -148,7 +148,8 @@ fn healing_that_loses_a_restore_point_raises_a_condition() {
 }
 
 /// The store has lost the pack of a file that the first restore point has, and the backup is healed.
-fn healed_after_loss_of_pack(cluster: Cluster, is_file_deleted: bool) -> Cluster {
+fn healed_after_loss_of_pack(is_file_deleted: bool) -> Cluster {
+    let cluster = Cluster::of(1).with_jobs();
     cluster.write_file("f", &noise(1, 600));
     cluster.back_up().unwrap();
     let (plan, db) = cluster.restore(Revision::Now).unwrap();
@@ -167,7 +168,7 @@ fn healed_after_loss_of_pack(cluster: Cluster, is_file_deleted: bool) -> Cluster
 
 #[test]
 fn lost_restore_points_are_reported_until_they_would_have_expired() {
-    let mut cluster = healed_after_loss_of_pack(Cluster::of(1).with_jobs(), true);
+    let mut cluster = healed_after_loss_of_pack(true);
     cluster.restart_jobs();
     cluster.schedule(600_000, 7 * HOUR_MS);
     assert!(cluster.reports_lost_points());
@@ -177,7 +178,7 @@ fn lost_restore_points_are_reported_until_they_would_have_expired() {
 
 #[test]
 fn no_restore_point_is_reported_as_lost_if_its_pack_is_stored_again() {
-    assert!(!healed_after_loss_of_pack(Cluster::of(1).with_jobs(), false).reports_lost_points());
+    assert!(!healed_after_loss_of_pack(false).reports_lost_points());
 }
 
 #[test]

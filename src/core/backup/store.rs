@@ -34,7 +34,8 @@ pub(super) const RESERVE: &str = "reserve";
 /// A reader gives up after this many corrupt manifests. With a wrong key, all look corrupt.
 const CORRUPT_MANIFESTS_MAX: usize = 8;
 /// The version of the backup format. The releases before 0.5 have lower ones. Every release must be
-/// able to read this byte, so its place, the checksum and the encryption of a manifest never change.
+/// able to read this byte, so its place, the checksum and the encryption of a manifest never
+/// change.
 const FORMAT: u8 = 5;
 /// An object counts as missing or corrupt after this many failed reads, because a store may return
 /// a wrong response once.

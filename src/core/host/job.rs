@@ -448,6 +448,7 @@ mod tests {
                 JobId::Repair
                     | JobId::Backup { .. }
                     | JobId::Replication(_)
+                    | JobId::Push { .. }
                     | JobId::PushedMirror { .. }
             );
             assert_eq!(is_reported(&[(0, FAILED); 20], MINUTE_MS), !has_own_condition, "{id:?}");

@@ -17,11 +17,6 @@ impl<'a> Fields<'a> {
         Fields { rest: bytes }
     }
 
-    /// The size of the fields that the iterator has not returned yet.
-    pub fn remaining_bytes(&self) -> usize {
-        self.rest.len()
-    }
-
     fn read(&mut self) -> Result<(u32, &'a [u8]), String> {
         let text = |error: prost::DecodeError| error.to_string();
         let (number, wire_type) = decode_key(&mut self.rest).map_err(text)?;

@@ -269,18 +269,10 @@ impl<S: PushSource> Push<S> {
         receiver: &dyn Remote,
         options: Box<v1::StartReplicationRequest>,
     ) -> Result<JobStep, Failure> {
-        let Err(mut failure) = receiver.start_replication((*options).clone()).await else {
+        let Err(failure) = receiver.start_replication((*options).clone()).await else {
             self.status.lock().is_accepted = true;
             return Ok(JobStep::Worked { pause_ms: 0 });
         };
-        // The sender has validated the options, so this refusal means that the receiver is too old
-        // to know them.
-        if options.mirror && matches!(failure.code, Code::InvalidArgument | Code::Incompatible) {
-            let message = format!("it is too old to receive a pushed mirror ({})", failure.message);
-            let hint = "upgrade that cluster, and run `ratoon upgrade finalize` there; `ratoon push` \
-                        works until then";
-            failure = Failure::new(Code::Incompatible, message).hint(hint);
-        }
         self.next = Next::Start(options);
         Err(self.source.of_receiver(failure))
     }

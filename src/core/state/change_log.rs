@@ -1,8 +1,8 @@
 //! The *change log* of a layer: which keys each version has written, in the order of version and key.
 //!
-//! A load, a merge or a replication writes many keys in one version. These keys share rows, because
-//! the store's overhead per row far exceeds the cost of the bytes. The keys of a batch share rows
-//! too. The keys that share a row are a *group*. A group is stored under
+//! A batch, a load, a merge or a replication writes many keys in one version. These keys share
+//! rows, because the store's overhead per row far exceeds the cost of the bytes. The keys
+//!  that share a row are a *group*. A group is stored under
 //! its last key, so a seek to any of its keys finds it. The groups of one version never overlap:
 //!
 //! | step | rows of the version |
@@ -107,7 +107,8 @@ pub fn change_bytes(key: &[u8]) -> u64 {
     (size_of::<(LayerId, Index)>() + key.len()) as u64
 }
 
-/// The length of a range deletion's end key; 0 for other changes. It counts toward the size of the change. A range deletion never shares a row.
+/// The length of a range deletion's end key; 0 for other changes. It counts toward the size of the
+/// change. A range deletion never shares a row.
 fn end_bytes(change: &Change) -> usize {
     match change {
         Change::DeleteRange { end } => end.as_ref().map_or(0, Vec::len),

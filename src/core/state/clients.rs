@@ -112,16 +112,12 @@ impl Execution<'_> {
         if !client.is_administrator() {
             self.require_other_administrator(&client.name)?;
         }
-        self.store_client(client);
-        Ok(())
-    }
-
-    pub fn store_client(&mut self, client: RegisteredClient) {
         let key = Key::Client(client.name.clone());
         self.transaction.put(&key, &stored::Client::from(&client));
         Arc::make_mut(&mut self.state.register)
             .clients
             .insert(client.name.clone(), Arc::new(client));
+        Ok(())
     }
 
     /// Fails if no other client is an administrator: only administrators can change clients.

@@ -15,7 +15,7 @@ def prices(db):
 
 def test_a_load_replaces_only_its_prefix(prices):
     loaded = prices.load({"d": 2, "b": 2, "a": 1}.items(), prefix="eu/", replace=True, max_removed=1)
-    assert loaded == ratoon.Loaded(new=1, changed=1, unchanged=1, removed=1, superseded=0)
+    assert loaded == ratoon.Loaded(new=1, changed=1, unchanged=1, removed=1)
     assert dict(prices.items()) == {"eu/a": 1, "eu/b": 2, "eu/d": 2, "us/a": 1}
     assert not prices.cancel()
 

@@ -146,16 +146,6 @@ def test_a_refused_mirror_still_holds_what_the_site_deletes(lab):
     assert "sale" in centre.ok(f"get {COLLECTION} pruned")
 
 
-def test_a_cluster_before_its_finalize_refuses_a_pushed_mirror_and_says_why(lab):
-    old = lab.cluster(name="old", settings={"bootstrap.feature_level": 2})
-    new = lab.cluster(name="new")
-    for site, centre in ((old, new), (new, old)):
-        site.connect_to(centre)
-        refused = site.run(f"--json mirror create {COLLECTION} {centre.name}:prod/copy")
-        assert "incompatible" in refused.stderr and "upgrade finalize" in refused.stderr, refused
-        site.ok(f"push {COLLECTION} {centre.name}:prod/copy")
-
-
 def test_an_offline_push_names_the_centre(lab):
     _, site, relay = lab.centre_and_site()
     relay.is_cut = True

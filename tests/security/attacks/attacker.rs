@@ -48,11 +48,8 @@ pub async fn connect_tcp(from: usize, to: SocketAddr) -> std::io::Result<TcpStre
     Ok(stream)
 }
 
-/// Creates the client `mallory`. Older releases have only one client, which then attacks itself.
+/// Creates the client `mallory`.
 pub fn hostile_client(launcher: &Launcher, grant: &str) -> Result<Profile, Failed> {
-    if launcher.run(&["client", "--help"], &[])?.code != Some(0) {
-        return Ok(launcher.profile()?);
-    }
     let path = launcher.directory.join("mallory.toml").display().to_string();
     launcher.run(&["client", "create", "mallory", "--grant", grant, "--output", &path], &[])?;
     Ok(toml::from_str(&std::fs::read_to_string(path)?)?)

@@ -24,10 +24,6 @@ impl v1::LoadRequest {
         let packed: usize = self.keys.iter().chain(&self.kept_keys).map(v1::PackedBytes::len).sum();
         self.records.len() + packed
     }
-
-    pub fn is_packed(&self) -> bool {
-        self.keys.is_some() || self.values.is_some() || self.kept_keys.is_some()
-    }
 }
 
 /// A request with these writes, in the order of their keys. The caller fills in which load it

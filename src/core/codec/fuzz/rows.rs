@@ -181,7 +181,6 @@ fn layer_row() -> stored::Layer {
         gc_horizon: Commit { index: 12, time: CommitTime::new(3) },
         passed_ms: 42,
         pass: Some(Pass {
-            began_at: 41,
             lowest_retained: 11,
             next_key: b"k".to_vec(),
             next_above: 7,

@@ -49,11 +49,13 @@ pub enum FreezeReason {
     Fence,
 }
 
-/// What readers of a layer see from an index on, until the next watermark; layer and index are the key.
+/// What readers of a layer see from an index on, until the next watermark; layer and index are the
+/// key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Watermark {
-    /// The time that decides what has expired. If it is set, readers see the layer as of the watermark's
-    /// index. If it is None, the layer was thawed, and readers see the index that they ask for.
+    /// The time that decides what has expired. If it is set, readers see the layer as of the
+    /// watermark's index. If it is None, the layer was thawed, and readers see the index that they
+    /// ask for.
     pub time: Option<CommitTime>,
 }
 

@@ -166,8 +166,6 @@ pub struct LayerStored {
 /// A pass of garbage collection over a layer.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Pass {
-    /// Index of the entry that began it.
-    pub began_at: u64,
     /// The lowest index that was retained when the pass began. No lower index can be retained
     /// afterwards.
     pub lowest_retained: u64,

@@ -56,7 +56,8 @@ macro_rules! rows {
     };
 }
 
-// Once a format is released, a new one needs a new feature level, and the old one must stay readable.
+// Once a format is released, a new one needs a new feature level, and the old one must stay
+// readable.
 rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;

@@ -228,7 +228,6 @@ fn the_encoding_of_layer_rows_is_stable() {
             gc_horizon: Commit { index: 12, time: CommitTime::new(3) },
             passed_ms: 42,
             pass: Some(Pass {
-                began_at: 41,
                 lowest_retained: 11,
                 next_key: b"k".to_vec(),
                 next_above: 30,
@@ -256,7 +255,7 @@ fn the_encoding_of_layer_rows_is_stable() {
                 published_counts: None,
             }),
         },
-        "080c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a01290b016b1e0101000405010001610101620708090102030401000400000000000105010601",
+        "090c01050b010a06000101286465c801730174010a00021415030d0102016300010c0303032a010b016b1e010100040501000161010162070809010203040100040000000000010501060100",
         &mut Vec::new(),
     );
 }

@@ -1,5 +1,5 @@
-//! Counts the files with lost content, for the message of `packs_corrupt`. That message also reaches
-//! logs and operators who may not read keys, so it names only collections.
+//! Counts the files with lost content, for the message of `packs_corrupt`. That message also
+//! reaches logs and operators who may not read keys, so it names only collections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::codec::stored::{
-    self, CollectionEntry, Copies, Counts, Layer, LayerRef, Record as Row, RunningTime,
+    self, CollectionEntry, Copies, Layer, LayerRef, Record as Row, RunningTime,
 };
 use crate::kv::{Family, View};
 use crate::state::visibility::adoption;
@@ -26,7 +26,7 @@ use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
 use crate::state::expiries::ExpiryKey;
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
-use crate::state::quotas::type_charge;
+use crate::state::quotas::{type_charge, with_overhead};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
@@ -51,11 +51,10 @@ impl Execution<'_> {
 
     /// The bytes that are left to copy.
     fn estimate_copies(&self, layer: &Layer) -> Result<u64, RequestError> {
-        let bytes = self.estimate_record_bytes(Counts {
-            records: layer.counts.records.saturating_sub(layer.copies.records),
-            bytes: layer.counts.bytes.saturating_sub(layer.copies.bytes),
-            ..layer.counts
-        });
+        let bytes = with_overhead(
+            layer.counts.bytes.saturating_sub(layer.copies.bytes),
+            layer.counts.records.saturating_sub(layer.copies.records),
+        );
         let Some(next_key) = layer.copies.next_key.clone() else { return Ok(bytes) };
         let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
         let mut budget = ScanBudget::of_step(0);

@@ -1,12 +1,12 @@
 //! Keeps the records that have expired in a mirror from reappearing when it becomes writable.
 //!
-//! A mirror expires records by the time of its watermark, which is the time of its source. A writable
-//! layer uses the time of this cluster, which may be earlier. For example, the watermark is at 12:05, a
-//! record has expired at 12:03, and this cluster's clock shows 12:00. Thawing now would bring the
-//! record back for three minutes. So the layer stays frozen until the records with a deadline
-//! between these two times have tombstones. Moving this cluster's clock instead would expire the
-//! records and locks of other collections early. A clone of the mirror also uses the time of this
-//! cluster, and is refused until that time has reached those deadlines.
+//! A mirror expires records by the time of its watermark, which is the time of its source. A
+//! writable layer uses the time of this cluster, which may be earlier. For example, the watermark
+//! is at 12:05, a record has expired at 12:03, and this cluster's clock shows 12:00. Thawing now
+//! would bring the record back for three minutes. So the layer stays frozen until the records with
+//! a deadline between these two times have tombstones. Moving this cluster's clock instead would
+//! expire the records and locks of other collections early. A clone of the mirror also uses the
+//! time of this cluster, and is refused until that time has reached those deadlines.
 
 use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX, decode_key};
 use crate::codec::stored::{CommitTime, Encoded, Layer};
@@ -90,8 +90,8 @@ impl Execution<'_> {
         Ok(is_done)
     }
 
-    /// The rows of the expiry index that have passed at the watermark, but not at `now`, from an encoded
-    /// key on.
+    /// The rows of the expiry index that have passed at the watermark, but not at `now`, from an
+    /// encoded key on.
     pub(super) fn expired_ahead(
         &self,
         now: CommitTime,

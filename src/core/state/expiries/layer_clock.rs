@@ -111,8 +111,8 @@ impl LayerClock<'_> {
         Ok(Some(low))
     }
 
-    /// Whether the watermark that applied at this index may be gone, because watermarks below the GC horizon
-    /// are trimmed.
+    /// Whether the watermark that applied at this index may be gone, because watermarks below the
+    /// GC horizon are trimmed.
     fn may_lack_watermark(&self, index: Index) -> bool {
         let first_watermark = self.layer.changes.first_watermark;
         index < first_watermark && first_watermark <= self.layer.gc_horizon.index

@@ -2,8 +2,8 @@
 //!
 //! That happens if the source's clock was ahead, and the source is then restored or replaced.
 //! Elsewhere, what has expired by the GC horizon has expired for all later readers. Here it has
-//! not, so the layer remembers the last such watermark. It already remembers the pages that lead up to the
-//! watermark, because they skip the records that are equal on both sides.
+//! not, so the layer remembers the last such watermark. It already remembers the pages that lead up
+//! to the watermark, because they skip the records that are equal on both sides.
 
 use crate::codec::stored::{AtIndex, Commit, CommitTime, Layer};
 use crate::kv::View;
@@ -38,7 +38,8 @@ pub fn for_all_readers(
 }
 
 impl Execution<'_> {
-    /// Remembers this entry if a watermark with this time would return records. Call it before the watermark.
+    /// Remembers this entry if a watermark with this time would return records. Call it before the
+    /// watermark.
     pub fn note_set_back(
         &mut self,
         id: LayerId,

@@ -81,8 +81,8 @@ impl ChunkRow {
         Ok(false)
     }
 
-    /// The namespaces that have uploaded it, each with the index of its last upload. A later namespace
-    /// with the same name does not have the chunk.
+    /// The namespaces that have uploaded it, each with the index of its last upload. A later
+    /// namespace with the same name does not have the chunk.
     fn uploaders(&self) -> impl Iterator<Item = (Name, Index)> {
         let uploads = self.namespaces.iter().zip(&self.namespace_indexes);
         uploads.filter_map(|(name, index)| Some((Name::parse("namespace", name).ok()?, *index)))

@@ -164,7 +164,6 @@ impl Execution<'_> {
         stored.retained = 0;
         stored.next_expiry = None;
         Ok(Pass {
-            began_at: self.index(),
             lowest_retained: retained.first().map_or(Index::MAX, |lowest| lowest.index),
             next_key: Vec::new(),
             next_above: 0,
@@ -487,7 +486,8 @@ impl Removed {
     }
 }
 
-/// The lowest index up to which trimming the changes of a layer would delete a change, a watermark or an expiry.
+/// The lowest index up to which trimming the changes of a layer would delete a change, a watermark
+/// or an expiry.
 fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
     let change = change_log::first_version(view, id, change_log::version_floor(layer))?;
     let watermark = match layer.changes.first_watermark {

@@ -55,6 +55,7 @@ use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
 use super::quotas::FULL_OVERDRAFT;
+use super::quotas::with_overhead;
 use super::read::branch::{Branch, Direction, Member, Pair, is_changed_since, members, source_of};
 use super::read::diff::{Comparison, Difference, Resolver};
 use super::read::lookup::Value;
@@ -283,7 +284,7 @@ impl Execution<'_> {
             // The additions of an update are clones, which store nothing.
             if direction == Direction::Merge {
                 let counts = self.layer(theirs.top().layer)?.published_counts();
-                let record_bytes = self.estimate_record_bytes(counts);
+                let record_bytes = with_overhead(counts.bytes, counts.records);
                 let file_bytes = self.estimate_file_bytes(&theirs, Bytes::new(), &mut budget)?;
                 added_bytes = added_bytes.saturating_add(record_bytes).saturating_add(file_bytes);
             }

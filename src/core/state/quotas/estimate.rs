@@ -4,21 +4,13 @@
 use bytes::Bytes;
 use ratoon_api::files::{chunks_of, content_bytes};
 
-use crate::codec::stored::Counts;
 use crate::state::apply::Execution;
 use crate::state::error::RequestError;
 use crate::state::merge::ROW_COST_BYTES;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::ReadView;
 
-use super::charges::with_overhead;
-
 impl Execution<'_> {
-    /// What copies of these records cost without their files.
-    pub fn estimate_record_bytes(&self, Counts { records, bytes, .. }: Counts) -> u64 {
-        with_overhead(bytes, records)
-    }
-
     /// The sizes of the files from a key on, as far as the budget reaches. The counts of a layer omit them.
     pub fn estimate_file_bytes(
         &self,

@@ -67,7 +67,8 @@ impl RangeDeletion {
 /// revisions.
 #[derive(Default)]
 pub struct RangeDeletionMap {
-    /// The bounds of the deletions, ascending. Segment `n` has the keys with `n` bounds at or before them.
+    /// The bounds of the deletions, ascending. Segment `n` has the keys with `n` bounds at or
+    /// before them.
     bounds: Vec<Bytes>,
     /// The index and the segments of each deletion, the newest first.
     deletions: Vec<(Index, Range<usize>)>,

@@ -3,7 +3,8 @@
 //!
 //! The local collections of a replication are its *members*. The layer that stores a member's
 //! records is *frozen*: readers see it as it was at one log index, the *watermark*. Rows that the
-//! replication writes after the watermark are *staged*, and invisible. A publication has three steps:
+//! replication writes after the watermark are *staged*, and invisible. A publication has three
+//! steps:
 //!
 //! 1. Drop and rename collections as the source has.
 //! 2. Show the staged rows. A *mirror*, which keeps copying, moves the watermark to this entry. A
@@ -125,8 +126,7 @@ impl Execution<'_> {
                 name.ok_or_else(|| StateError::corrupt("a member of a replication has no name"))?;
             let is_dropped_at_source = member.source_id() == 0;
             if is_dropped_at_source {
-                let must_stay =
-                    self.must_keep_tags(replication) && has_tags(&self.transaction, &name)?;
+                let must_stay = must_keep_tags(replication) && has_tags(&self.transaction, &name)?;
                 self.release_member(member)?;
                 if must_stay {
                     tagged.push(name);
@@ -156,13 +156,6 @@ impl Execution<'_> {
     fn not_before_watermark(&self, layer: &Layer, time: CommitTime) -> CommitTime {
         let last_watermark = layer.frozen.map_or(time, |frozen| frozen.watermark.time);
         time.not_before(last_watermark.not_after(self.time()))
-    }
-
-    /// Whether the replication must keep tagged collections that the source has dropped. The
-    /// `--overwrite` of a mirror is not consent to drop tags, because most tags are created after
-    /// the mirror has started.
-    fn must_keep_tags(&self, replication: &Replication) -> bool {
-        replication.options.as_ref().is_none_or(|options| options.mirror || options.overwrite == 0)
     }
 
     /// Keeps the collections with tags that the source has dropped. A fetch or push fails. A mirror
@@ -244,4 +237,11 @@ fn adopt_settings(layer: &mut Layer, member: &Member) -> bool {
 pub(super) fn name_of(scope: &Scope, member: &Member) -> Result<CollectionName, Failure> {
     let name = member.source.as_ref().map_or("", |source| &source.name);
     Ok(scope.with_name(Name::parse("collection", name)?))
+}
+
+/// Whether the replication must keep tagged collections that the source has dropped. The
+/// `--overwrite` of a mirror is not consent to drop tags, because most tags are created after the
+/// mirror has started.
+fn must_keep_tags(replication: &Replication) -> bool {
+    replication.options.as_ref().is_none_or(|options| options.mirror || options.overwrite == 0)
 }

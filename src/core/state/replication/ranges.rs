@@ -24,10 +24,11 @@
 //! clocks of the first cluster that accepted writes for the data. Every other cluster stores its
 //! offset from them.
 //!
-//! A sum omits expired records, so both sides must use the same time. That is normally the source's. But
-//! after an outage, the clock of the source can be behind the receiver's *watermark*, the time at which readers see
-//! the copy. A record that expires between the two may exist on only one side, and no reader sees it. So a
-//! sum whose difference counts as a defect uses the later of both times.
+//! A sum omits expired records, so both sides must use the same time. That is normally the
+//! source's. But after an outage, the clock of the source can be behind the receiver's *watermark*,
+//! the time at which readers see the copy. A record that expires between the two may exist on only
+//! one side, and no reader sees it. So a sum whose difference counts as a defect uses the later of
+//! both times.
 
 use bytes::Bytes;
 

@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::files::FILE_TYPE;
 use crate::limits::{
     CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, REPLICATION_COLLECTIONS_MAX, SCAN_BOUND_BYTES_MAX,
 };
@@ -130,9 +129,7 @@ impl Execution<'_> {
         if has_prefix {
             return Err(malformed().into());
         }
-        if replication.is_without_files()
-            && page.rows.iter().any(|row| row.content_type == FILE_TYPE)
-        {
+        if replication.is_without_files() && page.has_files() {
             return Err(malformed().into());
         }
         if replication.is_archive() && !page.only_adds() {

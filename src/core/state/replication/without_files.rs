@@ -9,13 +9,19 @@
 use ratoon_api::files::FILE_TYPE;
 
 use super::refused;
-use crate::proto::internal::v1::{PageRequest, Replication};
+use crate::proto::internal::v1::{Page, PageRequest, Replication};
 use crate::state::error::RequestError;
 use crate::types::Scope;
 
 impl PageRequest {
     pub(super) fn wants_type(&self, content_type: &str) -> bool {
         !(self.without_files && content_type == FILE_TYPE)
+    }
+}
+
+impl Page {
+    pub(super) fn has_files(&self) -> bool {
+        self.rows.iter().any(|row| row.content_type == FILE_TYPE)
     }
 }
 

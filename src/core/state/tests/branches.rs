@@ -100,10 +100,7 @@ fn conflicts_are_resolved_by_key_and_by_field() {
 
 /// The namespace `lab` is a clone of `default`, which has the collections `c` and `e`.
 fn cloned_namespace() -> Replica {
-    cloned_namespace_in(Replica::new())
-}
-
-fn cloned_namespace_in(mut replica: Replica) -> Replica {
+    let mut replica = Replica::new();
     replica.run(create_with_history("c", 60_000)).unwrap();
     replica.run(create_with_history("e", 60_000)).unwrap();
     replica.run(Command::clone_namespace(name("default"), name("lab"), Revision::Now)).unwrap();

@@ -16,9 +16,9 @@
 //!   stored as              11       12                   readers stop at version 10
 //! ```
 //!
-//! Clients can write during a window, but not above a watermark. In both cases, they know these rows only
-//! as version 13: reads show it, preconditions compare it, and feeds report the rows there. The
-//! stored version only orders the rows of a key.
+//! Clients can write during a window, but not above a watermark. In both cases, they know these
+//! rows only as version 13: reads show it, preconditions compare it, and feeds report the rows
+//! there. The stored version only orders the rows of a key.
 //!
 //! | file | knows | for as long as |
 //! |---|---|---|

@@ -1,8 +1,8 @@
 //! The version that clients see for a row: the index that has published it.
 //!
 //! That index is unknown while the row is staged, and the last entry cannot rewrite a million rows.
-//! So the *stamp* of a staged row names a `Publication`, which the last entry completes. Watermarks and
-//! windows are trimmed with the history, but a record keeps its version for life. A publication
+//! So the *stamp* of a staged row names a `Publication`, which the last entry completes. Watermarks
+//! and windows are trimmed with the history, but a record keeps its version for life. A publication
 //! therefore counts its rows, and is deleted with the last of them.
 //!
 //! | row | clients see the version |
@@ -135,7 +135,8 @@ pub(super) fn adoption_key(layer: LayerId) -> Key {
     Key::Publication { layer, id: ADOPTION }
 }
 
-/// The id of the publication for the rows that a layer stages now: the start of its window, or its watermark.
+/// The id of the publication for the rows that a layer stages now: the start of its window, or its
+/// watermark.
 fn open_id(layer: &Layer) -> Option<Index> {
     let window = layer.staging.map(|staging| staging.version);
     window.or(layer.frozen.map(|frozen| frozen.watermark.index))
@@ -161,7 +162,8 @@ impl Execution<'_> {
         Ok(Visible::With(id))
     }
 
-    /// Gives the staged rows the index and the time of this entry. Call it before the window or the watermark ends.
+    /// Gives the staged rows the index and the time of this entry. Call it before the window or the
+    /// watermark ends.
     pub(super) fn complete_publication(
         &mut self,
         layer_id: LayerId,

@@ -15,8 +15,8 @@
 //!
 //! If the change is aborted, `roll_back` deletes the staged rows instead.
 //!
-//! Every watermark and thaw is stored as a `Watermark` row, so that a later read of index 12 still sees only
-//! the versions up to 10. The row of a thaw has no time.
+//! Every watermark and thaw is stored as a `Watermark` row, so that a later read of index 12 still
+//! sees only the versions up to 10. The row of a thaw has no time.
 
 use bytes::Bytes;
 
@@ -35,7 +35,8 @@ use crate::state::quotas::type_charge;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
 
-/// The last watermark or thaw of a layer at or before an index. `first_watermark` is 0 if there has been none.
+/// The last watermark or thaw of a layer at or before an index. `first_watermark` is 0 if there has
+/// been none.
 fn last_watermark(
     view: &dyn View,
     id: LayerId,
@@ -89,8 +90,8 @@ pub fn oldest_readable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Co
     Ok(watermark_at(view, id, layer, layer.gc_horizon.index)?.unwrap_or(layer.gc_horizon))
 }
 
-/// The index of a mirror's newest watermark whose time is at most `unix_ms`. The watermarks of a mirror carry
-/// the time of its source cluster.
+/// The index of a mirror's newest watermark whose time is at most `unix_ms`. The watermarks of a
+/// mirror carry the time of its source cluster.
 pub fn watermark_by_time(
     view: &dyn View,
     id: LayerId,
@@ -271,8 +272,8 @@ impl Execution<'_> {
         Ok(bytes)
     }
 
-    /// Deletes old watermarks, up to `rows_max` of them. The last watermark at or before `to` stays, because
-    /// readers of `to` need it.
+    /// Deletes old watermarks, up to `rows_max` of them. The last watermark at or before `to`
+    /// stays, because readers of `to` need it.
     pub fn trim_watermarks(
         &mut self,
         id: LayerId,

@@ -30,7 +30,8 @@ fn a_mirror_reports_an_expiry_when_its_readers_see_it() {
 }
 
 /// In `m`, ten records have expired by the source's clock, which is 20 s ahead. `later` has not.
-fn with_source_ahead(mut replica: Replica) -> (Replica, Watch) {
+fn with_source_ahead() -> (Replica, Watch) {
+    let mut replica = Replica::new();
     replica.run(create_with_history("c", 3_600_000)).unwrap();
     let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
     replica.run(Command::set_remote(remote, false)).unwrap();
@@ -54,7 +55,7 @@ fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
         (ReplicationAction::ForcePromote, true),
         (ReplicationAction::Drop, false),
     ] {
-        let (mut replica, mut watch) = with_source_ahead(Replica::new());
+        let (mut replica, mut watch) = with_source_ahead();
         replica.planner = Planner::new(SMALL);
         if has_staged_rows {
             replica.edit("c", "e1=staged");
@@ -80,7 +81,7 @@ fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
 #[test]
 fn a_watch_reports_the_records_that_return_when_the_time_of_a_mirror_goes_back() {
     for is_latest in [false, true] {
-        let (mut replica, watch) = with_source_ahead(Replica::new());
+        let (mut replica, watch) = with_source_ahead();
         let mut watch = Watch { is_latest, ..watch };
         let count = |events: &str| (events.matches("expired").count(), events.matches('=').count());
         assert_eq!(count(&watch.poll(&replica).unwrap()), (10, 0));
@@ -99,7 +100,7 @@ fn a_watch_reports_the_records_that_return_when_the_time_of_a_mirror_goes_back()
 
 #[test]
 fn a_slot_keeps_the_expiries_of_a_mirror_beyond_its_promotion() {
-    let (mut replica, mut watch) = with_source_ahead(Replica::new());
+    let (mut replica, mut watch) = with_source_ahead();
     replica.run(create_with_history("long", 100 * 3_600_000)).unwrap();
     let slot = SetSlot::new(watch.scope.clone(), name("s"), watch.cursor.index - 1);
     replica.run(Command::set_slot(slot)).unwrap();
@@ -256,7 +257,7 @@ fn a_collected_version_does_not_expire_again_after_a_promotion() {
 
 #[test]
 fn a_mirror_is_not_cloned_while_that_would_revive_its_expired_records() {
-    let (mut replica, _) = with_source_ahead(Replica::new());
+    let (mut replica, _) = with_source_ahead();
     assert_refused(replica.run(clone_now("m", "clone")), Code::CollectionBusy);
     replica.clock_ms += 11_000;
     replica.run(clone_now("m", "clone")).unwrap();

@@ -507,7 +507,8 @@ fn a_mirror_of_a_namespace_creates_renames_and_drops_collections() {
 }
 
 /// `copy` mirrors `default`, and has tagged `copy/c`, which the source has then changed and dropped.
-fn with_tag_on_dropped(mut replica: Replica, start: Command) -> Replica {
+fn with_tag_on_dropped(start: Command) -> Replica {
+    let mut replica = Replica::new();
     replica.run(Command::create_collection(collection("c"))).unwrap();
     replica.edit("c", "a=1");
     let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
@@ -525,7 +526,7 @@ fn with_tag_on_dropped(mut replica: Replica, start: Command) -> Replica {
 
 #[test]
 fn a_mirror_moves_a_tagged_collection_that_its_source_drops_and_goes_on() {
-    let mut replica = with_tag_on_dropped(Replica::new(), start("copy/", "default/", 0));
+    let mut replica = with_tag_on_dropped(start("copy/", "default/", 0));
     replica.follow("copy/").unwrap();
     replica.run_steps_after(86_400_000);
     assert_eq!(replica.shown_at("copy.dropped/c", Revision::Tag(name("audit"))).unwrap(), "a=1");
@@ -542,7 +543,7 @@ fn a_pushed_mirror_that_may_not_move_a_tagged_collection_waits_until_the_tag_is_
     let writers = vec![vec![7; 16].into()];
     let pushed =
         v1::StartReplicationRequest { scope, source, writers, mirror: true, ..Default::default() };
-    let mut replica = with_tag_on_dropped(Replica::new(), pushed.into());
+    let mut replica = with_tag_on_dropped(pushed.into());
     let site = replica.create_client("site", &["copy=own"]);
     let refusal = (0..3).find_map(|_| {
         let request = replica.replication("copy/").1.unwrap();
