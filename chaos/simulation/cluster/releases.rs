@@ -47,6 +47,12 @@ impl Releases {
         }
     }
 
+    /// Gives the founder, and all machines that join it, the next release from the start.
+    pub fn begin_upgraded(&mut self, founder: NodeId) {
+        self.upgraded.insert(founder);
+        self.joiner = Release::NEXT;
+    }
+
     pub fn of(&self, node: NodeId) -> Release {
         if self.is_old(node) { Release::THIS } else { Release::NEXT }
     }
@@ -62,9 +68,10 @@ impl Releases {
     /// Chooses the release of the next joining machine. Some joiners have the old release even
     /// after the upgrade, and must be refused.
     pub fn choose_joiner(&mut self) {
-        let permille = if self.has_asked_to_finalize { 200 } else { 600 };
-        let is_old = self.step_ms == 0 || self.random.chance(permille);
-        self.joiner = if is_old { Release::THIS } else { Release::NEXT };
+        if self.step_ms > 0 {
+            let permille = if self.has_asked_to_finalize { 200 } else { 600 };
+            self.joiner = if self.random.chance(permille) { Release::THIS } else { Release::NEXT };
+        }
     }
 
     pub fn add_joiner(&mut self, node: NodeId) {

@@ -135,6 +135,10 @@ impl Cluster {
         new.now_us = self.now_us;
         new.checks = Checks::after_take_over(start.index);
         new.operator = Operator::after_take_over(id);
+        if self.settings.upgrade_ms > 0 {
+            // The state that it takes over may have the next level.
+            new.releases.begin_upgraded(id);
+        }
         new.found(id, db, start, HardState { term: start.term, vote: 0, commit: start.index });
         new.begin_reference()?;
         Ok(new)

@@ -490,6 +490,19 @@ fn a_fetch_reserves_its_name_until_it_fails_for_good() {
 }
 
 #[test]
+fn a_name_that_looks_temporary_is_mirrored_and_tagged_like_any_other() {
+    let mut replica = Replica::mirrored(&[]);
+    replica.run(Command::create_collection(collection("ratoon-tmp-1"))).unwrap();
+    replica.edit("ratoon-tmp-1", "a=1");
+    replica.run(start("copy/", "default/", 0)).unwrap();
+    replica.follow("copy/").unwrap();
+    replica.assert_shows("copy/ratoon-tmp-1", "a=1");
+    let (namespace, tag) = ("default".to_owned(), "t".to_owned());
+    replica.run(v1::CreateTagRequest { namespace, tag, ..Default::default() }).unwrap();
+    assert!(replica.shown_at("ratoon-tmp-1", Revision::Tag(name("t"))).is_ok());
+}
+
+#[test]
 fn a_mirror_of_a_namespace_creates_renames_and_drops_collections() {
     let mut replica = Replica::mirrored(&[]);
     let followed = |replica: &mut Replica| {
