@@ -1,5 +1,6 @@
 //! A rolling upgrade among all other faults. The cluster begins with this release, and the operator
-//! restarts its nodes with the next release, rolls some back, and asks to finalize, often too early.
+//! restarts its nodes with the next release, rolls some back, and asks to finalize, often too
+//! early.
 //!
 //! Both releases are this build. The next release differs only in its version, and in that it
 //! supports `TEST_LEVEL`. A node of this release halts if the cluster gets that level.
@@ -46,6 +47,12 @@ impl Releases {
         }
     }
 
+    /// Gives the founder, and all machines that join it, the next release from the start.
+    pub fn begin_upgraded(&mut self, founder: NodeId) {
+        self.upgraded.insert(founder);
+        self.joiner = Release::NEXT;
+    }
+
     pub fn of(&self, node: NodeId) -> Release {
         if self.is_old(node) { Release::THIS } else { Release::NEXT }
     }
@@ -61,9 +68,10 @@ impl Releases {
     /// Chooses the release of the next joining machine. Some joiners have the old release even
     /// after the upgrade, and must be refused.
     pub fn choose_joiner(&mut self) {
-        let permille = if self.has_asked_to_finalize { 200 } else { 600 };
-        let is_old = self.step_ms == 0 || self.random.chance(permille);
-        self.joiner = if is_old { Release::THIS } else { Release::NEXT };
+        if self.step_ms > 0 {
+            let permille = if self.has_asked_to_finalize { 200 } else { 600 };
+            self.joiner = if self.random.chance(permille) { Release::THIS } else { Release::NEXT };
+        }
     }
 
     pub fn add_joiner(&mut self, node: NodeId) {
