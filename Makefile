@@ -26,6 +26,7 @@ FLAGS = --locked --profile $(PROFILE)
 BUILD = cargo build $(FLAGS)
 NEXTEST = "$$(.ci/tool cargo-nextest 0.9.132)" nextest run --locked --no-fail-fast
 TEST = $(NEXTEST) --cargo-profile $(PROFILE)
+SLOW := --profile slow --ignore-default-filter
 DENY = "$$(.ci/tool cargo-deny 0.19.0)" --locked
 
 # The crates that test the others. `make test` does not compile their own tests.
@@ -80,18 +81,19 @@ book: ## Build the documentation as a site with search, and check its links.
 
 # ---- Tests
 
-test: prepare ## Run the fast unit tests, and each feature once on real nodes. Only some: ARGS='proto::receiver'.
-	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) $(ARGS)
+test: prepare ## Run the fast unit tests, and each feature once on real nodes. Or any by name: ARGS=locks.
+	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
 
 test-all: test test-slow library test-simulation ## Run all tests in Rust, including the slow ones.
 
+# What `make test` leaves out.
 test-slow: prepare
 	cargo test $(FLAGS) --doc --quiet
-	$(TEST) --profile slow --workspace --exclude ratoon-simulation --run-ignored only $(ARGS)
-	$(TEST) --profile slow $(addprefix --package ,$(TESTERS)) --no-tests pass $(ARGS)
+	$(TEST) $(SLOW) --run-ignored only -E 'not binary(campaigns) & not binary(library)'
+	$(TEST) $(SLOW) -E 'not default() $(foreach tester,$(TESTERS),| package($(tester)))'
 
 test-simulation: prepare
-	$(ALONE) $(NEXTEST) --cargo-profile simulation --profile slow $(SIMULATION) --test campaigns --run-ignored all $(ARGS)
+	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --test campaigns --run-ignored all
 
 library:
 	cargo test $(FLAGS) $(LIBRARY) --no-fail-fast --test library --example sqlite --example directory -- --include-ignored
@@ -185,7 +187,7 @@ fix: prepare ## Format the source and apply fixes of clippy. Writes to the tree.
 	$(DERIVE_BLOCKING) >$(BLOCKING)
 
 reference: prepare ## Generate the reference pages, and the outputs in the tour of the command line. Writes to the tree.
-	WRITE_PAGES=1 $(TEST) --profile slow --run-ignored all --test integration -- docs::reference docs::tutorial
+	WRITE_PAGES=1 $(TEST) $(SLOW) --test integration -- docs::reference docs::tutorial
 
 # ---- Benchmarks; see docs/benchmarks.md
 

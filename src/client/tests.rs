@@ -389,6 +389,7 @@ async fn hung() -> (TcpListener, SocketAddr) {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn a_client_leaves_a_hung_node_after_the_connection_timeout() {
     let trust = Trust::new();
     let (_listener, hung) = hung().await;

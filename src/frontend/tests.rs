@@ -386,6 +386,7 @@ async fn shutdown_ends_calls_in_progress_and_frees_the_port() {
     records.put(put(b"k", vec![])).await.unwrap();
     let hanging = tokio::spawn(async move { records.delete(v1::DeleteRequest::default()).await });
     tokio::time::sleep(Duration::from_millis(50)).await;
+    tokio::time::pause();
     bench.shutdown.cancel();
     let ended = tokio::time::timeout(Duration::from_secs(10), bench.task).await;
     assert!(ended.unwrap().is_ok());

@@ -100,6 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow: make test-all"]
     async fn a_connection_ends_only_if_its_path_drops_large_datagrams() {
         let founder = founder(1);
         let [server, client] =

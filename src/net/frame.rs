@@ -156,6 +156,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow: make test-all"]
         fn frames_can_arrive_in_chunks_of_any_size(
             frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40_000), 0..6),
             pieces in prop::collection::vec(1usize..20_000, 1..8),

@@ -356,7 +356,7 @@ async fn a_dialler_of_the_other_channel_is_refused() {
     assert!(matches!(result, Err(NetError::RefusedByPeer(_))), "{result:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_addresses_are_typed_errors_and_silence_is_a_timeout() {
     let dialler = endpoint(Channel::Raft, &identity(&founder(1), 1));
     for bad in ["", "nowhere", "localhost:99999", "127.0.0.1:0"] {
@@ -442,6 +442,7 @@ async fn hanging_handshakes_do_not_delay_others() {
     dialler.connect(NodeId(1), &address(&server)).await.unwrap();
     assert_eq!(server.accept().await.unwrap().peer(), NodeId(3));
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    tokio::time::pause();
     for attempt in hanging {
         let result = attempt.await.unwrap();
         assert!(matches!(result, Err(NetError::TimedOut(_))), "{result:?}");

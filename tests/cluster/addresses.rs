@@ -36,7 +36,6 @@ fn wait_until_listed(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn nodes_that_all_moved_at_once_find_each_other() {
     let mut cluster = Cluster::of_three(&[]);
     cluster.ok(&["collection", "create", "default/t"]);
@@ -52,7 +51,6 @@ fn nodes_that_all_moved_at_once_find_each_other() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);
@@ -72,7 +70,6 @@ fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_quorum_that_moved_is_found_through_the_node_that_stayed() {
     let mut cluster = Cluster::of_three(&[]);
     let stayed = cluster.leader();
@@ -87,7 +84,6 @@ fn a_quorum_that_moved_is_found_through_the_node_that_stayed() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn an_advertised_address_that_leads_elsewhere_does_not_replace_a_working_one() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);
@@ -119,7 +115,6 @@ fn an_advertised_address_that_leads_elsewhere_does_not_replace_a_working_one() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_copy_of_a_running_node_is_refused_and_takes_over_once_the_original_is_gone() {
     let mut cluster = Cluster::of_three(&[]);
     let leader = cluster.leader();
@@ -216,7 +211,6 @@ fn a_profile_follows_the_cluster_unless_its_client_must_stay_at_its_endpoint() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
     let mut cluster = Cluster::of_three(&[]);
     join_as_leader(&mut cluster);
@@ -234,7 +228,6 @@ fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_client_that_ends_its_own_access_gets_the_answer() {
     let cluster = Cluster::of_three(&[]);
     for (name, command) in [
@@ -263,19 +256,16 @@ fn run_on_lan(script: &str, argument: &str) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn nodes_find_their_addresses_on_a_network_without_a_default_route() {
     run_on_lan("run", "4");
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn nodes_find_their_addresses_on_an_ipv6_network() {
     run_on_lan("run", "6");
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn nodes_that_start_before_their_network_publish_no_other_address() {
     run_on_lan("late-network", "4");
 }

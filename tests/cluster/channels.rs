@@ -23,7 +23,6 @@ fn wait_until_healthy(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
     let mut cluster = Cluster::with_relays(&[]).with_voters(2);
     run(&cluster, "random big 1M; ratoon collection create default/c");
@@ -64,7 +63,6 @@ fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() {
     let mut cluster = Cluster::with_relays(&[]).with_voters(1);
     run(

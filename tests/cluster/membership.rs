@@ -29,7 +29,6 @@ fn three_nodes_join_with_tokens_and_have_equal_content() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_follower_that_missed_compacted_entries_receives_a_snapshot() {
     let mut cluster = Cluster::of_three(&[]);
     let stopped = cluster.leader() % 3 + 1;
@@ -51,7 +50,6 @@ fn a_follower_that_missed_compacted_entries_receives_a_snapshot() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_removed_node_exits_and_cannot_return() {
     let mut cluster = Cluster::of_three(&[]);
     let removed = cluster.leader() % 3 + 1;
@@ -75,7 +73,6 @@ fn a_removed_node_exits_and_cannot_return() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_removed_node_that_pulls_a_snapshot_exits_within_seconds() {
     let mut cluster = Cluster::of_one(&["membership.promote=false"]);
     cluster.ok(&["namespace", "create", "lab"]);
@@ -113,7 +110,6 @@ fn a_removed_node_that_pulls_a_snapshot_exits_within_seconds() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_learner_without_voters_is_not_ready_and_tells_the_age_of_its_data() {
     let mut cluster = Cluster::of_one(&["membership.promote=false"]);
     cluster.ok(&["collection", "create", "default/notes"]);
@@ -145,7 +141,6 @@ fn a_learner_without_voters_is_not_ready_and_tells_the_age_of_its_data() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_that_lost_its_data_can_only_join_with_a_new_id() {
     let mut cluster = Cluster::of_three(&[]);
     let wiped = cluster.leader() % 3 + 1;
@@ -195,7 +190,6 @@ fn a_node_without_its_keys_does_not_start_and_does_not_use_its_token() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_follower_can_restart_with_a_new_address() {
     let mut cluster = Cluster::of_three(&[]);
     let moved = cluster.leader() % 3 + 1;
@@ -215,7 +209,6 @@ fn a_follower_can_restart_with_a_new_address() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_that_was_restored_from_an_old_copy_exits_and_is_refilled_at_its_next_start() {
     let mut cluster = Cluster::of_three(&[]);
     let restored = cluster.leader() % 3 + 1;

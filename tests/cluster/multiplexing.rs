@@ -96,7 +96,6 @@ fn an_open_stream_follows_the_permissions_of_its_client() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn increments_are_executed_once_while_nodes_die_freeze_and_stop() {
     let mut cluster = Cluster::of_three(&[]);
     let runtime = runtime();
@@ -133,7 +132,6 @@ fn increments_are_executed_once_while_nodes_die_freeze_and_stop() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn more_requests_than_a_node_admits_wait_in_the_client() {
     let cluster = Cluster::of_one(&[]);
     let runtime = runtime();
@@ -168,7 +166,6 @@ fn a_stream_ends_once_the_client_has_ended_it_and_all_requests_are_answered() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_client_that_reads_no_responses_loses_its_stream_and_disturbs_no_other() {
     const SENT: usize = 100 * API_REQUESTS_MAX;
     let cluster = Cluster::of_one(&[]);

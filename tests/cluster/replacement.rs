@@ -63,7 +63,6 @@ fn each_kind_of_corruption_names_the_command_that_replaces_the_node_and_keeps_it
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_leader_is_replaced_on_a_wiped_disk_although_the_command_is_killed_again_and_again() {
     let mut cluster = Cluster::of_three(&[]);
     let leader = cluster.leader();
@@ -89,7 +88,6 @@ fn the_leader_is_replaced_on_a_wiped_disk_although_the_command_is_killed_again_a
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_refused_replacement_changes_neither_the_cluster_nor_the_directory() {
     let mut cluster = Cluster::of_three(&[]);
     let assert_refused = |outcome: Outcome, expected: &str| {

@@ -24,7 +24,6 @@ fn writes_each_value_once(script: &str) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn concurrent_large_puts_succeed_and_are_appended_once() {
     writes_each_value_once(
         "for n in 1 2 3 4 5 6; do ratoon put default/c $n --file values/$n --timeout 2m & done
@@ -33,7 +32,6 @@ fn concurrent_large_puts_succeed_and_are_appended_once() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn an_import_ends_and_is_appended_once() {
     writes_each_value_once("ratoon import values default/c --values");
 }

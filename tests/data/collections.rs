@@ -266,7 +266,6 @@ fn a_scan_keeps_its_revision_while_the_records_are_overwritten_and_collected() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn refused_requests_about_clones_have_a_hint_and_change_nothing() {
     let mut cluster = Cluster::of_three(&[]);
     with_clients(&mut cluster, |follower, leader| async move {

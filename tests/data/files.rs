@@ -80,7 +80,6 @@ fn a_moved_file_keeps_its_expiry_and_a_copy_has_none() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_fetches_missed_packs_repairs_corrupt_ones_and_deletes_unreferenced_ones() {
     let mut cluster = Cluster::of_three(&["files.grace_ms=500"]);
     cluster.kill(3);
@@ -106,7 +105,6 @@ fn a_node_fetches_missed_packs_repairs_corrupt_ones_and_deletes_unreferenced_one
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_new_node_has_all_packs_before_it_votes() {
     let mut cluster = Cluster::of_one(&[]);
     run(&cluster, &format!("{PUT_BIG}; ratoon transfer limit 4MiB"));
@@ -116,7 +114,6 @@ fn a_new_node_has_all_packs_before_it_votes() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_namespace_keeps_its_packs_in_an_object_store_and_the_cache_is_bounded() {
     let mut cluster = Cluster::of_one(&["files.grace_ms=500", "files.cache_bytes=5000000"]);
     run(
@@ -157,7 +154,6 @@ fn fetches_pushes_and_mirrors_copy_the_content_of_files() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn knowing_the_digests_of_a_file_gives_no_access_to_it() {
     let cluster = Cluster::of_one(&[]);
     run(&cluster, &format!("{PUT_BIG}; ratoon namespace create b; ratoon collection create b/c
@@ -193,7 +189,6 @@ async fn with_cut(proxy: &TcpProxy, work: impl Future<Output = ()>) -> usize {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/c"]);
@@ -232,7 +227,6 @@ fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_paused_upload_keeps_the_chunks_that_it_shares_with_a_deleted_file() {
     let cluster = Cluster::of_one(&["files.grace_ms=9000"]);
     run(&cluster, "random big 20M; ratoon collection create default/c --history 0s

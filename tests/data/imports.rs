@@ -141,7 +141,6 @@ fn an_import_that_fails_is_cancelled_or_is_dropped_changes_and_holds_nothing() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_signal_cancels_a_large_merge_and_says_so() {
     let steps = "
         ratoon collection create c; ratoon clone c d; lines new 1 1 200000 >new; write d new

@@ -21,7 +21,6 @@ fn connect(cluster: &Cluster, runtime: &Runtime) -> Client {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
     let mut cluster = Cluster::of_three(&[]);
     let runtime = Runtime::new().unwrap();
@@ -51,7 +50,6 @@ fn a_running_holder_keeps_its_lock_while_leaders_die_and_freeze() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_paused_holder_is_replaced_and_its_guarded_writes_are_refused() {
     let cluster = Cluster::of_one(&[]);
     let runtime = Runtime::new().unwrap();

@@ -56,7 +56,6 @@ fn every_step_of_a_review_names_the_drops_and_renames() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_merge_of_10000_changes_reports_exactly_its_conflicts_and_loses_no_update() {
     let mut cluster = Cluster::of_three(&[]);
     let run = |text: &str| script(&cluster, &format!("{FUNCTIONS}{text}"));
@@ -81,7 +80,6 @@ fn a_merge_of_10000_changes_reports_exactly_its_conflicts_and_loses_no_update() 
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
     let cluster = Cluster::of_one(&[]);
     let seen = script(
@@ -102,7 +100,6 @@ fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_reset_of_a_prefix_undoes_its_deletion_and_keeps_later_writes_to_other_keys() {
     let cluster = Cluster::of_one(&[]);
     let steps = "
@@ -137,7 +134,6 @@ fn of_two_replacements_of_an_empty_collection_only_one_remains() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn an_import_into_an_empty_collection_writes_all_of_its_documents_or_none() {
     let cluster = Cluster::of_one(&[]);
     let run = |steps: &str| script(&cluster, &format!("{FUNCTIONS}{steps}"));

@@ -69,11 +69,26 @@ fn pages_name_only_make_targets_that_exist() {
     assert_none(&check_make_targets(&pages, &load_file("Makefile").text));
 }
 
-#[test]
-fn every_guarantee_names_tests_that_exist() {
+/// All source files, joined.
+fn code() -> String {
     let sources =
         [load("src", "rs"), load("chaos", "rs"), load("tests", "rs"), load("tests", "py")];
-    let code: String = sources.iter().flatten().map(|file| file.text.as_str()).collect();
+    sources.iter().flatten().map(|file| file.text.as_str()).collect()
+}
+
+/// Otherwise, a renamed test would silently leave `make test`.
+#[test]
+fn the_list_of_quick_tests_names_tests_that_exist() {
+    let code = code();
+    for rest in load_file(".config/nextest.toml").text.split("test(::").skip(1) {
+        let (test, _) = rest.split_once(')').unwrap();
+        assert!(code.contains(&format!("fn {test}(")), "there is no test {test}");
+    }
+}
+
+#[test]
+fn every_guarantee_names_tests_that_exist() {
+    let code = code();
     let page = load_file("docs/concepts/guarantees.md").text;
     let promises: Vec<&str> = page.split("\n- ").skip(1).collect();
     assert!(promises.len() > 20);

@@ -52,7 +52,6 @@ fn a_snapshot_that_does_not_fit_is_not_transferred_until_there_is_space() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_transfer_stops_when_the_disk_is_full_and_resumes_when_there_is_space() {
     let (mut cluster, second) = with_small_disk(40 * MIB, 96 * MIB);
     cluster.node_mut(second).settings.push("bulk.bytes_per_second_max=8388608".to_owned());
@@ -80,7 +79,6 @@ fn a_transfer_stops_when_the_disk_is_full_and_resumes_when_there_is_space() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
     let mut cluster = Cluster::on_small_disk(160 * MIB, &[RESERVE]);
     cluster.ok(&["collection", "create", "default/files"]);
@@ -118,7 +116,6 @@ fn a_node_starts_and_deletes_on_a_disk_that_others_have_filled() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn an_import_does_without_sorting_if_that_takes_the_space_for_its_check() {
     let cluster = Cluster::of_one(&[]);
     let line = |id| format!("{{\"id\":\"{id:08}\",\"v\":\"{}\"}}\n", "x".repeat(120));

@@ -111,7 +111,6 @@ fn assert_clean(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes() {
     let mut cluster = filled(Cluster::of_three(&[]));
     cluster.ok(&["collection", "create", "lab/busy"]);
@@ -141,7 +140,6 @@ fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes(
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn corruption_is_found_at_a_read_at_a_start_and_after_a_crash() {
     let mut cluster = filled(Cluster::of_three(&[]));
     flip(&mut cluster, 2, Family::Records, 50);
@@ -186,7 +184,6 @@ fn corruption_is_found_at_a_read_at_a_start_and_after_a_crash() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_deleted_state_is_replaced_without_a_restart_and_leaves_nothing_behind() {
     let mut cluster = filled(Cluster::of_three(&[]));
     cluster.stop(2);
@@ -200,7 +197,6 @@ fn a_deleted_state_is_replaced_without_a_restart_and_leaves_nothing_behind() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn all_nodes_repair_each_other_if_they_are_corrupt_at_different_rows() {
     let mut cluster = filled(Cluster::of_three(&[]));
     (1..=3).for_each(|number| flip(&mut cluster, number, Family::Records, 25 * number as u64));
@@ -210,7 +206,6 @@ fn all_nodes_repair_each_other_if_they_are_corrupt_at_different_rows() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_leader_with_a_wrong_row_is_outvoted_but_not_while_a_voter_is_down() {
     let mut cluster = filled(Cluster::of_three(&[]));
     forge(&mut cluster, 2, b'x');
@@ -229,7 +224,6 @@ fn a_leader_with_a_wrong_row_is_outvoted_but_not_while_a_voter_is_down() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() {
     let mut cluster = filled(Cluster::of_three(&[]));
     let trust = format!("ratoon scrub --trust {}", cluster.node(3).id);
@@ -259,7 +253,6 @@ fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() 
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_new_node_does_not_give_the_quorum_to_a_wrong_row_that_it_has_copied() {
     let mut cluster = filled(Cluster::of_three(&[]));
     forge(&mut cluster, 1, b'x');
@@ -280,7 +273,6 @@ fn a_new_node_does_not_give_the_quorum_to_a_wrong_row_that_it_has_copied() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_dispute() {
     let mut cluster = filled(Cluster::of_three(&[]));
     cluster.stop(3);
@@ -301,7 +293,6 @@ fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_disput
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn two_nodes_without_a_readable_state_keep_the_quorum_and_wait_for_an_operator() {
     let mut cluster = filled(Cluster::of_three(&[]));
     for number in [1, 2] {
@@ -329,7 +320,6 @@ fn two_nodes_without_a_readable_state_keep_the_quorum_and_wait_for_an_operator()
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_trusted_node_first_fetches_the_rows_that_only_the_others_can_read() {
     let mut cluster = filled(Cluster::of_three(&[]));
     for (number, percent) in [(1, 25), (2, 75), (3, 25)] {
@@ -348,7 +338,6 @@ fn a_trusted_node_first_fetches_the_rows_that_only_the_others_can_read() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_scrub_reports_a_raft_log_with_which_the_node_could_not_start_again() {
     let mut cluster = filled(Cluster::of_three(&[]));
     // The start writes the log to a table file.
@@ -363,7 +352,6 @@ fn a_scrub_reports_a_raft_log_with_which_the_node_could_not_start_again() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_single_node_reports_its_corruption_and_serves_the_other_rows() {
     let mut cluster = filled(Cluster::of_one(&[]));
     flip(&mut cluster, 1, Family::Records, 50);

@@ -27,7 +27,6 @@ fn slow_fsync(cluster: &Cluster, file: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_new_node_survives_a_slow_fsync_during_its_install() {
     let mut cluster = Cluster::of_one(&[]);
     let joiner = cluster.add();

@@ -151,7 +151,6 @@ fn steps_that_are_done_already_succeed() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn who_holds_the_data_of_a_node_can_replace_a_lost_profile() {
     let mut cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/t"]);
@@ -175,7 +174,6 @@ fn who_holds_the_data_of_a_node_can_replace_a_lost_profile() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_command_says_soon_why_the_cluster_does_not_answer() {
     let mut cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/t"]);

@@ -286,7 +286,6 @@ pub fn is_example_of(example: &str, name: &str) -> bool {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_command_either_has_a_dry_run_or_is_harmless_and_refuses_the_flag() {
     for name in &names(&ratoon_cli::grammar()) {
         let is_destructive =
@@ -306,7 +305,6 @@ fn every_command_either_has_a_dry_run_or_is_harmless_and_refuses_the_flag() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.add();
@@ -345,7 +343,6 @@ fn the_dry_run_of_a_recovery_leaves_the_node_as_it_was() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_dry_run_fails_as_its_command_does() {
     let cluster = Cluster::of_one(&[]);
     script(&cluster, DRY_RUN_SETUP);
@@ -373,7 +370,6 @@ fn a_dry_run_fails_as_its_command_does() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_command_says_in_a_pipe_that_it_waits_for_a_silent_cluster() {
     let silent = silent_port();
     let setup = Setup::new(silent.local_addr().unwrap());
@@ -381,7 +377,6 @@ fn every_command_says_in_a_pipe_that_it_waits_for_a_silent_cluster() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_first_signal_ends_every_command_that_waits_for_a_cluster() {
     for signal in [Signal::INT, Signal::TERM] {
         let silent = silent_port();
@@ -398,7 +393,6 @@ fn the_first_signal_ends_every_command_that_waits_for_a_cluster() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_interrupted_command_that_starts_a_job_says_whether_that_goes_on() {
     let silent = silent_port();
     let setup = Setup::new(silent.local_addr().unwrap());
@@ -416,7 +410,6 @@ fn every_interrupted_command_that_starts_a_job_says_whether_that_goes_on() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_first_signal_ends_every_command_that_is_blocked_by_its_input_or_output() {
     const READING: &str = "start --data read --join-file -, import - a/b --key id, put a/b k -";
     let silent = silent_port();
@@ -441,7 +434,6 @@ fn the_first_signal_ends_every_command_that_is_blocked_by_its_input_or_output() 
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_command_names_a_closed_port_and_gives_a_hint() {
     let setup = Setup::new("127.0.0.1:1".parse().unwrap());
     for_each(examples(CALLING), |example| {

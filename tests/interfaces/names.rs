@@ -57,7 +57,6 @@ fn examples_at_far(parent: &clap::Command, path: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_command_takes_a_name_for_the_same_cluster_or_refuses_it_as_ambiguous() {
     let (mut far, near) = far_and_near();
     let commands = examples_at_far(&ratoon_cli::grammar(), "");

@@ -72,7 +72,6 @@ fn every_command_that_creates_something_is_in_the_playbook() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_repeated_command_changes_nothing_and_drops_no_flag() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);

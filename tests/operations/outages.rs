@@ -41,7 +41,6 @@ fn a_dead_node_looks_dead_in_the_lists_of_the_leader_and_of_a_follower() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
     let mut cluster = led_by_first();
     cluster.kill(3);
@@ -63,7 +62,6 @@ fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn an_address_that_leads_to_another_cluster_is_no_reason_to_remove_a_node() {
     let mut cluster = led_by_first();
     cluster.kill(3);

@@ -54,7 +54,6 @@ fn a_backup_is_incremental_and_encrypted_and_any_point_restores_into_a_running_c
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn one_command_restores_a_lost_cluster_which_then_grows_again() {
     let mut cluster = Cluster::of_three(&[]);
     back_up(&cluster, "schedule");
@@ -83,7 +82,6 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_restore_writes_to_an_object_store_of_the_original_only_on_request() {
     let cluster = Cluster::of_one(&[]);
     run(&cluster, "ratoon file store default $PWD/far");
@@ -96,7 +94,6 @@ fn a_restore_writes_to_an_object_store_of_the_original_only_on_request() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_new_node_takes_its_data_from_a_backup_or_else_from_the_other_nodes() {
     let mut cluster = Cluster::of_one(&[]);
     back_up(&cluster, "schedule");
@@ -114,7 +111,6 @@ fn a_new_node_takes_its_data_from_a_backup_or_else_from_the_other_nodes() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_wrong_key_and_a_corrupt_object_are_reported_and_the_backup_heals() {
     let mut cluster = Cluster::of_one(&[]);
     back_up(&cluster, "create");
@@ -129,7 +125,6 @@ fn a_wrong_key_and_a_corrupt_object_are_reported_and_the_backup_heals() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn pruning_removes_deleted_files_from_the_store() {
     let mut cluster = Cluster::of_one(&["files.grace_ms=500"]);
     back_up(&cluster, "create");
@@ -146,7 +141,6 @@ fn pruning_removes_deleted_files_from_the_store() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
     for (place, directory) in [("--nodes", None), ("$PWD/far", Some("far"))] {
         let mut cluster = Cluster::of_one(&["files.grace_ms=500", "files.cache_bytes=0"]);
@@ -166,7 +160,6 @@ fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
     let repairs = [
         "ratoon file put default/c again big".to_owned(),
@@ -195,7 +188,6 @@ fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_join_from_a_backup_is_a_transfer_that_keeps_what_is_right_of_an_earlier_download() {
     let mut cluster = Cluster::of_one(&[]);
     run(

@@ -34,7 +34,6 @@ fn fails(cluster: &Cluster, command: &str, code: &str) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn fetch_and_push_send_only_changes_and_replace_nothing_without_permission() {
     let (far, near) = far_and_near("default=own");
     let fetch = "fetch far:default/c default/c";
@@ -56,7 +55,6 @@ fn fetch_and_push_send_only_changes_and_replace_nothing_without_permission() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_fetch_keeps_a_tagged_collection_that_its_source_has_dropped() {
     let (far, near) = far_and_near("default=read");
     received(&near, "fetch far:default backup");
@@ -87,7 +85,6 @@ fn a_forgotten_flag_does_not_end_the_limit_of_the_lag() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_mirror_has_only_the_permissions_of_its_remote_and_survives_a_rotation() {
     let (far, mut near) = far_and_near("default=read");
     fails(&near, "mirror create far:other other", "permission_denied");
@@ -108,7 +105,6 @@ fn a_mirror_has_only_the_permissions_of_its_remote_and_survives_a_rotation() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_mirror_of_a_restored_cluster_follows_only_after_its_remote_is_resumed() {
     let (far, mut near) = far_and_near("default=read");
     received(&near, "mirror create far:default copy");
@@ -139,7 +135,6 @@ fn the_mirror_of_a_restored_cluster_follows_only_after_its_remote_is_resumed() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_pushed_stream_creates_its_collection_only_if_it_is_complete() {
     let cluster = Cluster::of_one(&[]);
     script(&cluster, &format!("{FUNCTIONS} lines a 1 1 25000 >a; write c a"));

@@ -47,7 +47,6 @@ pub async fn plain_request(cluster: &Cluster, profile: &Profile) -> Result<(), C
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
     let mut cluster = Cluster::of_three(&[]);
     cluster.ok(&["collection", "create", "default/t"]);
@@ -150,7 +149,6 @@ pub async fn attack(cluster: &Cluster, stolen: &Identity, authority: &Certificat
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_disk_of_a_removed_node_opens_nothing() {
     let mut cluster = Cluster::of_three(&[]);
     cluster.stop(3);
@@ -176,7 +174,6 @@ fn the_disk_of_a_removed_node_opens_nothing() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_lagging_node_accepts_nodes_that_joined_through_nodes_it_never_knew() {
     let mut cluster = Cluster::of_three(&[]);
     cluster.stop(3);

@@ -68,7 +68,6 @@ fn with_all_secrets(centre: &Cluster) -> Cluster {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn after_the_documented_steps_nothing_on_a_stolen_disk_opens_anything() {
     let centre = Cluster::of_one(&[]);
     let mut cluster = with_all_secrets(&centre);

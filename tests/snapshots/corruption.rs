@@ -87,7 +87,6 @@ fn only_the_chunk_that_was_corrupt_in_transit_is_fetched_again() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn staged_parts_that_were_corrupt_while_the_node_was_stopped_are_fetched_again() {
     let mut cluster = source(&[]);
     let second = join_and_kill(&mut cluster);
@@ -110,7 +109,6 @@ fn staged_parts_that_were_corrupt_while_the_node_was_stopped_are_fetched_again()
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_corrupt_staged_manifest_is_fetched_again_and_its_parts_are_kept() {
     let mut cluster = source(&[]);
     let second = join_and_kill(&mut cluster);
@@ -124,7 +122,6 @@ fn a_corrupt_staged_manifest_is_fetched_again_and_its_parts_are_kept() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_snapshot_with_a_corrupt_part_is_replaced_and_never_served() {
     // Limit the source, so that it has not read all parts before one gets corrupted.
     let mut cluster = source(&[THROTTLE]);
@@ -156,7 +153,6 @@ fn a_snapshot_with_a_corrupt_part_is_replaced_and_never_served() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_snapshot_with_a_corrupt_manifest_is_replaced() {
     let mut cluster = source(&[]);
     let created = cluster.ok(&["snapshot", "create"]);
@@ -170,7 +166,6 @@ fn a_snapshot_with_a_corrupt_manifest_is_replaced() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_with_a_corrupt_raft_log_is_refilled_by_the_others() {
     let mut cluster = Cluster::of_three(&[]);
     let third = 3;

@@ -149,7 +149,6 @@ impl Route {
 
 /// The far cluster has several nodes, because each keeps its own incomplete content.
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_kind_of_transfer_continues_within_a_chunk_and_within_a_record() {
     let near = Cluster::of_one(&[]);
     let far = Cluster::of_three(&[]);
@@ -168,7 +167,6 @@ fn every_kind_of_transfer_continues_within_a_chunk_and_within_a_record() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_cut_among_answers_that_were_sent_ahead_repeats_none_of_them() {
     let near = Cluster::of_one(&[]);
     let far = Cluster::of_one(&[]);
@@ -213,7 +211,6 @@ fn a_wrong_beginning_of_a_chunk_is_detected_and_replaced() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_mirror_counts_the_content_of_files_and_says_what_it_waits_for() {
     let near = Cluster::of_one(&[]);
     let far = Cluster::of_one(&[]);

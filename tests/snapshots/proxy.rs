@@ -89,7 +89,6 @@ async fn the_payload_estimate_matches_the_delivered_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: make test-all"]
 async fn a_cut_longer_than_the_idle_timeout_closes_the_connection() {
     let setup = setup().await;
     let (receiver, source) = setup.connect().await;

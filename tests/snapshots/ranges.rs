@@ -51,7 +51,6 @@ fn both_kinds_of_pull_end_in_the_snapshot_store() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn the_leader_alone_serves_ranges_to_the_node_that_its_quorum_needs() {
     let mut cluster = with_absent_node();
     cluster.kill(2);
@@ -63,7 +62,6 @@ fn the_leader_alone_serves_ranges_to_the_node_that_its_quorum_needs() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_pull_does_not_wait_for_a_view_that_needs_its_own_vote() {
     let mut cluster = with_absent_node();
     cluster.node_mut(3).settings.push("bulk.bytes_per_second_max=20000".to_owned());
@@ -79,7 +77,6 @@ fn a_pull_does_not_wait_for_a_view_that_needs_its_own_vote() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_join_over_a_slow_link_survives_a_kill_and_the_loss_of_the_leader() {
     let mut cluster = Cluster::of_three(&[]);
     let input = tree::create_random(cluster.directory(), 40 * MIB, "ranges");
@@ -105,7 +102,6 @@ fn a_join_over_a_slow_link_survives_a_kill_and_the_loss_of_the_leader() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_with_a_low_priority_does_not_stay_the_leader() {
     let mut cluster = Cluster::of_three(&[]);
     let old = cluster.leader();

@@ -11,7 +11,6 @@ const MIB: u64 = 1 << 20;
 const FILES: &str = "snapshot.method=files";
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_node_that_is_killed_during_a_join_resumes_its_transfer() {
     let mut cluster = Cluster::of_three(&[]);
     let input = tree::create_random(cluster.directory(), 40 * MIB, "resume");
@@ -60,7 +59,6 @@ fn a_transfer_continues_when_the_leader_changes() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
     let mut cluster = Cluster::of_one(&[]);
     let input = tree::create_random(cluster.directory(), 80 * MIB, "helpers");

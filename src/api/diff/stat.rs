@@ -211,6 +211,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn a_directory_for_each_key_is_not_kept_in_memory() {
         const DIRECTORIES_MAX: usize = 128 * MIB / DIRECTORY_BYTES;
         let stat = added((0..=DIRECTORIES_MAX).map(|number| format!("users/{number}/name")));

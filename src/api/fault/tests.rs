@@ -59,6 +59,7 @@ fn an_impossible_plan_is_refused_with_a_hint() {
 
 /// Each point is used as declared. Files of this module do not count.
 #[test]
+#[ignore = "slow: make test-all"]
 fn every_point_is_used_and_fails_only_where_it_can() {
     let source = source_outside(Path::new(".."));
     let library = source_outside(Path::new("../snapshot"));

@@ -60,6 +60,7 @@ fn write(memory: &Arc<Memory>, content: &[u8], piece: usize, chunk_bytes: usize)
 
 proptest! {
     #[test]
+    #[ignore = "slow: make test-all"]
     fn any_range_of_a_copy_has_the_written_bytes(
         length in 0..60_000_usize, repeats in 1..4_usize, piece in 1..5_000_usize, start in 0..70_000_usize, count in 0..200_000_usize
     ) {

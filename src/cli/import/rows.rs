@@ -293,6 +293,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn a_missing_quote_does_not_read_the_rest_into_memory() {
         let endless = io::Cursor::new("a,b\n1,\"").chain(io::repeat(b'x'));
         let input: Input = Box::new(BufReader::new(endless));

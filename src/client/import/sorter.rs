@@ -321,6 +321,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow: make test-all"]
         fn the_sort_is_stable(
             keys in proptest::collection::vec("(sixteen-bytes-of)?[\\x00ab]{1,2}", 0..60),
             run_bytes in 1_usize..2_000,

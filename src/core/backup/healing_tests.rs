@@ -100,6 +100,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_scheduled_backup_heals_by_itself_with_the_next_inspection() {
     for_each_loss(|cluster, _, case| {
         cluster.machine.suspend(HOUR_MS);
@@ -111,6 +112,7 @@ fn a_scheduled_backup_heals_by_itself_with_the_next_inspection() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_new_leader_heals_it_on_request() {
     for_each_loss(|mut cluster, _, case| {
         cluster.restart_jobs();
@@ -132,6 +134,7 @@ fn a_pack_that_the_cluster_still_has_is_also_healed_for_earlier_points() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn healing_that_loses_a_restore_point_raises_a_condition() {
     for has_new_leader in [false, true] {
         for_each_loss(|mut cluster, first, case| {
@@ -212,6 +215,7 @@ fn without_the_cluster_a_restore_gives_all_that_does_not_need_the_object() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn pruning_frees_a_store_that_has_no_byte_left() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.write_file("old", &noise(1, 300_000));

@@ -302,6 +302,7 @@ fn a_schedule_proves_a_large_backup_and_stores_a_lost_list_of_packs_again() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn small_packs_are_merged_only_after_a_scheduled_backup_has_them() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.schedule(HOUR_MS, 100 * HOUR_MS);

@@ -413,6 +413,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow: make test-all"]
         fn thinning_never_changes_what_a_remaining_point_restores(
             steps in proptest::collection::vec((1..200_u64, "s?m?(g|||)(p|||)"), 1..30),
             rounds in proptest::collection::vec((0..3_000_u64, 0..4_000_u64), 1..4),

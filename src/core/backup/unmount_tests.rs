@@ -95,6 +95,7 @@ fn stays_complete(volume: Volume) -> bool {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn no_span_without_the_volume_leaves_a_manifest_that_names_a_missing_object() {
     for first in 0..14 {
         for end in first + 1..first + 14 {

@@ -127,6 +127,7 @@ fn repair(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_upload_right_after_a_loss_is_readable_and_repairs_older_files() {
     after_each(&ALL, |cluster, _| {
         cluster.write_file("b", &content());
@@ -137,6 +138,7 @@ fn an_upload_right_after_a_loss_is_readable_and_repairs_older_files() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn replications_and_restores_send_lost_content_again_even_into_another_namespace() {
     for namespace in ["default", "lab"] {
         after_each(&ALL, |cluster, file| {
@@ -160,6 +162,7 @@ fn a_lost_file_is_not_copied() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_repair_finds_and_replaces_all_lost_chunks_despite_a_full_quota() {
     after_each(&VISIBLE_IN_OUTLINE, |cluster, _| {
         cluster

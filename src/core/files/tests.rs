@@ -161,6 +161,7 @@ fn a_loss_is_reported_only_if_all_nodes_have_answered_and_an_upload_mends_it() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn content_leaves_the_disks_after_its_last_reference_and_the_grace_time() {
     let cluster = Cluster::of(3).with_jobs();
     cluster.write_file("a", &noise(1, 600));
@@ -223,6 +224,7 @@ fn a_pack_that_no_entry_names_stays_until_its_deadline_and_while_the_state_is_do
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_quarantined_node_deletes_nothing() {
     let mut cluster = Cluster::of(3).with_jobs();
     cluster.upload(&noise(1, 600)).unwrap();
@@ -258,6 +260,7 @@ fn a_client_reads_only_chunks_that_it_may_see() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn small_packs_are_merged_and_their_files_stay_readable() {
     let cluster = Cluster::of(3);
     // A pack is full by the number of its chunks, too.

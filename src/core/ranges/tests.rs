@@ -193,6 +193,7 @@ fn wrong_surplus_and_missing_rows_of_the_receiver_are_corrected() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn any_number_of_rows_that_the_sources_have_dropped_is_removed() {
     let mut test = Return::of(3, 10);
     let mut batch = crate::kv::Batch::default();
@@ -285,6 +286,7 @@ fn a_long_cut_is_shown_and_the_pull_keeps_its_view() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn one_source_with_a_wrong_row_is_outvoted_and_reported_wherever_it_stands() {
     for wrong in 0..3 {
         for flip in [Flip::Value(1), Flip::Lost] {

@@ -87,6 +87,7 @@ fn cubic_stalls_on_the_same_link() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_single_stream_of_the_raft_log_fills_a_lossy_link() {
     let link = Link { loss: 0.1, ..usual() };
     let mut network = Network::new(link.clone(), 1);
@@ -122,6 +123,7 @@ fn bursts_of_loss_and_reordering_are_no_congestion() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_twentieth_of_the_rate_carries_the_acknowledgements() {
     for mbit_per_second in [5.0, 100.0] {
         let link = Link { loss: 0.01, ..Link::new(mbit_per_second, 50) };
@@ -132,6 +134,7 @@ fn a_twentieth_of_the_rate_carries_the_acknowledgements() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_deep_queue_stays_almost_empty() {
     for (round_trip_ms, queue_max) in [(1, ms(10)), (50, ms(20))] {
         let bottleneck = Bottleneck::Queue(ms(2000));
@@ -142,6 +145,7 @@ fn a_deep_queue_stays_almost_empty() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_window_follows_a_rate_that_drops_to_a_tenth_and_returns() {
     let mut network = pull_over(usual());
     network.run(5.0);

@@ -64,6 +64,7 @@ fn kept_bytes(at: &TestNode, writer: &TestNode, id: PackId) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_read_continues_at_the_byte_at_which_its_connection_broke() {
     let root = TempDir::new().unwrap();
     let [reader, holder] = nodes(&root);
@@ -104,6 +105,7 @@ async fn the_beginning_from_a_corrupt_copy_does_not_spoil_an_intact_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_write_through_a_pipeline_continues_whichever_connection_breaks() {
     let root = TempDir::new().unwrap();
     let [writer, middle, last] = nodes(&root);
@@ -147,7 +149,7 @@ async fn a_voter_that_the_writer_did_not_wait_for_fetches_only_the_rest() {
     assert!(arrived.into_inner() <= 3 * SIZE / 4);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_write_to_a_silent_port_fails_with_the_address() {
     let root = TempDir::new().unwrap();
     let [writer] = nodes(&root);

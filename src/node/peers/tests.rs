@@ -143,6 +143,7 @@ async fn an_urgent_frame_does_not_wait_behind_an_old_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: make test-all"]
 async fn an_append_arrives_although_no_connection_carries_half_of_it() {
     use ratoon_harness::proxy::{self, Direction, Proxy, ProxyOptions};
     let sponsor = founder(1);
@@ -270,6 +271,7 @@ async fn a_link_follows_an_address_change_and_closes_on_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: make test-all"]
 async fn a_peer_at_a_new_address_is_dialled_at_the_source_address_of_its_calls() {
     let sponsor = founder(1);
     let mut survivor = node(&sponsor, 1);

@@ -110,6 +110,7 @@ fn name() -> CollectionName {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn records_overwritten_twenty_times_use_at_most_1_5_times_the_live_bytes() {
     let mut replica = Replica::new();
     let mut hold = 0;

@@ -76,6 +76,7 @@ fn install_until(path: &Path, plan: &InstallPlan, steps: usize) {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_install_is_atomic_under_a_crash_after_any_step() {
     for steps in 0..=5 {
         let root = tempfile::tempdir().unwrap();

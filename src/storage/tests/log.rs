@@ -191,6 +191,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn rocksdb_keeps_acknowledged_writes_through_crashes(steps in prop::collection::vec(step(), 1..25)) {
         run(&mut Disk::new(), &steps);
     }
@@ -251,6 +252,7 @@ fn log_bytes_decrease_as_soon_as_entries_are_dropped() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_entry_of_the_maximum_size_can_be_written() {
     let mut disk = Disk::new();
     let write = entries(11, 12, 2, ENTRY_BYTES_MAX);

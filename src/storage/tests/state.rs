@@ -250,6 +250,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn rocksdb_behaves_like_a_map(steps in prop::collection::vec(step(), 1..25)) {
         run(&mut Disk::new(), &steps);
     }

@@ -274,6 +274,7 @@ fn a_missing_wal_is_detected() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn wal_files_stay_bounded_and_every_one_of_them_is_checked() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("raft");

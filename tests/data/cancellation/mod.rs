@@ -207,7 +207,6 @@ async fn cancel_every_method(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn every_future_can_be_dropped_after_any_poll() {
     let cluster = Cluster::of_one(&[]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -13,7 +13,6 @@ fn random_text(bytes: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all"]
 async fn an_object_is_read_across_plain_and_compressed_chunks() {
     let (server, s3) = Server::start().await;
     let content = [random_text(5 * MIB), "compressed".repeat(MIB / 4), random_text(MIB)].concat();
@@ -54,7 +53,6 @@ async fn a_wrong_byte_in_a_pack_is_not_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all"]
 async fn a_download_ends_when_its_client_is_dropped() {
     let (server, s3) = Server::start().await;
     // More than the sockets hold.

@@ -108,7 +108,6 @@ async fn a_bucket_with_more_prefixes_than_collections_is_cloned_tagged_merged_mi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all"]
 async fn a_bucket_with_more_collections_than_replications_is_restored_from_a_backup() {
     let (server, s3) = Server::start().await;
     let count = REPLICATIONS_OF_NAMESPACE_MAX + 1;

@@ -34,7 +34,6 @@ async fn silent_connections(to: SocketAddr, count: usize) -> Vec<TcpStream> {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn unread_health_answers_are_few_and_cost_their_connections() {
     let mut cluster = target();
     let runtime = runtime();
@@ -55,7 +54,6 @@ fn unread_health_answers_are_few_and_cost_their_connections() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn silent_connections_exclude_neither_clients_nor_health_checks() {
     let cluster = target();
     runtime().block_on(async {
@@ -139,7 +137,6 @@ fn a_tls_session_cannot_be_resumed() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn used_and_expired_tokens_cost_no_log_entries() {
     const REPLAYS: u64 = 50;
     let mut cluster = target();

@@ -54,7 +54,6 @@ async fn leave_answers(attacker: &Attacker, window_bytes: u32) -> Connection {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn unread_answers_stay_within_the_share_of_their_client() {
     let cluster = target();
     let attacker = attacker(&cluster);
@@ -72,7 +71,6 @@ fn unread_answers_stay_within_the_share_of_their_client() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_client_that_does_not_take_an_answer_loses_its_connection() {
     let mut cluster = target();
     let runtime = runtime();
@@ -82,7 +80,6 @@ fn a_client_that_does_not_take_an_answer_loses_its_connection() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_disabled_client_loses_its_idle_connections() {
     let mut cluster = target();
     let runtime = runtime();
@@ -92,7 +89,6 @@ fn a_disabled_client_loses_its_idle_connections() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_list_waits_for_memory_before_it_is_read_but_a_write_does_not() {
     let cluster = target();
     let attacker = attacker(&cluster);
@@ -196,7 +192,6 @@ fn concurrent_callers_share_digests_and_verifications() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_client_can_neither_use_nor_evict_the_session_of_another() {
     let cluster = target();
     let client = hostile_client(&cluster.launcher, "default=write").unwrap();
@@ -218,7 +213,6 @@ fn a_client_can_neither_use_nor_evict_the_session_of_another() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_client_can_neither_take_all_holds_nor_close_that_of_another() {
     let cluster = target();
     let client = hostile_client(&cluster.launcher, "default=write").unwrap();

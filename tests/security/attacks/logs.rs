@@ -42,7 +42,6 @@ fn anonymous_clients_cannot_flood_the_log() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn refusals_of_a_client_are_logged_with_address_and_object_at_a_limited_rate() {
     let mut cluster = target();
     let client = hostile_client(&cluster.launcher, "default=read").unwrap();

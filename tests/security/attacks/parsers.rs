@@ -26,7 +26,6 @@ fn socket() -> UdpSocket {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn random_data_and_incomplete_handshakes_do_not_affect_the_cluster() {
     let mut cluster = cluster_with_records();
     let before = read_content(&cluster);
@@ -124,7 +123,6 @@ fn send_and_read(port: SocketAddr, bytes: &[u8]) {
 
 /// A panic in a parser would crash the node.
 #[test]
-#[ignore = "slow: make test-all"]
 fn random_http2_frames_do_not_end_a_node() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

@@ -357,7 +357,6 @@ fn every_method_needs_exactly_the_grants_of_its_rule() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn lists_show_only_what_a_client_may_read() {
     let cluster = Cluster::of_one(&[]);
     for namespace in ["a", "b"] {
@@ -402,7 +401,6 @@ fn lists_show_only_what_a_client_may_read() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn nothing_that_a_client_writes_is_applied_after_it_was_disabled() {
     let cluster = Cluster::of_three(&[]);
     cluster.ok(&["collection", "create", "default/t"]);

@@ -29,7 +29,6 @@ fn error_of(outcome: &Outcome) -> Value {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn foreign_certificates_are_refused_with_the_reason() {
     let mut cluster = cluster_with_records();
     let other = Cluster::of_one(&[]);
@@ -125,7 +124,6 @@ fn check_profiles(cluster: &Cluster, other: &Cluster) {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_token_admits_one_node_and_invalid_tokens_are_refused_with_the_reason() {
     let mut cluster = Cluster::of_one(&[]);
     fill(&cluster);
@@ -183,7 +181,6 @@ fn a_token_admits_one_node_and_invalid_tokens_are_refused_with_the_reason() {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_removed_node_exits_and_cannot_connect_again() {
     let mut cluster = cluster_with_records();
     let before = read_content(&cluster);

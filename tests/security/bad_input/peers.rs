@@ -51,7 +51,6 @@ pub async fn connect(endpoint: &Endpoint, to: (u64, SocketAddr)) -> Result<Conne
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn malformed_messages_of_a_node_are_refused_and_do_not_affect_the_cluster() {
     let mut cluster = cluster_with_records();
     let before = read_content(&cluster);

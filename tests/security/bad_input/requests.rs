@@ -30,7 +30,6 @@ fn bytes(length: usize) -> Bytes {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn invalid_requests_are_refused_with_the_reason_and_change_nothing() {
     let mut cluster = cluster_with_records();
     let before = read_content(&cluster);

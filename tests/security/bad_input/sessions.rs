@@ -18,7 +18,6 @@ fn put(value: &str, session: u64, sequence: u64) -> v1::PutRequest {
 }
 
 #[test]
-#[ignore = "slow: make test-all"]
 fn a_command_of_a_session_is_executed_once_and_in_order() {
     let mut cluster = cluster_with_records();
     let runtime = runtime();

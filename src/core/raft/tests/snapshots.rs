@@ -66,6 +66,7 @@ fn a_leader_whose_state_is_doubted_offers_no_snapshot() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_receiver_keeps_its_lease_while_it_reports_progress() {
     let (mut leader, SnapshotMeta { id, index, .. }) = Tester::with_an_offer();
     let from = NodeId(4);
@@ -121,6 +122,7 @@ fn replication_resumes_after_an_install_whose_report_is_lost() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn offers_to_a_failing_receiver_become_less_frequent() {
     let (mut leader, meta) = Tester::with_an_offer();
     let mut offers = 1;

@@ -80,6 +80,7 @@ fn a_centre_from_before_its_archive_gets_the_whole_history_again() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_restored_centre_stops_at_a_gap_and_gets_all_the_rest_once_that_is_accepted() {
     for has_replication in [false, true] {
         let (mut site, old) = site_and_centre();

@@ -37,6 +37,7 @@ fn the_survey_names_what_may_have_been_ended_or_saved() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_last_point_of_the_lost_time_is_not_thinned() {
     let mut old = Cluster::of(1).with_jobs();
     old.schedule(1_000, 24 * 3_600_000);

@@ -266,6 +266,7 @@ fn an_offline_site_counts_its_unsent_entries() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_archive_skips_lost_files_only_when_told_and_only_once() {
     let (mut site, centre) = following(archive());
     let accepting = v1::StartPushRequest { accept_loss: true, ..start_push(archive()) };

@@ -116,6 +116,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn the_journal_keeps_its_size_and_admits_what_it_has_forgotten() {
         let (cluster, ids) = with_packs(2);
         let held = vec![ids[1].to_bytes(); 1_000];

@@ -73,6 +73,7 @@ fn the_range_deletions_of_a_layer_are_limited_in_bytes() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_batch_reads_the_range_deletions_of_each_layer_once_and_up_to_a_limit() {
     let count = BATCH_READ_BYTES_MAX / RANGE_BOUNDS_BYTES_MAX;
     let mut replica = with_collections(count, LONG_RANGES_MAX);
@@ -131,6 +132,7 @@ fn range_deletions_end_the_pages_of_watches_and_diffs_and_the_steps_of_merges() 
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_merge_restarts_if_its_last_entry_would_read_too_many_range_deletions() {
     let count = BATCH_READ_BYTES_MAX / RANGE_BOUNDS_BYTES_MAX;
     let mut replica = with_collections(1, LONG_RANGES_MAX);
@@ -183,6 +185,7 @@ fn too_many_tags_of_one_index_end_a_page_of_the_log_and_fail_the_next() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_tag_of_a_namespace_is_metered() {
     let mut replica = with_collections(100, 0);
     let client = replica.create_client("app", &["default=own"]);

@@ -101,6 +101,7 @@ fn a_refused_command_can_be_repeated_with_more_permissions() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn sessions_and_holds_belong_to_their_client() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=own"]);
@@ -142,6 +143,7 @@ fn a_new_client_does_not_inherit_the_sessions_of_a_dropped_one_with_its_name() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_client_with_many_sessions_evicts_its_own() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=write"]);

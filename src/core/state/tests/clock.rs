@@ -302,6 +302,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 
 proptest! {
     #[test]
+    #[ignore = "slow: make test-all"]
     fn nothing_ends_early(events in events()) {
         let mut replica = Replica::with_collection();
         // Key, expiry by the real time, and whether it was there without the wrong clocks.

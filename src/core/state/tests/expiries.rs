@@ -192,6 +192,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn a_cache_that_follows_a_watch_equals_a_read_at_every_index(
         steps in prop::collection::vec(step(), 60),
     ) {

@@ -108,6 +108,7 @@ fn small_rows_take_at_most_twice_the_quota() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn metadata_stops_at_its_allowance_but_blocks_neither_puts_nor_drops() {
     for (what, flood) in OF_METADATA {
         let mut replica = flooded(what, flood);

@@ -344,6 +344,7 @@ fn check_after(steps: &[Event]) {
 
 proptest! {
     #[test]
+    #[ignore = "slow: make test-all"]
     fn garbage_collection_ends_and_leaves_readable_versions_and_few_others(
         steps in prop::collection::vec(event(), 1..80),
     ) {

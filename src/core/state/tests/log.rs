@@ -114,6 +114,7 @@ fn a_tag_of_a_namespace_is_created_in_all_collections_or_in_none() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn imports_do_not_displace_the_entries_of_owners() {
     let mut replica = Replica::with_history(60_000);
     let before = replica.put("k", "old");

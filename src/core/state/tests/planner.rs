@@ -427,6 +427,7 @@ fn overwrite_for(replica: &mut Replica, seconds: u64, steps: usize) -> [usize; F
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn no_family_grows_under_steady_overwrites() {
     let cases = [
         ("commit times are deleted more often than passes begin", 60_000, usize::MAX),

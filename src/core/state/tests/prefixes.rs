@@ -76,6 +76,7 @@ fn arrivals(replica: &mut Replica, new: &str, key: &str) -> Vec<Command> {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn branches_give_a_new_prefix_the_same_place_and_so_find_their_conflicts() {
     let mut replica = Replica::new();
     branch(&mut replica, "default", "one");
@@ -96,6 +97,7 @@ fn branches_give_a_new_prefix_the_same_place_and_so_find_their_conflicts() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_prefixes_of_many_branches_do_not_add_up_to_more_collections() {
     let mut replica = Replica::new();
     let branches = ["a", "b", "c"];
@@ -111,6 +113,7 @@ fn the_prefixes_of_many_branches_do_not_add_up_to_more_collections() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_full_list_lasts_until_the_last_clone_is_dropped() {
     let mut replica = Replica::new();
     branch(&mut replica, "default", "one");
@@ -184,6 +187,7 @@ fn deleted_objects_of_the_root_do_not_block_the_merge_of_other_collections() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn no_command_grows_a_namespace_beyond_what_can_be_cloned_tagged_and_dropped() {
     let mut replica = Replica::new();
     let mut commands = arrivals(&mut replica, "new", "k");

@@ -70,6 +70,7 @@ fn only_a_later_command_of_a_known_session_is_executed() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn the_least_recently_used_session_is_evicted_first() {
     let mut replica = Replica::with_collection();
     let sessions: Vec<u64> = (0..SESSIONS_MAX).map(|_| open(&mut replica)).collect();

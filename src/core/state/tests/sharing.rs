@@ -228,6 +228,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn a_tenant_observes_the_same_whether_or_not_a_stranger_has_its_content(
         top in 0..3_usize,
         transfer in prop::sample::select(&TRANSFERS[..]),

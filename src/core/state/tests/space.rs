@@ -144,6 +144,7 @@ fn space_is_measured_page_by_page() {
 proptest! {
     /// `retained_bytes` of a clone is what garbage collection frees after the clone is dropped.
     #[test]
+    #[ignore = "slow: make test-all"]
     fn dropping_a_clone_frees_what_is_retained_for_it(
         before in prop::collection::vec((0..6_u8, 0..9_usize), 0..12),
         has_tag in any::<bool>(),

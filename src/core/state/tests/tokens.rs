@@ -92,6 +92,7 @@ fn node_ids_are_never_reused() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn usable_tokens_are_limited_and_expired_ones_do_not_count() {
     let mut replica = Replica::new();
     for number in 0..TOKENS_MAX {

@@ -3,10 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -97,11 +95,10 @@ struct Sink {
     node: TestNode,
 }
 
-fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
-    let free = Arc::clone(free);
+fn start_sink(founder: &Identity, root: &Path) -> Sink {
     let options = StagingOptions {
         reserve_bytes: 0,
-        free_bytes: Arc::new(move |_| Ok(free.load(Ordering::Relaxed))),
+        free_bytes: Arc::new(|_| Ok(u64::MAX)),
         cached_bytes_max: 0,
     };
     let incoming = root.join("incoming");
@@ -120,10 +117,6 @@ fn start_sink(founder: &Identity, root: &Path, free: &Arc<AtomicU64>) -> Sink {
     };
     let (receiver, events) = ReceiverHandle::start(options, parts).unwrap();
     Sink { receiver, events, incoming, node }
-}
-
-fn plenty() -> Arc<AtomicU64> {
-    Arc::new(AtomicU64::new(u64::MAX))
 }
 
 impl Sink {
@@ -165,7 +158,7 @@ async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
     let founder = founder(5);
     let source = Source::start(&founder, 1, 20 * MIB + 12_345);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     assert!(sink.offer(source.reference(&[(1, &source)])));
     let parts = sink.durable().await;
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
@@ -194,7 +187,7 @@ async fn a_table_file_of_the_live_state_is_reused_only_if_its_content_is_equal()
         fs::create_dir(&live).unwrap();
         fs::write(live.join("000012.sst"), &own).unwrap();
         fs::write(live.join("CURRENT"), b"MANIFEST-000005\n").unwrap();
-        let mut sink = start_sink(&founder, root.path(), &plenty());
+        let mut sink = start_sink(&founder, root.path());
         assert!(sink.offer(source.reference(&[(1, &source)])));
         let parts = sink.durable().await;
         assert!(fs::read(parts.join("000012.sst")).unwrap() == source.content);
@@ -212,31 +205,11 @@ fn text(megabytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chunks_are_compressed() {
-    let founder = founder(5);
-    let source = Source::with_content(&founder, 1, text(1));
-    let root = TempDir::new().unwrap();
-    let sink = start_sink(&founder, root.path(), &plenty());
-    let address = source.node.address().to_string();
-    let connection = sink.node.transport.endpoint.connect(NodeId(1), &address).await.unwrap();
-
-    let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 500_000 }];
-    let request = PullRequest::Ranges { snapshot: source.id, ranges };
-    let (mut send, mut answer) = connection.open_bi().await.unwrap();
-    send.write_frame(&encode_bulk_request(&BulkRequest::Pull(request))).await.unwrap();
-    let mut wire_bytes = 0;
-    while let Some(bytes) = answer.read_chunk(MIB).await.unwrap() {
-        wire_bytes += bytes.len();
-    }
-    assert!((1..200_000).contains(&wire_bytes), "{wire_bytes}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_compressed_snapshot_continues_within_a_chunk_after_a_disconnect() {
     let founder = founder(5);
     let source = Source::with_content(&founder, 1, text(6));
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     source.node.transport.sending.set_rate(MIB as u64 / 4);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     disconnect(&sink, &source, 1).await;
@@ -259,11 +232,12 @@ async fn disconnect(sink: &Sink, source: &Source, cuts: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream() {
     let founder = founder(5);
     let source = Source::start(&founder, 1, 24 * MIB);
     let root = TempDir::new().unwrap();
-    let sink = start_sink(&founder, root.path(), &plenty());
+    let sink = start_sink(&founder, root.path());
     // Slow enough that the disconnects happen during the pull.
     source.node.transport.sending.set_rate(4 * MIB as u64);
     assert!(sink.offer(source.reference(&[(1, &source)])));
@@ -277,7 +251,7 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
     sink.node.transport.close().await;
     drop(sink);
     sleep(Duration::from_millis(50)).await;
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     let parts = sink.durable().await;
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
     let status = sink.receiver.status().unwrap();
@@ -288,69 +262,11 @@ async fn disconnects_and_a_killed_receiver_resend_at_most_one_chunk_per_stream()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_snapshot_is_quarantined_and_pulled_from_another_source() {
-    let founder = founder(5);
-    let corrupt = Source::start(&founder, 1, 5 * MIB);
-    let good = Source::start(&founder, 2, 5 * MIB);
-    assert_eq!(corrupt.id, good.id);
-    let file = fs::OpenOptions::new().write(true).open(corrupt.part_path()).unwrap();
-    file.write_all_at(&[0], 3 * MIB as u64 + 5).unwrap();
-    let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
-    let reference = good.reference(&[(1, &corrupt), (2, &good)]);
-    assert!(sink.offer(reference));
-    let parts = sink.durable().await;
-    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), good.content);
-    assert!(corrupt.node.store.list().is_empty(), "it is no longer served");
-    assert!(!corrupt.part_path().exists() && corrupt.root.path().exists());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_pull_pauses_on_a_full_disk_and_resumes_when_space_is_free() {
-    let founder = founder(5);
-    let source = Source::start(&founder, 1, 8 * MIB);
-    let root = TempDir::new().unwrap();
-    let free = Arc::new(AtomicU64::new(MIB as u64));
-    let mut sink = start_sink(&founder, root.path(), &free);
-    assert!(sink.offer(source.reference(&[(1, &source)])));
-    sink.until(|status| status.stall_reason.starts_with("disk full")).await;
-    assert_eq!(sink.receiver.status().unwrap().state, TransferState::Planning);
-    free.store(u64::MAX, Ordering::Relaxed);
-    let parts = sink.durable().await;
-    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn corrupt_staged_data_is_fetched_again_after_a_restart() {
-    let founder = founder(5);
-    let source = Source::start(&founder, 1, 12 * MIB);
-    let root = TempDir::new().unwrap();
-    let sink = start_sink(&founder, root.path(), &plenty());
-    sink.node.transport.receiving.set_rate(6 * MIB as u64);
-    assert!(sink.offer(source.reference(&[(1, &source)])));
-    sink.until(|status| status.done_bytes > 4 * MIB as u64).await;
-    sleep(Duration::from_millis(1_200)).await;
-    drop(sink);
-    sleep(Duration::from_millis(100)).await;
-    // Corrupt a staged chunk that is recorded as verified, and the manifest.
-    let staged = root.path().join("incoming").join(source.id.to_string());
-    let file = fs::OpenOptions::new().write(true).open(staged.join("partial/000012.sst")).unwrap();
-    file.write_all_at(&[0; 16], MIB as u64 + 100).unwrap();
-    fs::write(staged.join("manifest"), b"garbage").unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
-    let parts = sink.durable().await;
-    assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
-    let status = sink.receiver.status().unwrap();
-    assert!(status.resumed_from_bytes > 2 * MIB as u64, "{status:?}");
-    assert!(status.resent_bytes >= MIB as u64, "the corrupt chunk is sent again: {status:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_snapshot_is_refused_and_the_receiver_requests_a_new_offer() {
     let founder = founder(5);
     let source = Source::start(&founder, 1, MIB);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     let reference = source.reference(&[(1, &source)]);
     source.node.store.remove(source.id).unwrap();
     assert!(sink.offer(reference));
@@ -366,6 +282,7 @@ async fn an_unknown_snapshot_is_refused_and_the_receiver_requests_a_new_offer() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_receiver_is_served_again_after_repeated_disconnects() {
     // The source has a writer task for each stream. When a connection closes, its writers must end,
     // even while they wait for their turn to send. Until then, the source counts the connection
@@ -373,7 +290,7 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
     let founder = founder(5);
     let source = Source::start(&founder, 1, 4 * MIB);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     source.node.transport.sending.set_rate(BULK_RATE_MIN);
     assert!(sink.offer(source.reference(&[(1, &source)])));
     for cuts in 1..=CONNECTIONS_PER_IDENTITY_MAX as u64 + 2 {
@@ -408,11 +325,12 @@ async fn move_all_kinds(source: &Source, sink: &mut Sink) {
 const AHEAD_SECONDS: f64 = 0.4;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_limit_holds_for_the_sum_of_all_that_a_node_sends() {
     let founder = founder(5);
     let source = Source::start(&founder, 1, MIB);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     let began = Instant::now();
     source.node.transport.set_rate(2 * MIB as u64);
     let to_other_clusters = async {
@@ -424,11 +342,12 @@ async fn the_limit_holds_for_the_sum_of_all_that_a_node_sends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_limit_holds_for_the_sum_of_all_that_a_node_receives() {
     let founder = founder(5);
     let source = Source::start(&founder, 1, MIB);
     let root = TempDir::new().unwrap();
-    let mut sink = start_sink(&founder, root.path(), &plenty());
+    let mut sink = start_sink(&founder, root.path());
     let began = Instant::now();
     sink.node.transport.set_rate(2 * MIB as u64);
     move_all_kinds(&source, &mut sink).await;

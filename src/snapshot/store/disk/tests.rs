@@ -186,6 +186,7 @@ fn a_snapshot_with_unreadable_metadata_is_never_deleted() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn repeated_snapshots_do_not_fill_the_disk() {
     // tikv #10930: 4 h of regenerated snapshots fill the disk.
     let root = TempDir::new().unwrap();

@@ -181,6 +181,7 @@ async fn a_hostile_manifest_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn hostile_data_is_refused() {
     let bomb = zstd::bulk::compress(&vec![0; 64 * MIB], 1).unwrap();
     let block =
@@ -257,6 +258,7 @@ async fn a_manifest_does_not_reach_files_behind_a_symbolic_link() {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn a_manifest_is_no_answer_to_a_request_for_data() {
     let mut data = framed(&PullResponse::ManifestFollows { bytes: MIB as u64 });
     data.extend([0; 100]);

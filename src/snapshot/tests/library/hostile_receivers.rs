@@ -45,6 +45,7 @@ async fn only_a_request_that_is_served_keeps_the_log() {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn manifests_count_for_the_rate_limit() {
     const RATE: usize = 100_000;
     let source = Node::with(1, |config| config.sending = Limiter::new(RATE as u64)).await;
@@ -60,6 +61,7 @@ async fn manifests_count_for_the_rate_limit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn receivers_that_take_single_bytes_lose_their_slots() {
     let source = Node::start(1).await;
     let offer = source.offer(1, &files(&[("file", MIB)]));

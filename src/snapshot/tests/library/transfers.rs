@@ -42,6 +42,7 @@ async fn any_tree_of_files_arrives_in_both_modes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn a_link_that_breaks_every_connection_costs_less_than_a_chunk_each_time() {
     let source = Node::start(1).await;
     let receiver = Node::start(2).await;
@@ -53,6 +54,7 @@ async fn a_link_that_breaks_every_connection_costs_less_than_a_chunk_each_time()
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn a_pull_goes_on_by_itself_after_a_restart() {
     let source = Node::start(1).await;
     let tree = files(&[("a/large", 12 * MIB)]);
@@ -76,6 +78,7 @@ async fn a_pull_goes_on_by_itself_after_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn a_later_pull_replaces_an_earlier_one_and_keeps_what_they_share() {
     let old = Node::start(1).await;
     let new = Node::start(3).await;
@@ -123,6 +126,7 @@ async fn text_is_compressed() {
 
 /// It asserts only a lower bound of the time, which a slow machine cannot break.
 #[tokio::test]
+#[ignore = "slow: make test-all"]
 async fn transfers_share_one_limit_and_follow_its_changes() {
     let uplink = Limiter::new(MIB as u64);
     let tree = files(&[("file", 16 * MIB)]);

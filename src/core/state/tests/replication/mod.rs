@@ -130,6 +130,7 @@ fn a_mirror_replaces_content_that_fills_its_quota_but_does_not_outgrow_it() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
 fn a_day_of_writes_to_one_key_costs_one_row_and_a_lost_slot_one_range() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.write((0..2_000).map(|number| put(&format!("k{number}"), "v")).collect()).unwrap();

@@ -152,6 +152,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
+    #[ignore = "slow: make test-all"]
     fn large_writes_beside_other_writers_fit_one_serial_order(
         operation in prop::sample::select(OPERATIONS),
         case in case(),
