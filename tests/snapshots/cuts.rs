@@ -123,9 +123,7 @@ impl Route {
                 Kind::Push => {
                     let remote = self.remote.to_string();
                     let replication = Some(self.replication(false));
-                    near.push(v1::PushRequest { remote, replication: replication }, |_| {})
-                        .await
-                        .unwrap()
+                    near.push(v1::PushRequest { remote, replication }, |_| {}).await.unwrap()
                 }
                 _ => {
                     near.start_replication(self.replication(matches!(kind, Kind::Mirror)))

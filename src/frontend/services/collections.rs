@@ -350,6 +350,6 @@ impl Collections for CollectionsService {
             Ok(holds)
         };
         let (holds, index) = self.read(client, request.consistency, reading).await?;
-        Ok(ListHoldsResponse { holds: holds, index })
+        Ok(ListHoldsResponse { holds, index })
     }
 }
