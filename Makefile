@@ -82,7 +82,8 @@ book: ## Build the documentation as a site with search, and check its links.
 # ---- Tests
 
 test: prepare ## Run the fast unit tests, and each feature once on real nodes. Or any by name: ARGS=locks.
-	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
+	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) --lib --test integration \
+	  $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
 
 test-all: test test-slow library test-simulation ## Run all tests in Rust, including the slow ones.
 

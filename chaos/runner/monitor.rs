@@ -192,12 +192,14 @@ impl Monitor {
         !transfers.values_mut().any(|transfer| transfer.node == number && transfer.is_live())
     }
 
-    /// Counts a fault for each live transfer whose receiver or source is one of these nodes.
+    /// Counts a fault for each live transfer whose receiver or source is one of these nodes. A pull
+    /// of key ranges has all members as its sources.
     pub fn record_fault(&self, hit: &[NodeNumber]) {
         let numbers = lock(&self.numbers).clone();
         self.change_live(|transfer| {
             let source = numbers.get(&transfer.source);
-            let is_hit = hit.contains(&transfer.node) || source.is_some_and(|it| hit.contains(it));
+            let is_source = |number| transfer.is_by_ranges || source == Some(number);
+            let is_hit = hit.contains(&transfer.node) || hit.iter().any(is_source);
             transfer.faults += u64::from(is_hit);
         });
     }

@@ -1,9 +1,9 @@
 //! The *change log* of a layer: which keys each version has written, in the order of version and key.
 //!
 //! A batch, a load, a merge or a replication writes many keys in one version. These keys share
-//! rows, because the store's overhead per row far exceeds the cost of the bytes. The keys
-//!  that share a row are a *group*. A group is stored under
-//! its last key, so a seek to any of its keys finds it. The groups of one version never overlap:
+//! rows, because the store's overhead per row far exceeds the cost of the bytes. The keys that share
+//! a row are a *group*. A group is stored under its last key, so a seek to any of its keys finds it.
+//! The groups of one version never overlap:
 //!
 //! | step | rows of the version |
 //! |---|---|

@@ -320,7 +320,7 @@ fn collection(
     })
 }
 
-/// Adds the quota charge to the description of a collection. A download omits it.
+/// Adds the quota charge to the description of a collection.
 fn with_charge(view: &dyn View, collection: v1::Collection) -> Result<v1::Collection, StateError> {
     let charged_bytes = Some(collection_bytes(view, collection.collection_id)?);
     Ok(v1::Collection { charged_bytes, ..collection })

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::bulk::testing::{PATIENCE, TestNode, content, pack_id};
-use ratoon_core::codec::bulk::{BulkFile, BulkRequest, encode_bulk_request};
+use ratoon_core::codec::bulk::BulkFile;
 use ratoon_core::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
 use ratoon_core::manifest::{self, is_immutable};
 use ratoon_core::proto::internal::v1::RowsRequest;
@@ -21,7 +21,6 @@ use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
 use ratoon_snapshot::manifest::Part;
 use ratoon_snapshot::proto::receiver::{Event, Input};
-use ratoon_snapshot::proto::{ByteRange, PullRequest};
 use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts};
 use ratoon_snapshot::store::{BuildOptions, SnapshotStore, Staging, StagingOptions};
 use ratoon_snapshot::{
@@ -32,7 +31,7 @@ use ratoon_storage::checkpoint::{build_manifest, live_file};
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 
 struct Source {
-    root: TempDir,
+    _root: TempDir,
     node: TestNode,
     id: SnapshotId,
     content: Vec<u8>,
@@ -64,7 +63,7 @@ impl Source {
         };
         let manifest = build_manifest(&directory, options, store.digests()).unwrap();
         let id = store.save(&directory, &manifest, 0).unwrap().id;
-        Source { root, node, id, content }
+        Source { _root: root, node, id, content }
     }
 
     fn reference(&self, sources: &[(u64, &Source)]) -> SnapshotReference {
@@ -81,10 +80,6 @@ impl Source {
             manifest_bytes: meta.manifest_bytes,
             sources: sources.iter().map(source).collect(),
         }
-    }
-
-    fn part_path(&self) -> PathBuf {
-        self.root.path().join("s").join(self.id.to_string()).join("parts/000012.sst")
     }
 }
 
