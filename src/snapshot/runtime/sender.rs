@@ -106,7 +106,7 @@ impl SenderHandle {
 impl Session {
     /// Serves a request on its stream in the background, and returns before that is done. `request`
     /// is the first frame of the stream, after
-    /// [`decode_request`](crate::proto::wire::decode_request).
+    /// [`decode_pull_request`](crate::proto::wire::decode_pull_request).
     ///
     /// Cancellation safe: the stream is then reset, and the receiver retries.
     pub async fn serve(
