@@ -168,7 +168,7 @@ pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
     for writer in &writers {
         ensure!(writer.changes >= CHANGES_MIN, "a writer made only {} changes", writer.changes);
         for (key, allowed) in &writer.expected {
-            let found = read(&cluster.client(), &writer.name, key).await?;
+            let found = read(cluster.client(), &writer.name, key).await?;
             ensure!(allowed.contains(&found), "{key} has wrong content at the end");
             files.insert(key.clone(), found);
         }
