@@ -111,7 +111,7 @@ pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operatio
 	@.ci/prepare pytest
 	$(BUILD) $(LIBRARY) --example bucket
 	RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt \
-	  python -m pytest -q -c tests/pytest.ini -o testpaths=tests $(ARGS)
+	  python -m pytest -q $(if $(filter tests/%,$(ARGS)),,tests) $(ARGS)
 
 simulation: prepare ## Simulate SEEDS=100 worlds. Arguments: ARGS='--seed 7 --trace'.
 	$(ALONE) cargo run --locked --profile simulation $(SIMULATION) -- --seeds $(SEEDS) $(ARGS)

@@ -292,8 +292,8 @@ impl Connection for BucketConnection {
         let source = self.0.clone();
         let answer = stream::once(async move {
             let request: Bytes = request.await.map_err(|_| truncated())?;
-            let request = wire::decode_request(&request[4..]).map_err(io::Error::other)?;
-            source.answer(request.body).await
+            let request = wire::decode_pull_request(&request[4..]).map_err(io::Error::other)?;
+            source.answer(request).await
         });
         let answer = answer.try_flatten().take_until(self.0.closed.clone().cancelled_owned());
         let reader = AnswerReader { answer: answer.boxed(), unread: Bytes::new() };

@@ -43,6 +43,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// arrive just after its command was applied. A smaller retry costs little.
 const RESULTS_KEPT: usize = 256;
 const RESULT_KEPT_FROM_BYTES: u64 = 4 * KIB as u64;
+/// Long enough for a client to notice a lost response, and to send a large value again over a slow link.
+const RESULT_KEPT_MS: u64 = 300_000;
 /// Changes of the membership or of the leader that may wait although commands fill the queue.
 const CONTROLS_RESERVED: usize = 64;
 
@@ -404,7 +406,7 @@ impl Proposals {
             && bytes_of(&pending.request) >= RESULT_KEPT_FROM_BYTES
         {
             self.recent_results.truncate(RESULTS_KEPT - 1);
-            let expires_ms = cx.now.monotonic_ms + cx.config.request_timeout_ms;
+            let expires_ms = cx.now.monotonic_ms + RESULT_KEPT_MS;
             let answer = answer.clone();
             self.recent_results.push_front(RecentResult { fingerprint, answer, expires_ms });
         }

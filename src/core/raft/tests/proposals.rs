@@ -120,7 +120,11 @@ fn a_large_retry_that_arrives_just_too_late_gets_the_result_without_an_entry() {
     let other_client = leader.request(put("b", 1, 100 * KIB));
     assert_eq!(leader.answer(other_client), applied(index + 1));
 
-    leader.ticks((11_000 / TICK_MS) as usize);
+    leader.ticks((60_000 / TICK_MS) as usize);
+    let after_a_timeout = leader.request(put("a", 1, 100 * KIB));
+    assert_eq!(leader.answer(after_a_timeout), applied(index));
+
+    leader.ticks((300_000 / TICK_MS) as usize);
     let late = leader.request(put("a", 1, 100 * KIB));
     assert_eq!(leader.answer(late), applied(leader.last_index()), "the state decides");
 }
