@@ -54,6 +54,11 @@ impl Context {
         self.config.election_ticks as u64 * self.config.tick_ms
     }
 
+    /// Extends a timeout that would end before this node can notice that its leader has died.
+    pub fn outlasting_failover(&self, timeout_ms: u64) -> u64 {
+        timeout_ms.max(3 * self.election_timeout_ms())
+    }
+
     /// Whether this node leads and the core has processed that change.
     pub fn leads(&self) -> bool {
         self.raw.raft.state == StateRole::Leader && self.leadership.is_some()

@@ -44,14 +44,13 @@ impl Progress {
     /// waited since `since_ms`.
     pub fn expected_ms(&self, since_ms: u64, bytes: u64) -> u64 {
         let sending_ms = bytes.max(self.append_bytes) / BYTES_PER_MS_MIN;
-        let idle_ms = self.idle_since_ms(since_ms);
-        let restarted_ms = self.leader_changed_ms.clamp(idle_ms, idle_ms + LEADER_CHANGES_MS_MAX);
-        restarted_ms + sending_ms + self.election_ms
+        self.settled_ms(since_ms) + sending_ms
     }
 
-    /// Since when a request that arrived at `since_ms` has seen no progress.
-    pub fn idle_since_ms(&self, since_ms: u64) -> u64 {
-        since_ms.max(self.moved_ms)
+    /// The same without the time for appends: when elections no longer explain the wait.
+    pub fn settled_ms(&self, since_ms: u64) -> u64 {
+        let idle_ms = since_ms.max(self.moved_ms);
+        self.leader_changed_ms.clamp(idle_ms, idle_ms + LEADER_CHANGES_MS_MAX) + self.election_ms
     }
 }
 

@@ -579,7 +579,7 @@ impl Proposals {
         self.is_paused = false;
         self.recent_results.retain(|result| now_ms < result.expires_ms);
 
-        let timeout_ms = cx.config.request_timeout_ms;
+        let timeout_ms = cx.outlasting_failover(cx.config.request_timeout_ms);
         let is_stalled = |pending: &Pending, bytes: u64| {
             lost_quorum.is_some()
                 || now_ms >= progress.expected_ms(pending.since_ms, bytes) + timeout_ms

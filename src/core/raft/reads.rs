@@ -165,7 +165,7 @@ impl Reads {
         lost_quorum: Option<&Failure>,
     ) {
         let now_ms = if lost_quorum.is_some() { u64::MAX } else { cx.now.monotonic_ms };
-        let timeout_ms = cx.refusal_ms();
+        let timeout_ms = cx.outlasting_failover(cx.refusal_ms());
         let mut expire = |reads: &mut Vec<Read>, expected_ms: &dyn Fn(u64) -> u64| {
             let is_over = |read: &mut Read| {
                 now_ms >= expected_ms(read.since_ms) + timeout_ms
@@ -184,7 +184,7 @@ impl Reads {
         }
         // The quorum has answered, so only this node lags, and another one could serve the read.
         for reads in self.confirmed.values_mut() {
-            expire(reads, &|since_ms| progress.idle_since_ms(since_ms));
+            expire(reads, &|since_ms| progress.settled_ms(since_ms));
         }
 
         self.confirmed.retain(|_, reads| !reads.is_empty());

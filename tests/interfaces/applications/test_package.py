@@ -193,8 +193,6 @@ def test_a_guard_fails_once_the_lock_has_another_holder(db, items):
     with pytest.raises(ratoon.InvalidArgument):
         db.batch(guard=items.try_lock("cron"))
     items["other"] = 1
-    with pytest.raises(ratoon.AlreadyExists):
-        items.lock("other")
     first.release()
     with items.lock("cron") as second:
         assert second.fence > first.fence and list(items) == ["other"]

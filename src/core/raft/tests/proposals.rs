@@ -170,6 +170,15 @@ fn commands_and_reads_wait_while_a_new_leader_brings_its_quorum_up_to_date() {
 }
 
 #[test]
+fn no_request_times_out_before_its_node_can_miss_a_dead_leader() {
+    let mut node = Tester::up_to_date();
+    node.core.cx.config.request_timeout_ms = 500;
+    let requests = [node.read(), node.request(put("a", 1, 100))];
+    node.ticks(2 * ELECTION_TICKS);
+    assert_eq!(requests.map(|id| node.refusal(id)), [None, None]);
+}
+
+#[test]
 fn a_node_that_the_new_leader_does_not_hear_fails_its_requests() {
     let (mut node, write, _) = Tester::with_broken_call();
     for _ in 0..11_000 / TICK_MS {
