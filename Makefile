@@ -36,8 +36,8 @@ TESTERS := ratoon-chaos ratoon-runner ratoon-harness ratoon-history ratoon-fuzz 
 ALONE := RUSTFLAGS="$(RUSTFLAGS)"
 SIMULATION := --package ratoon-simulation
 # With the workspace's own features of its dependencies, so that they are not compiled again.
-LIBRARY := --package ratoon-snapshot --package workspace-hack \
-  --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
+LIBRARY = --package ratoon-snapshot --package workspace-hack $(FEATURES)
+FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
 
 export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true
 
@@ -94,7 +94,7 @@ test-slow: prepare
 	$(TEST) $(SLOW) -E 'not default() $(foreach tester,$(TESTERS),| package($(tester)))'
 
 test-simulation: prepare
-	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --test campaigns --run-ignored all
+	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --test campaigns --run-ignored all $(ARGS)
 
 library:
 	cargo test $(FLAGS) $(LIBRARY) --no-fail-fast --test library --example sqlite --example directory -- --include-ignored
@@ -174,16 +174,14 @@ lint: prepare
 	.ci/same-features
 	chaos/bugs/run --check
 	$(DENY) check bans licenses sources
-	cargo clippy $(FLAGS) --all-targets -- -D warnings
-	cargo clippy $(FLAGS) $(LIBRARY) --all-targets -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc $(FLAGS) --no-deps
-	RUSTDOCFLAGS='-D warnings' cargo doc $(FLAGS) $(LIBRARY) --no-deps
+	cargo clippy $(FLAGS) $(FEATURES) --all-targets -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc $(FLAGS) $(FEATURES) --no-deps
 
 advisories:
 	$(DENY) check advisories
 
 fix: prepare ## Format the source and apply fixes of clippy. Writes to the tree.
-	cargo clippy $(FLAGS) --all-targets --fix --allow-dirty --allow-staged
+	cargo clippy $(FLAGS) $(FEATURES) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
 	$(DERIVE_BLOCKING) >$(BLOCKING)
 

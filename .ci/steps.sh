@@ -4,6 +4,7 @@
 
 export CARGO_TERM_COLOR=never
 export MAKEFLAGS=--no-print-directory
+TIMEFORMAT='%0U + %0S'
 rm -f "$results/failed"
 trap 'jobs -pr | xargs -r kill' EXIT
 
@@ -18,14 +19,14 @@ step() {
 
   printf '\n=== %s\n' "$name"
   # A step that hangs fails.
-  if timeout --foreground --kill-after=30 "$STEP_SECONDS_MAX" make "$@" 2>&1 | tee "$file.log"; then
+  if { time timeout --foreground --kill-after=30 "$STEP_SECONDS_MAX" make "$@" 2>&1 | tee "$file.log"; } 2>"$file.cpu"; then
     touch "$file.passed"
   else
     verdict=FAILED
     echo "$file.log" >>"$results/failed"
   fi
-  printf '=== %s: %s in %d s, at minute %d\n' "$name" $verdict $((SECONDS - started)) $((SECONDS / 60)) \
-    | tee -a "$results/verdicts"
+  printf '=== %s: %s in %d s, with %d s of CPU time, at minute %d\n' "$name" $verdict $((SECONDS - started)) \
+    $(($(<"$file.cpu"))) $((SECONDS / 60)) | tee -a "$results/verdicts"
 }
 
 steps() {

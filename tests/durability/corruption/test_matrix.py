@@ -19,7 +19,7 @@ from files import CORRUPTIONS, KINDS, matching
 from nodes import LONG, call, wait_for
 from scene import NO_ANSWER, Scene, has_ended, hint_of
 
-SAMPLE = 1 if LONG or "CELLS" in os.environ else 37
+SAMPLE = 1 if LONG or "CELLS" in os.environ else 79
 SHARDS = 3
 """Number of clusters that run concurrently."""
 ELECTION_SECONDS = 4

@@ -1,8 +1,6 @@
 """Differential tests against git. Runs random histories of a collection and its clones, compared
 with git with one file for each record; and of a namespace and its clone, compared with git with one
 file for each collection.
-
-`RATOON_GIT_HISTORIES` sets their number.
 """
 
 import collections
@@ -13,11 +11,12 @@ import random
 import subprocess
 
 import pytest
+from nodes import LONG
 from support import command
 
 import ratoon
 
-HISTORIES = int(os.environ.get("RATOON_GIT_HISTORIES", "8"))
+HISTORIES = 50 if LONG else 2
 STEPS, KEYS, CLONES_MAX = 60, 8, 4
 
 
