@@ -1,5 +1,6 @@
 //! Keeps the node a member: requests admission, announces its addresses, and detects its removal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::AddressBook;
@@ -91,10 +92,13 @@ impl MembershipWatch {
             return None;
         }
 
-        let count = others.len().max(1);
+        // An outdated list may lack the leader, and have only nodes that have moved since.
+        let listed = others.into_iter().map(|(node, _)| node);
+        let leader = raft_status.leader.filter(|leader| *leader != self.node);
+        let peers: BTreeSet<NodeId> = listed.chain(leader).collect();
+        let count = peers.len().max(1);
         let round = self.attempts / count;
-        let position = self.attempts % count;
-        let to = others.get(position)?.0;
+        let to = *peers.iter().nth(self.attempts % count)?;
         self.attempts += 1;
         // Every other round is about addresses: the leader may be a node that this node does not
         // know.
@@ -213,6 +217,14 @@ mod tests {
         };
         assert!(admits(&asked[0], 2) && admits(&asked[1], 3), "{asked:?}");
         assert_eq!(asked[2..], [2, 3].map(|to| Question::Addresses(NodeId(to))));
+    }
+
+    #[test]
+    fn a_node_with_a_frozen_state_also_asks_a_leader_that_its_list_lacks() {
+        let (mut watch, mut status, nodes) = moved();
+        status.leader = Some(NodeId(4));
+        let asked = [(); 3].map(|()| watch.next(0, &status, &nodes, Condition::Frozen));
+        assert_eq!(asked, [2, 3, 4].map(|to| Some(Question::Addresses(NodeId(to)))));
     }
 
     #[test]
