@@ -37,6 +37,7 @@ ALONE := RUSTFLAGS="$(RUSTFLAGS)"
 SIMULATION := --package ratoon-simulation
 # With the workspace's own features of its dependencies, so that they are not compiled again.
 LIBRARY = --package ratoon-snapshot --package workspace-hack $(FEATURES)
+LIBRARY_TESTS := --test library --example sqlite --example directory
 FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
 
 export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true
@@ -89,6 +90,7 @@ test-all: test test-slow library test-simulation ## Run all tests in Rust, inclu
 
 # What `make test` leaves out.
 test-slow: prepare
+	@.ci/prepare slow-tests
 	cargo test $(FLAGS) --doc --quiet
 	$(TEST) $(SLOW) --run-ignored only -E 'not binary(campaigns) & not binary(library)'
 	$(TEST) $(SLOW) -E 'not default() $(foreach tester,$(TESTERS),| package($(tester)))'
@@ -97,11 +99,16 @@ test-simulation: prepare
 	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --test campaigns --run-ignored all $(ARGS)
 
 library:
-	cargo test $(FLAGS) $(LIBRARY) --no-fail-fast --test library --example sqlite --example directory -- --include-ignored
+	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-fail-fast -- --include-ignored
 	cargo test $(FLAGS) $(LIBRARY) --doc
 
-# Everything that the tests of CI run.
+# Installs and builds everything that the tests of CI run.
 test-build: wheel faulty
+	@.ci/prepare slow-tests
+	@.ci/prepare pytest
+	@.ci/venv tests/requirements.txt >/dev/null
+	@tests/replication/stores/install >/dev/null
+	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-run
 	cargo test $(FLAGS) --tests --no-run
 	$(BUILD) --bin ratoon-chaos
 	$(BUILD) $(LIBRARY) --example bucket

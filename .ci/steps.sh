@@ -1,26 +1,38 @@
 # shellcheck shell=bash
 # Runs make targets as steps, for `run` and `release-check`. A step that fails does not stop the later ones.
-# Set `results` to a directory first. A step that has passed there is not run again.
+# Set `results` to a directory first. A step that has passed there is not run again, unless the function
+# `is_source_unchanged` failed at its end.
 
 export CARGO_TERM_COLOR=never
 export MAKEFLAGS=--no-print-directory
 TIMEFORMAT='%0U + %0S'
-rm -f "$results/failed"
-trap 'jobs -pr | xargs -r kill' EXIT
+rm -f "$results/failed" "$results/verdicts"
+# `timeout` gives each step a process group of its own, which Ctrl-C does not reach.
+trap 'cat "$results"/*.pid 2>/dev/null | xargs -r kill; jobs -pr | xargs -r kill' EXIT
+
+# Ends a command that hangs, with all its children.
+# usage: limited PID_FILE COMMAND...
+limited() {
+  timeout --kill-after=30 "$STEP_SECONDS_MAX" "${@:2}" &
+  echo $! >"$1"
+  wait $!
+  local status=$?
+  rm -f "$1"
+  return $status
+}
 
 # usage: step TARGET [VARIABLE=VALUE...]
 step() {
   local name=$* started=$SECONDS verdict=passed
   local file=$results/${name//[^A-Za-z0-9]/-}
   if [ -e "$file.passed" ]; then
-    echo "=== $name: has passed before"
+    echo "=== $name: has passed before" | tee -a "$results/verdicts"
     return
   fi
 
   printf '\n=== %s\n' "$name"
-  # A step that hangs fails.
-  if { time timeout --foreground --kill-after=30 "$STEP_SECONDS_MAX" make "$@" 2>&1 | tee "$file.log"; } 2>"$file.cpu"; then
-    touch "$file.passed"
+  if { time limited "$file.pid" make "$@" 2>&1 | tee "$file.log"; } 2>"$file.cpu"; then
+    ! is_source_unchanged || touch "$file.passed"
   else
     verdict=FAILED
     echo "$file.log" >>"$results/failed"

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::status::explain_earlier_release;
+use super::status::refuse_earlier_release;
 
 /// A request in flight.
 pub type Sending<'a, Answer> = BoxFuture<'a, Result<Response<Answer>, Status>>;
@@ -57,7 +57,7 @@ fn send_unary(
     let path = PathAndQuery::from_static(path);
     Box::pin(async move {
         let answer = ready(channel).await?.unary(request, path, AnyCodec).await;
-        answer.map_err(explain_earlier_release)
+        refuse_earlier_release(answer)
     })
 }
 
@@ -77,7 +77,7 @@ fn streaming<Sent: Message + 'static, Answer: Message + Default + 'static>(
     let path = PathAndQuery::from_static(path);
     Box::pin(async move {
         let answer = ready(channel).await?.streaming(request, path, ProstCodec::default()).await;
-        answer.map_err(explain_earlier_release)
+        refuse_earlier_release(answer)
     })
 }
 

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use ratoon_api::proto::{failure_from_proto, failure_to_proto, v1};
 use ratoon_api::types::{Code, Failure};
@@ -78,12 +78,15 @@ pub fn failure_in_status(status: &Status) -> Option<Failure> {
     Some(failure_from_proto(message))
 }
 
-/// Replaces the refusal of a node before 0.5, which does not know why the request makes no sense.
-pub(crate) fn explain_earlier_release(status: Status) -> Status {
-    let header = status.metadata().get(HIGHEST_LEVEL_HEADER);
-    match header.and_then(|value| value.to_str().ok()?.parse().ok()) {
-        Some(..FIRST_LEVEL) => failure_to_status(&from_earlier_release("the called node")),
-        _ => status,
+/// Refuses every response of a node before 0.5. Otherwise, a profile that still names the old cluster
+/// would import into it. A write opens its session first, and so changes nothing there.
+pub(crate) fn refuse_earlier_release<T>(
+    answer: Result<Response<T>, Status>,
+) -> Result<Response<T>, Status> {
+    let headers = answer.as_ref().map_or_else(Status::metadata, Response::metadata);
+    match headers.get(HIGHEST_LEVEL_HEADER).and_then(|value| value.to_str().ok()?.parse().ok()) {
+        Some(..FIRST_LEVEL) => Err(failure_to_status(&from_earlier_release("the called node"))),
+        _ => answer,
     }
 }
 

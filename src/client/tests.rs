@@ -583,7 +583,7 @@ async fn a_history_fetches_further_pages_and_stops_at_its_limit() {
     }
 }
 
-/// A node of 0.4.0, which refuses a join and has no service for replications under this name.
+/// A node of 0.4.0. It refuses some requests, and executes those that it understands.
 struct EarlierNode;
 
 impl EarlierNode {
@@ -617,12 +617,14 @@ impl Replications for EarlierNode {
         &self,
         _: Request<v1::PollPushRequest>,
     ) -> Result<Response<v1::PushState>, Status> {
-        Err(EarlierNode::refusal(Code::InvalidArgument))
+        let mut response = Response::new(v1::PushState::default());
+        response.metadata_mut().insert(status::HIGHEST_LEVEL_HEADER, 3.into());
+        Ok(response)
     }
 }
 
 #[tokio::test]
-async fn the_refusal_of_an_earlier_release_names_the_way_over() {
+async fn every_response_of_an_earlier_release_is_a_refusal_that_names_the_way_over() {
     let trust = Trust::new();
     let routes = Routes::new(EnrollmentServer::new(EarlierNode))
         .add_service(ReplicationsServer::new(EarlierNode));
