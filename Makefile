@@ -92,11 +92,11 @@ test-all: test test-slow library test-simulation ## Run all tests in Rust, inclu
 test-slow: prepare
 	@.ci/prepare slow-tests
 	cargo test $(FLAGS) --doc --quiet
-	$(TEST) $(SLOW) --run-ignored only -E 'not binary(campaigns) & not binary(library)'
+	$(TEST) $(SLOW) --run-ignored only -E 'not package(ratoon-simulation) & not binary(library)'
 	$(TEST) $(SLOW) -E 'not default() $(foreach tester,$(TESTERS),| package($(tester)))'
 
 test-simulation: prepare
-	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --test campaigns --run-ignored all $(ARGS)
+	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --lib --test campaigns --run-ignored only
 
 library:
 	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-fail-fast -- --include-ignored
@@ -112,7 +112,7 @@ test-build: wheel faulty
 	cargo test $(FLAGS) --tests --no-run
 	$(BUILD) --bin ratoon-chaos
 	$(BUILD) $(LIBRARY) --example bucket
-	$(ALONE) cargo build --locked --profile simulation $(SIMULATION) --bins --test campaigns
+	$(ALONE) cargo build --locked --profile simulation $(SIMULATION)
 
 pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
 	@.ci/prepare pytest
