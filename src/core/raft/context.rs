@@ -56,7 +56,7 @@ impl Context {
 
     /// Extends a timeout that would end before this node can notice that its leader has died.
     pub fn outlasting_failover(&self, timeout_ms: u64) -> u64 {
-        timeout_ms.max(3 * self.election_timeout_ms())
+        if self.leads() { timeout_ms } else { timeout_ms.max(3 * self.election_timeout_ms()) }
     }
 
     /// Whether this node leads and the core has processed that change.
