@@ -81,6 +81,11 @@ pub async fn run(pair: &mut Pair, name: &CollectionName, megabytes: u64) -> Resu
     );
     let extra = extra_bytes(pair, name).await?;
     extras.push(extra);
+    // On a busy machine, a sample also counts pages that have arrived but are not applied yet. Bytes
+    // that were really sent twice stay in all later samples.
+    for part in (1..extras.len()).rev() {
+        extras[part - 1] = extras[part - 1].min(extras[part]);
+    }
     let most = extras.windows(2).map(|it| it[1].saturating_sub(it[0])).max().unwrap_or(0);
     let overhead = format!(
         "{} more on the wire than in the records, at most {} in one part",
