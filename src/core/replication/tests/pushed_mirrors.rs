@@ -194,6 +194,23 @@ fn an_archive_keeps_its_records_when_a_new_source_sends_everything() {
 }
 
 #[test]
+fn a_resynchronised_archive_replays_nothing_from_before_a_gap() {
+    let (site, centre) = following(archive());
+    site.edit("a=2 a-");
+    centre.until(|| centre.shown() == "a=2 b=2");
+    site.machine.pass(2 * MINUTE_MS);
+
+    let overwrite = read::scope_id(&*centre.view(), &SCOPE.parse().unwrap()).unwrap();
+    site.run(start_push(v1::StartReplicationRequest { overwrite, ..archive() })).unwrap();
+    site.until(|| site.pushed().state() == ReplicationState::Degraded);
+    assert_eq!(centre.request_of(SCOPE).cursor, None);
+
+    site.run(v1::StartPushRequest { accept_loss: true, ..start_push(archive()) }).unwrap();
+    site.until(|| site.pushed().state() == ReplicationState::Following);
+    assert_eq!(centre.shown(), "a=2 b=2");
+}
+
+#[test]
 fn nothing_ends_an_archive_by_accident() {
     let (site, centre) = following(archive());
     assert_refused(site.run(Command::purge_collection(collection("c"))), Code::HasDependants);

@@ -95,14 +95,22 @@ impl Execution<'_> {
         match failure {
             Code::Corrupt => hold.skips_until = self.index(),
             Code::BelowGcHorizon => {
-                let oldest = history_start(&self.transaction, source, hold.index)?;
-                hold.first_index = hold.first_index.max(oldest);
-                // The hold moves back, so that the oldest readable history lasts until it is sent.
-                hold.index = hold.first_index;
-                hold.monotonic_ms = time_of(&self.transaction, hold.index)?.monotonic_ms;
+                self.rewind_hold(hold, source)?;
+                hold.first_index = hold.index;
             }
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Moves the hold back, so that the oldest readable history lasts until it is sent again.
+    pub(super) fn rewind_hold(
+        &self,
+        hold: &mut Hold,
+        source: CollectionId,
+    ) -> Result<(), StateError> {
+        hold.index = hold.first_index.max(history_start(&self.transaction, source, hold.index)?);
+        hold.monotonic_ms = time_of(&self.transaction, hold.index)?.monotonic_ms;
         Ok(())
     }
 
@@ -160,7 +168,15 @@ pub(super) struct Replay<'a> {
 impl Replay<'_> {
     pub fn read(&self, request: &PageRequest) -> Result<Vec<Page>, RequestError> {
         let Some(asked) = &request.cursor else {
-            return Ok(vec![self.restart_at(self.hold.first_index)?]);
+            // A replay that broke off at a gap would leave old values in place of the newer ones that
+            // a resynchronised archive has. So it begins only if it can finish.
+            let Hold { first_index, index, .. } = self.hold;
+            if history_start(self.view, catalog::scope_id(self.view, &self.scope)?, index)?
+                > first_index
+            {
+                return Err(self.gap_after(first_index).into());
+            }
+            return Ok(vec![self.restart_at(first_index)?]);
         };
         let position = if asked.is_initial { asked.index } else { asked.index.saturating_sub(1) };
         // This comes first: the old cluster, before a recovery, may have had an archive of which

@@ -168,6 +168,7 @@ impl Execution<'_> {
     ) -> Result<(), RequestError> {
         // This fails if there is no such remote.
         remote(&self.transaction, target.remote.as_str())?;
+        let resynchronises = options.overwrite > 0;
         let mut row = PushRow {
             scope_id: catalog::scope_id(&self.transaction, &options.source.parse()?)?,
             started_index: self.index(),
@@ -187,6 +188,12 @@ impl Execution<'_> {
                     && let Some(failure) = failure
                 {
                     self.accept_loss(hold, row.scope_id, failure.code)?;
+                }
+                if had_hold
+                    && resynchronises
+                    && let Some(hold) = &mut row.hold
+                {
+                    self.rewind_hold(hold, row.scope_id)?;
                 }
             }
             None if rows::pushes().rows(&self.transaction).count() >= REPLICATIONS_MAX => {
