@@ -76,6 +76,7 @@ impl Launcher {
         }
         command
             .env("RATOON_CONFIG_DIR", &self.config_directory)
+            .env("RATOON_YES", "1")
             .env("RATOON_PROFILE", self.profile_name);
         // The child gets its own process group, so that Ctrl-C reaches only the parent, which then
         // stops its children in order.

@@ -6,10 +6,9 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 47] = [
+const JSON: &[(&str, &[(&str, &str)])] = &[
     ("AccessToken", &[]),
     ("Addresses", &[]),
-    ("AuditEntry", &[]),
     ("Awaited", &[]),
     ("Backup", &[]),
     ("BackupProgress", &[("current_ms", "skip")]),
@@ -23,7 +22,6 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
     ),
     ("CollectionSettings", &[]),
     ("CollectionUsage", &[("used", "flatten")]),
-    ("DroppedCollection", &[("name", r#"rename = "collection""#), ("inexact", "skip")]),
     ("Failure", &[("retry", "skip")]),
     ("FeatureLevels", &[]),
     ("FileStorage", &[]),
@@ -87,7 +85,7 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.bytes(["."]).btree_map(["."]).enable_type_names();
-    for (message, fields) in JSON {
+    for &(message, fields) in JSON {
         let path = format!("ratoon.v1.{message}");
         config.type_attribute(&path, "#[derive(serde::Serialize)]");
         for (field, attribute) in fields {

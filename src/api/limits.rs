@@ -94,7 +94,7 @@ pub const LOCK_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 pub const LOCK_GRACE_MS: u64 = 5_000;
 pub const HISTORY_MS_MAX: u64 = 10 * 365 * 24 * 3600 * 1000;
 pub const HISTORY_MS_DEFAULT: u64 = 3600 * 1000;
-/// How long the content before a merge, a reset or a replacing import stays readable.
+/// How long the content before a merge, a restore or a replacing import stays readable.
 pub const UNDO_MS_DEFAULT: u64 = 30 * 24 * 3600 * 1000;
 /// Entries in the commit history of one collection, not counting its tags. A new entry beyond this
 /// evicts the oldest.
@@ -104,7 +104,7 @@ pub const LOG_ENTRIES_MAX: u64 = 10_000;
 pub const LOG_PAGE_ENTRIES: usize = 200;
 /// Memory for a page of the commit history, or for a list of tags.
 pub const NOTES_ANSWER_BYTES_MAX: usize = 8 * MIB;
-/// The stored state of the running merges and resets of one client, with their rules.
+/// The stored state of the running merges and restores of one client, with their rules.
 pub const MERGES_OF_CLIENT_BYTES_MAX: usize = 2 * MIB;
 /// Keys whose conflicts one merge resolves individually.
 pub const RESOLUTIONS_MAX: usize = 1_000;
@@ -200,8 +200,6 @@ pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
 pub const CLIENTS_MAX: usize = 10_000;
 /// Entries in each part of the audit log. A new entry beyond this evicts an old entry.
 pub const AUDIT_ENTRIES_MAX: u64 = 100_000;
-/// Audit entries in one page. An entry with all the grants of a client has up to 7 KiB.
-pub const AUDIT_PAGE_MAX: usize = 400;
 /// Grants of one client.
 pub const GRANTS_MAX: usize = 100;
 /// Unexpired, unused join tokens.

@@ -10,10 +10,10 @@ use super::node_commands::{
     ChaosArguments, DevArguments, InitArguments, JoinArguments, RecoverArguments, StartArguments,
 };
 use super::{
-    access_token, audit, backup, ca, client, clock, clone, collection, completions, console,
-    delete, diff, du, export, fetch, file, get, history, hold, import, increment, log, mirror,
-    namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
-    upgrade, watch,
+    access_token, backup, ca, client, clock, clone, collection, completions, console, delete, diff,
+    du, export, fetch, file, get, hold, import, increment, log, mirror, namespace, node, patch,
+    profile, put, restore, revert, scan, scrub, snapshot, status, tag, token, transfer, upgrade,
+    watch,
 };
 
 const EXAMPLES: &str = "\
@@ -40,8 +40,8 @@ fails.
 Reads also take a revision: prod/users@4711 (Raft log index), @2026-01-31T12:00:00Z, @-10m (ten
 minutes ago), or @TAG.
 
-Every command that deletes or overwrites data accepts --dry-run. It prints what would be lost,
-changes nothing, and fails like the real command if the cluster would reject it now.
+A command that deletes or overwrites data prints how to undo it. One that cannot be undone asks
+first, or needs --yes in a script.
 
 Exit codes:
   0    success
@@ -103,12 +103,10 @@ pub enum Verb {
     Increment(increment::Arguments),
     /// Read one or more records.
     Get(get::Arguments),
-    /// Delete a record, or a range of keys.
+    /// Delete a record, a range of keys, or all records.
     Delete(delete::Arguments),
     /// List records in key order.
     Scan(scan::Arguments),
-    /// Show the versions of a record, newest first.
-    History(history::Arguments),
     /// Clone a collection or namespace instantly, at any retained revision.
     Clone(clone::Arguments),
     /// Change when a clone expires.
@@ -119,9 +117,11 @@ pub enum Verb {
     Merge(diff::merge::MergeArguments),
     /// Update a clone with the latest changes of its source.
     Update(diff::merge::UpdateArguments),
-    /// Undo one merge, import or reset, keeping later changes.
-    Revert(diff::revert::Arguments),
-    /// Show the commit history: tags, merges, resets and imports.
+    /// Undo one change that `log` shows, keeping later changes.
+    Revert(revert::Arguments),
+    /// Make a collection or namespace as it was, from its history or a backup.
+    Restore(restore::Arguments),
+    /// Show the changes of a record, a collection, a namespace or the cluster.
     Log(log::Arguments),
     /// Stream the changes of a collection or namespace.
     Watch(watch::Arguments),
@@ -142,7 +142,7 @@ pub enum Verb {
     /// Upload, download and manage files of any size.
     #[command(subcommand)]
     File(file::Verb),
-    /// Create, verify and restore backups.
+    /// Create and verify backups.
     #[command(subcommand)]
     Backup(backup::Verb),
     /// Manage join tokens, which admit new nodes.
@@ -151,8 +151,6 @@ pub enum Verb {
     /// Manage the nodes of the cluster and its leadership.
     #[command(subcommand)]
     Node(node::Verb),
-    /// Show the audit log: which client changed what.
-    Audit(audit::Arguments),
     /// Manage clients, their permissions and their credentials.
     #[command(subcommand)]
     Client(client::Verb),
@@ -203,9 +201,7 @@ impl Verb {
     /// Whether the verb accepts `--stale`.
     pub fn reads(&self) -> bool {
         match self {
-            Verb::Get(_) | Verb::Scan(_) | Verb::History(_) | Verb::Export(_) | Verb::Audit(_) => {
-                true
-            }
+            Verb::Get(_) | Verb::Scan(_) | Verb::Export(_) => true,
             Verb::Watch(_) | Verb::Diff(_) | Verb::Log(_) | Verb::Du(_) => true,
             Verb::File(verb) => verb.reads(),
             Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
@@ -217,6 +213,16 @@ impl Verb {
             Verb::Collection(verb) => {
                 matches!(verb, collection::Verb::List(_) | collection::Verb::Describe(_))
             }
+            _ => false,
+        }
+    }
+
+    /// Whether the verb compares what it would write in any case, and stops after that for `--dry-run`.
+    pub fn previews_itself(&self) -> bool {
+        match self {
+            Verb::Merge(_) | Verb::Update(_) | Verb::Revert(_) | Verb::Restore(_) => true,
+            Verb::Import(_) => true,
+            Verb::Recover(arguments) => !arguments.undo,
             _ => false,
         }
     }
@@ -235,6 +241,7 @@ impl Verb {
             | Verb::Merge(_)
             | Verb::Update(_)
             | Verb::Revert(_)
+            | Verb::Restore(_)
             | Verb::Fetch(_)
             | Verb::Push(_)
             | Verb::Clone(_)
@@ -250,13 +257,11 @@ impl Verb {
             | Verb::Chaos(_)
             | Verb::Get(_)
             | Verb::Scan(_)
-            | Verb::History(_)
             | Verb::Watch(_)
             | Verb::Diff(_)
             | Verb::Log(_)
             | Verb::Digest
             | Verb::Scrub(_)
-            | Verb::Audit(_)
             | Verb::Completions(_) => false,
             Verb::Namespace(_)
             | Verb::Collection(_)
@@ -352,7 +357,7 @@ mod tests {
         "node priority 3 -1",
         "client create shop --grant prod=write --grant operate --output f",
         "client list",
-        "audit --since 1d --stale",
+        "log --since 1d --stale",
         "client set shop --grant prod=read",
         "client disable shop",
         "client enable shop",
@@ -387,21 +392,20 @@ mod tests {
         "get eu:prod/users@2026-01-31T12:00:00Z a b c",
         "delete prod/users --prefix a",
         "delete prod/users --range a b",
-        "history prod/users@tag key --limit 3 --no-values",
+        "log prod/users@tag key --limit 3 --no-values",
         "clone prod/users@-10m lab/users --history 1d",
         "clone prod/@7 lab/",
         "collection create prod/users --history 0s --value-bytes-max 1MiB --schema-label s --content-type a/b",
         "collection set prod/users --history 7d",
         "collection rename prod/users old/users",
-        "collection truncate prod/users",
-        "collection reset prod/users@7 --prefix a",
+        "delete prod/users --all",
+        "restore prod/users@7 --prefix a",
         "collection drop prod/users --detach",
         "collection drop prod/users --cascade",
         "collection drop prod/users --materialize",
         "collection materialize prod/users --wait",
         "collection materialize prod/users --cancel",
-        "collection undrop prod/users --id 7",
-        "collection list prod --dropped",
+        "restore prod/@-1d --into old/ --from /b --key-file k",
         "collection describe prod/users --space --stale",
         "tag create prod/users@7 good",
         "tag list prod/users",
@@ -459,7 +463,7 @@ mod tests {
             "scan prod/users --count --limit 1",
             "clone prod/users lab/users@7",
             "collection create prod/",
-            "collection reset prod/users@7 --prefix a --to b",
+            "restore prod/users@7 key --prefix a",
             "collection drop prod/users --detach --cascade",
             "collection drop prod/users --detach --materialize",
             "collection materialize prod/users --wait --cancel",

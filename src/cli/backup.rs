@@ -14,7 +14,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::progress::Progress;
 use super::{describe, parse, text};
-use crate::node_commands::{BackupSource, NodeCommand, RestoreArguments};
+use crate::node_commands::{BackupSource, NodeCommand};
 use ratoon_api::proto::failure_from_proto;
 use ratoon_api::types::{Code, Digest, Failure};
 use ratoon_api::v1::{Backup, BackupAction, SetBackupRequest};
@@ -64,8 +64,6 @@ pub enum Verb {
     },
     /// Verify the backups: read all their objects, and restore one backup into a temporary directory.
     Verify(BackupSource),
-    /// Restore a collection or namespace into a running cluster. `ratoon init --from` restores everything.
-    Restore(RestoreArguments),
     /// Repair files whose content the cluster has lost, from a backup. No record changes.
     Repair(BackupSource),
     /// Back up the cluster, then immediately delete the restore points older than --keep.
@@ -82,14 +80,14 @@ pub enum Verb {
 pub struct Destination {
     /// s3://BUCKET/PREFIX, gs://..., az://..., or a directory.
     #[arg(value_parser = parse::store_url)]
-    url: String,
+    pub url: String,
     /// The key file from `ratoon backup key`; needed only for a new destination.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Retention period of restore points; the newest never expires. It is saved for the
     /// destination, but `prune` applies it only once [initially: 30d].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
-    keep: Option<Duration>,
+    pub keep: Option<Duration>,
     /// Rate limit from now on, in bytes per second, for example 20MB; 0 means no limit.
     #[arg(long, value_parser = parse::byte_rate)]
     rate: Option<u64>,
@@ -115,7 +113,7 @@ impl Destination {
 
 /// The action that goes with a change of the schedule: every change starts a backup, except
 /// stopping the schedule.
-pub fn action_of_schedule(every: Option<Duration>) -> BackupAction {
+fn action_of_schedule(every: Option<Duration>) -> BackupAction {
     if every == Some(Duration::ZERO) { BackupAction::Unspecified } else { BackupAction::Create }
 }
 
@@ -166,7 +164,6 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             context.output.result(json!({"backups": backups}), &table(&backups))
         }
         Verb::Verify(source) => context.run(NodeCommand::VerifyBackup(source)).await,
-        Verb::Restore(arguments) => context.run(NodeCommand::RestoreBackup(arguments)).await,
         Verb::Repair(source) => context.run(NodeCommand::RepairFromBackup(source)).await,
         Verb::Forget { url } => {
             let index =

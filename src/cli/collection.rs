@@ -1,5 +1,7 @@
 //! `collection`: operations on whole collections.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -8,9 +10,13 @@ use super::context::Context;
 use super::describe;
 use super::failure::CliError;
 use super::materialize;
+use super::parse;
 use super::settings_flags::SettingsFlags;
-use super::{diff, parse, text};
-use ratoon_api::types::{Code, Dependants, Name, SettingsChange};
+use super::undo::{self, Undo};
+use ratoon_api::proto::collection_from;
+use ratoon_api::types::{Code, Dependants, Failure, Name, Scope, SettingsChange};
+use ratoon_api::v1;
+use ratoon_client::Client;
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -26,20 +32,13 @@ pub enum Verb {
     Describe(DescribeArguments),
     /// Rename a collection, in the same namespace or into another.
     Rename(RenameArguments),
-    /// Delete all records of a collection atomically. Its history and its clones keep them.
-    Truncate(Target),
-    /// Reset a collection, or a key range, to an earlier revision atomically.
-    Reset(diff::merge::ResetArguments),
-    /// Cancel the merge, reset or import in progress on a collection. None of it takes effect.
+    /// Cancel the merge, restore or import in progress on a collection. None of it takes effect.
     Cancel(Target),
     /// Copy into a clone all records that it still reads from its source.
     Materialize(materialize::Arguments),
     /// Drop a collection with all its records.
     #[command(after_help = DROP_EXAMPLES)]
     Drop(DropArguments),
-    /// Restore a dropped collection with all its records.
-    #[command(after_help = UNDROP_EXAMPLES)]
-    Undrop(UndropArguments),
 }
 
 const CREATE_EXAMPLES: &str = "\
@@ -50,8 +49,8 @@ Examples:
 
 const DROP_EXAMPLES: &str = "\
 If the collection has clones, the command fails unless --detach, --materialize or --cascade says
-what happens to them. `ratoon collection undrop` restores a dropped collection as long as its
-history is kept, but not after --purge.
+what happens to them. `ratoon restore` brings a dropped collection back as long as its history is
+kept, but not after --purge.
 
 Examples:
   ratoon collection drop lab/users
@@ -59,10 +58,6 @@ Examples:
   ratoon collection drop lab/users --materialize   copies it into its clones
   ratoon collection drop lab/users --cascade       drops its clones, too
   ratoon collection drop lab/users --purge         cannot be undone";
-
-const UNDROP_EXAMPLES: &str = "\
-`ratoon collection list --dropped` lists the collections that can be restored. If several had the
-same name, the most recently dropped collection is restored; --id selects another.";
 
 #[derive(Debug, Args)]
 pub struct Target {
@@ -97,9 +92,6 @@ pub struct ListArguments {
     /// List only the collections of this namespace.
     #[arg(value_name = "NAMESPACE", value_parser = parse::namespace)]
     namespace: Option<Name>,
-    /// List dropped collections, which `collection undrop` can restore.
-    #[arg(long)]
-    dropped: bool,
 }
 
 #[derive(Debug, Args)]
@@ -142,16 +134,6 @@ pub struct DropArguments {
     pub purge: bool,
 }
 
-#[derive(Debug, Args)]
-pub struct UndropArguments {
-    /// The name that the collection had when it was dropped.
-    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
-    /// The id, if several dropped collections had the name.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    id: Option<u64>,
-}
-
 impl SetArguments {
     /// The change of settings that the flags ask for. Fails if they change nothing.
     pub fn change(&self) -> Result<SettingsChange, CliError> {
@@ -167,7 +149,29 @@ impl SetArguments {
 }
 
 impl DropArguments {
-    pub fn dependants(&self) -> Dependants {
+    /// The collections that the command drops, the named one first.
+    pub async fn affected(&self, client: &Client) -> Result<Vec<v1::Collection>, Failure> {
+        // A clone of a clone reads the layers of both, so both list it.
+        let mut seen = BTreeSet::from([self.target.collection.clone()]);
+        let mut waiting = vec![self.target.collection.clone()];
+        let mut affected = Vec::new();
+        while let Some(name) = waiting.pop() {
+            let described = client.describe_collection(&name).await?;
+            affected.extend(described.collection);
+            if !self.cascade {
+                break;
+            }
+            for clone in described.clones {
+                let clone = collection_from(Some(clone))?;
+                if seen.insert(clone.clone()) {
+                    waiting.push(clone);
+                }
+            }
+        }
+        Ok(affected)
+    }
+
+    fn dependants(&self) -> Dependants {
         if self.detach {
             Dependants::Detach
         } else if self.materialize {
@@ -185,19 +189,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     match verb {
         Verb::Create(arguments) => create(context, arguments).await,
         Verb::Set(arguments) => set(context, arguments).await,
-        Verb::List(ListArguments { namespace, dropped: true }) => {
-            let client = context.default_client()?;
-            let found = client.list_dropped(namespace.as_ref()).await?;
-            let documents: Vec<Value> = found.iter().map(describe::dropped_document).collect();
-            context
-                .list_result(
-                    found.is_empty(),
-                    json!({"dropped": documents}),
-                    &describe::dropped_table(&found),
-                )
-                .await
-        }
-        Verb::List(ListArguments { namespace, dropped: false }) => {
+        Verb::List(ListArguments { namespace }) => {
             let client = context.default_client()?;
             let found = client.list_collections(namespace.as_ref()).await?;
             let documents: Vec<Value> = found.iter().map(describe::document).collect();
@@ -221,20 +213,9 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let document = json!({"from": old, "collection": new, "index": index});
             output.result(document, &format!("renamed {from} to {to}"))
         }
-        Verb::Truncate(Target { target }) => {
-            let client = context.client(&target)?;
-            let index = client.truncate_collection(&target.collection).await?;
-            changed(context, &target, index, "truncated collection")
-        }
-        Verb::Reset(arguments) => diff::merge::reset(context, arguments).await,
         Verb::Cancel(Target { target }) => cancel(context, &target).await,
         Verb::Materialize(arguments) => materialize::run(context, arguments).await,
         Verb::Drop(arguments) => drop_one(context, arguments).await,
-        Verb::Undrop(UndropArguments { target, id }) => {
-            let client = context.client(&target)?;
-            let index = client.undrop_collection(&target.collection, id).await?;
-            changed(context, &target, index, "restored collection")
-        }
     }
 }
 
@@ -244,7 +225,7 @@ async fn cancel(context: &Context, target: &Address) -> Result<(), CliError> {
     if !was_running {
         return Err(CliError::negative(
             "not_running",
-            format!("no merge, reset or import is writing to {name}"),
+            format!("no merge, restore or import is writing to {name}"),
             format!("`ratoon log {name}` shows those that have succeeded"),
         ));
     }
@@ -305,17 +286,40 @@ async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result
 }
 
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
+    let Address { profile, collection: name, .. } = &arguments.target;
+    let client = context.client(&arguments.target)?;
+    let affected = arguments.affected(&client).await?;
     let dependants = arguments.dependants();
-    let target = arguments.target;
-    let client = context.client(&target)?;
-    let (done, dropped) = match arguments.purge {
-        true => ("purged", client.purge_collection(&target.collection, dependants).await?),
-        false => ("dropped", client.drop_collection_with(&target.collection, dependants).await?),
+    let (done, v1::DropCollectionResponse { index, dropped }) = if arguments.purge {
+        ("purged", client.purge_collection(name, dependants).await?)
+    } else {
+        ("dropped", client.drop_collection_with(name, dependants).await?)
     };
-    let name = target.collection.to_string();
-    let mut shown = format!("{done} collection {name}");
-    if dropped > 1 {
-        shown.push_str(&format!(" and {} of it", text::counted(dropped - 1, "clone")));
+
+    // A revert works within one namespace, and clones may be in others.
+    let restorable = if arguments.purge { &[][..] } else { &affected };
+    let mut reverts = BTreeMap::<Name, Vec<&v1::Collection>>::new();
+    for collection in restorable {
+        reverts
+            .entry(collection_from(collection.name.clone())?.namespace)
+            .or_default()
+            .push(collection);
     }
-    context.output.result(json!({"collection": name, "dropped": dropped}), &shown)
+    let mut steps = Vec::new();
+    for (namespace, collections) in reverts {
+        let scope = match collections[..] {
+            [only] => Scope::from(&collection_from(only.name.clone())?),
+            _ => Scope::from(&namespace),
+        };
+        let history_ms = collections.iter().map(|collection| collection.history_ms()).min();
+        steps.push(
+            Undo::revert(context, profile.as_deref(), &scope, index)
+                .within(history_ms.unwrap_or(0)),
+        );
+    }
+
+    let lines =
+        affected.iter().map(|collection| format!("{done} {}", describe::with_records(collection)));
+    let document = json!({"collection": name.to_string(), "dropped": dropped, "index": index});
+    undo::report(context, document, &Vec::from_iter(lines).join("\n"), steps)
 }

@@ -365,6 +365,7 @@ mod tests {
             timeout: None,
             stale: false,
             dry_run: false,
+            yes: false,
             config_dir: Some(directory.path().to_owned()),
         });
         let learnt = ["a:7402".to_owned(), "b:7402".to_owned()];

@@ -1,6 +1,8 @@
-//! `delete`: deletes one record, or a range of keys.
+//! `delete`: deletes one record, a range of keys, or all records.
 
 use std::ffi::OsString;
+use std::fmt;
+use std::time::{Duration, Instant};
 
 use clap::{ArgAction, ArgGroup, Args};
 use serde_json::json;
@@ -8,17 +10,26 @@ use serde_json::json;
 use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
-use super::parse;
-use ratoon_api::types::{Condition, DeleteRange, KeyBounds, Write};
+use super::undo::{self, Undo};
+use super::{parse, text};
+use ratoon_api::types::{
+    CollectionName, Condition, DeleteRange, Failure, KeyBounds, Revision, ScanOptions, ScanShow,
+    Write,
+};
+use ratoon_client::Client;
+
+/// Deleting a range takes no time, so counting its records must not take long either.
+const COUNTING_MAX: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
   ratoon delete prod/users alice
   ratoon delete prod/users alice --if-version 41
   ratoon delete prod/users --prefix test/          all keys with this prefix
-  ratoon delete prod/users --prefix t --dry-run    only count and list them
+  ratoon delete prod/users --prefix t --dry-run    only count them
   ratoon delete prod/users --range alice bob       from alice to before bob
   ratoon delete prod/users --range zoe ''          zoe and all after it
+  ratoon delete prod/users --all                   the empty collection stays
 
 Exit code 1: the record does not exist, or it has another version. Deleting a range without records
 succeeds.";
@@ -26,9 +37,9 @@ succeeds.";
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 #[command(
-    override_usage = "ratoon delete [OPTIONS] <NS/NAME> <KEY|--prefix <PREFIX>|--range <FROM> <TO>>"
+    override_usage = "ratoon delete [OPTIONS] <NS/NAME> <KEY|--prefix <PREFIX>|--range <FROM> <TO>|--all>"
 )]
-#[command(group(ArgGroup::new("which").required(true).args(["key", "prefix", "range"])))]
+#[command(group(ArgGroup::new("which").required(true).args(["key", "prefix", "range", "all"])))]
 pub struct Arguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
@@ -41,11 +52,14 @@ pub struct Arguments {
     /// Delete all keys from FROM up to TO, exclusive; either may be empty.
     #[arg(long, num_args = 2, value_names = ["FROM", "TO"], action = ArgAction::Set)]
     range: Vec<OsString>,
+    /// Delete all keys.
+    #[arg(long)]
+    all: bool,
     /// Keys are given in hexadecimal.
     #[arg(long)]
     key_hex: bool,
     /// Delete only if the record has this version.
-    #[arg(long, value_name = "VERSION", conflicts_with_all = ["prefix", "range"])]
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["prefix", "range", "all"])]
     if_version: Option<u64>,
 }
 
@@ -66,13 +80,12 @@ impl Arguments {
             }
             (None, Some(prefix), _) => KeyBounds::of_prefix(bound(prefix)?),
             (None, None, [from, to]) => KeyBounds { start: bound(from)?, end: bound(to)? },
-            (None, None, _) => unreachable!("clap requires a key, a prefix or a range of two"),
+            (None, None, _) => KeyBounds::default(),
         };
-        if start.is_empty() && end.is_empty() {
-            return Err(CliError::usage(
-                "this selects every key of the collection",
-                format!("`ratoon collection truncate {collection}` removes all"),
-            ));
+        // An unset variable in a script must not widen the range to all keys.
+        if start.is_empty() && end.is_empty() && !self.all {
+            let message = "this selects every key of the collection";
+            return Err(CliError::usage(message, "pass --all instead if you mean that"));
         }
         Ok(Deletion::Range(DeleteRange { collection, start, end }))
     }
@@ -81,17 +94,72 @@ impl Arguments {
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let deletion = arguments.deletion()?;
     let client = context.client(&arguments.target)?;
+    let cluster = arguments.target.profile.as_deref();
+    let name = &arguments.target.collection;
     match deletion {
         Deletion::One(write) => {
             let written = client.write([write.clone()]).await?;
             if written.existed != [true] {
-                return Err(CliError::record_not_found(&write.collection, &write.key));
+                return Err(CliError::record_not_found(name, &write.key));
             }
-            context.output.result(json!({"existed": true, "index": written.version}), "deleted")
+            let index = written.version;
+            let undo = Undo::restore(context, cluster, &name.into(), index - 1, Some(&write.key));
+            let shown = format!("deleted {} in {name}", text::escape(&write.key));
+            undo::report(context, json!({"existed": true, "index": index}), &shown, [undo])
         }
         Deletion::Range(range) => {
-            let index = client.delete_range(&range).await?;
-            context.output.result(json!({"index": index}), "deleted the range")
+            let history_ms = history_ms(&client, name).await?;
+            let Some(index) = client.delete_range(&range).await? else {
+                let shown = format!("{name} has no records in that range");
+                return undo::report(context, json!({"records": 0, "index": null}), &shown, []);
+            };
+
+            // The deletion is done, so the command must not fail now.
+            let count = count(&client, &range, Revision::Index(index - 1)).await.ok();
+            let records =
+                count.as_ref().filter(|count| count.is_complete).map(|count| count.records);
+            let count = count.map_or("the range".to_owned(), |count| count.to_string());
+            let shown = format!("deleted {count} in {name}, at index {index}");
+            let undo = Undo::revert(context, cluster, &name.into(), index).within(history_ms);
+            undo::report(context, json!({"records": records, "index": index}), &shown, [undo])
         }
     }
+}
+
+pub async fn history_ms(client: &Client, name: &CollectionName) -> Result<u64, Failure> {
+    Ok(client.describe_collection(name).await?.collection.unwrap_or_default().history_ms())
+}
+
+pub struct Count {
+    records: u64,
+    is_complete: bool,
+}
+
+impl fmt::Display for Count {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let limit = if self.is_complete { "" } else { "at least " };
+        write!(formatter, "{limit}{}", text::counted(self.records, "record"))
+    }
+}
+
+/// Counts the records in a range. The node does the counting, so no key crosses the network.
+pub async fn count(
+    client: &Client,
+    range: &DeleteRange,
+    revision: Revision,
+) -> Result<Count, Failure> {
+    let DeleteRange { collection, start, end } = range.clone();
+    let options =
+        ScanOptions { start, end, revision, show: ScanShow::Count, ..ScanOptions::default() };
+    let mut pages = client.scan_pages(&collection, options);
+
+    let began = Instant::now();
+    let mut records = 0;
+    while let Some(page) = pages.next(u64::MAX).await? {
+        records += page.count;
+        if began.elapsed() > COUNTING_MAX && !page.cursor.is_empty() {
+            return Ok(Count { records, is_complete: false });
+        }
+    }
+    Ok(Count { records, is_complete: true })
 }

@@ -29,20 +29,10 @@ pub fn created_document(collection: &v1::Collection) -> Value {
 }
 
 pub fn document(collection: &v1::Collection) -> Value {
-    with_counts(json!(collection), collection.inexact)
-}
-
-pub fn dropped_document(dropped: &v1::DroppedCollection) -> Value {
-    with_counts(json!(dropped), dropped.inexact)
-}
-
-/// Replaces the counts in a document with null if they are inexact.
-fn with_counts(mut document: Value, inexact: bool) -> Value {
-    if inexact {
-        document["records"] = Value::Null;
-        document["bytes"] = Value::Null;
-        if let Some(bytes) = document.get_mut("content_bytes") {
-            *bytes = Value::Null;
+    let mut document = json!(collection);
+    if collection.inexact {
+        for count in ["records", "bytes", "content_bytes"] {
+            document[count] = Value::Null;
         }
     }
     document
@@ -75,18 +65,11 @@ pub fn table(collections: &[v1::Collection]) -> String {
     table
 }
 
-pub fn dropped_table(dropped: &[v1::DroppedCollection]) -> String {
-    let rows = dropped.iter().map(|dropped| {
-        vec![
-            full_name(dropped.name.as_ref()),
-            dropped.collection_id.to_string(),
-            cell(dropped.inexact, dropped.records.to_string()),
-            charged(dropped.charged_bytes),
-            dropped.dropped_unix_ms.map(text::time).unwrap_or_default(),
-        ]
-    });
-    let header = ["COLLECTION", "ID", "RECORDS", "CHARGED", "DROPPED"];
-    text::table(&header, &[1, 2, 3], rows.collect())
+/// Like `prod/users with 7 records`.
+pub fn with_records(collection: &v1::Collection) -> String {
+    let about = if collection.inexact { "about " } else { "" };
+    let records = text::counted(collection.records, "record");
+    format!("{} with {about}{records}", full_name(collection.name.as_ref()))
 }
 
 pub fn details_document(

@@ -284,8 +284,7 @@ impl Changes for FakeNode {
         diff: DiffRequest => DiffResponse;
         cancel_merge: CancelMergeRequest => CancelMergeResponse;
         merge: MergeRequest => MergeResponse;
-        reset: ResetRequest => MergeResponse;
-        reset_range: ResetRangeRequest => MergeResponse;
+        restore: RestoreRequest => MergeResponse;
         revert: RevertRequest => MergeResponse;
     }
 
@@ -367,20 +366,6 @@ impl Changes for FakeNode {
             ..Default::default()
         }))
     }
-
-    async fn log_import(
-        &self,
-        _: Request<v1::LogImportRequest>,
-    ) -> Result<Response<v1::LogImportResponse>, Status> {
-        Ok(Response::new(v1::LogImportResponse::default()))
-    }
-
-    async fn rehearse(
-        &self,
-        _: Request<v1::RehearseRequest>,
-    ) -> Result<Response<v1::RehearseResponse>, Status> {
-        Ok(Response::new(v1::RehearseResponse::default()))
-    }
 }
 
 #[tonic::async_trait]
@@ -392,9 +377,6 @@ impl Collections for FakeNode {
         list_collections: ListCollectionsRequest => ListCollectionsResponse;
         configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
         rename_collection: RenameCollectionRequest => RenameCollectionResponse;
-        truncate_collection: TruncateCollectionRequest => TruncateCollectionResponse;
-        list_dropped: ListDroppedRequest => ListDroppedResponse;
-        undrop_collection: UndropCollectionRequest => UndropCollectionResponse;
         clone_collection: CloneCollectionRequest => CloneCollectionResponse;
         clone_namespace: CloneNamespaceRequest => CloneNamespaceResponse;
         materialize_collection: MaterializeCollectionRequest => MaterializeCollectionResponse;

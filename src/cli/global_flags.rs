@@ -34,9 +34,14 @@ pub struct GlobalFlags {
     /// Stale read: use one node's own state, without a quorum; the result may be out of date.
     #[arg(long, global = true)]
     pub stale: bool,
-    /// For commands that delete or overwrite data: print what would be lost, and change nothing.
+    /// Print what a merge, restore, revert or import would change, or what a command would delete for
+    /// good, and change nothing.
     #[arg(long, global = true)]
     pub dry_run: bool,
+    /// Do not ask before a change that cannot be undone.
+    #[arg(long, short, global = true, env = "RATOON_YES", hide_env_values = true)]
+    #[arg(value_parser = FalseyValueParser::new())]
+    pub yes: bool,
     /// Directory that contains profiles/NAME.toml [default: ~/.config/ratoon].
     #[arg(long, global = true, value_name = "DIR", env = "RATOON_CONFIG_DIR")]
     #[arg(hide_env_values = true, visible_alias = "profile-dir")]

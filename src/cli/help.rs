@@ -7,18 +7,18 @@ use clap::Command;
 /// The groups with their commands. Everyday commands come first.
 pub const GROUPS: [(&str, &[&str]); 7] = [
     ("Get started", &["dev", "status", "console", "chaos"]),
-    (
-        "Records and files",
-        &["put", "get", "delete", "scan", "patch", "increment", "history", "watch", "file"],
-    ),
+    ("Records and files", &["put", "get", "delete", "scan", "patch", "increment", "watch", "file"]),
     ("Collections", &["collection", "namespace", "import", "export", "du"]),
-    ("Clones and revisions", &["clone", "diff", "merge", "update", "revert", "log", "tag"]),
+    (
+        "Clones and revisions",
+        &["clone", "diff", "merge", "update", "revert", "restore", "log", "tag"],
+    ),
     ("Backups and other clusters", &["backup", "mirror", "remote", "fetch", "push"]),
     (
         "Run a cluster",
         &["init", "start", "token", "node", "transfer", "upgrade", "scrub", "recover"],
     ),
-    ("Access control", &["client", "profile", "audit", "ca"]),
+    ("Access control", &["client", "profile", "ca"]),
 ];
 
 /// Rarely used commands, which the help lists by name only.

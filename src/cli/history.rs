@@ -1,77 +1,37 @@
-//! `history`: prints the versions of a record, newest first.
+//! The versions of one record, for `log`.
 
-use std::ffi::OsString;
 use std::pin::pin;
 
-use clap::Args;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
 
-use super::address::{self, Address};
+use super::address::Address;
 use super::context::Context;
 use super::failure::CliError;
-use super::{parse, record_json, text};
+use super::{record_json, text};
 use ratoon_api::types::{HistoryOptions, KeyVersion};
 
-const EXAMPLES: &str = "\
-Prints version, commit time, size of the value in bytes (or `deleted`) and the value, separated by
-tabs; unprintable bytes are written \\xNN. With --no-values, `written` replaces size and
-value. Shows all versions that the collection's history still keeps. For a clone, these include
-versions from its source.
+/// Prints the versions of a record, newest first. Fails if it has none.
+pub async fn print(
+    context: &Context,
+    target: &Address,
+    options: HistoryOptions,
+) -> Result<(), CliError> {
+    let missing = CliError::record_not_found(&target.collection, &options.key);
+    let with_value = !options.keys_only;
+    let client = context.client(target)?;
+    let mut versions = pin!(client.history(&target.collection, options));
 
-Examples:
-  ratoon history prod/users alice
-  ratoon history prod/users@-1d alice --limit 1    the version of a day ago
-  ratoon history prod/users alice --no-values --json
-
-Exit codes:
-  1  the key has no version within the history
-  3  with `below_gc_horizon`: older versions were garbage-collected while the
-     command ran, so the output is incomplete";
-
-#[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
-pub struct Arguments {
-    /// The collection.
-    #[arg(value_name = "NS/NAME[@REVISION]", value_parser = address::collection_with_revision)]
-    target: Address,
-    /// The key.
-    key: OsString,
-    /// KEY is given in hexadecimal.
-    #[arg(long)]
-    key_hex: bool,
-    /// Print at most this many versions.
-    #[arg(long, value_name = "VERSIONS", value_parser = clap::value_parser!(u32).range(1..))]
-    limit: Option<u32>,
-    /// Omit the values.
-    #[arg(long)]
-    no_values: bool,
-}
-
-pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let key = parse::key(&arguments.key, arguments.key_hex)?;
-    let collection = &arguments.target.collection;
-    let options = HistoryOptions {
-        key: key.clone(),
-        keys_only: arguments.no_values,
-        revision: arguments.target.revision.clone(),
-        limit: arguments.limit.unwrap_or(0),
-        ..HistoryOptions::default()
-    };
-    let client = context.client(&arguments.target)?;
-    let mut versions = pin!(client.history(collection, options));
     let mut is_empty = true;
     while let Some(version) = versions.try_next().await? {
         is_empty = false;
-        context.output.line(&match context.output.json {
-            true => document(&version, !arguments.no_values).to_string(),
-            false => line(&version, !arguments.no_values),
-        })?;
+        if context.output.json {
+            context.output.line(&document(&version, with_value).to_string())?;
+        } else {
+            context.output.line(&line(&version, with_value))?;
+        }
     }
-    match is_empty {
-        true => Err(CliError::record_not_found(collection, &key)),
-        false => Ok(()),
-    }
+    if is_empty { Err(missing) } else { Ok(()) }
 }
 
 fn document(version: &KeyVersion, with_value: bool) -> Value {

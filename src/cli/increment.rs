@@ -9,7 +9,6 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::parse;
-use ratoon_api::types::Write;
 
 const EXAMPLES: &str = "\
 Prints the new value. A counter is a 64-bit decimal integer; a missing record counts as 0. The
@@ -35,14 +34,6 @@ pub struct Arguments {
     /// KEY is given in hexadecimal.
     #[arg(long)]
     key_hex: bool,
-}
-
-impl Arguments {
-    pub fn into_write(self) -> Result<(Address, Write), CliError> {
-        let key = parse::key(&self.key, self.key_hex)?;
-        let write = Write::increment(&self.target.collection, key, self.by);
-        Ok((self.target, write))
-    }
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {

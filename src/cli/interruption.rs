@@ -20,14 +20,11 @@ const UNCONFIRMED: &str = "the cancellation was not confirmed; if the change has
 
 /// Whether a signal cancels what the command has begun.
 pub fn cancels(verb: &Verb) -> bool {
-    matches!(
-        verb,
-        Verb::Import(_)
-            | Verb::Merge(_)
-            | Verb::Update(_)
-            | Verb::Revert(_)
-            | Verb::Collection(collection::Verb::Reset(_))
-    )
+    match verb {
+        Verb::Import(_) | Verb::Merge(_) | Verb::Update(_) | Verb::Revert(_) => true,
+        Verb::Restore(arguments) => arguments.from.is_none(),
+        _ => false,
+    }
 }
 
 /// Runs a command that a signal [`cancels`], and then reports whether the cancellation came in time.
@@ -59,9 +56,9 @@ pub fn hint(verb: &Verb) -> Option<String> {
                         command continues it, and `ratoon mirror drop` in both clusters cancels it";
             return Some(hint.to_owned());
         }
-        Verb::Backup(backup::Verb::Restore(_)) => {
-            let hint = "the restore stops with its command, and its target may stay read-only; the \
-                        same command continues it, and `ratoon mirror drop` cancels it";
+        Verb::Restore(_) => {
+            let hint = "the restore stops with its command, and its target has the old content or the \
+                        new; the same command finishes it";
             return Some(hint.to_owned());
         }
         Verb::Fetch(_) => {

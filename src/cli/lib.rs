@@ -7,7 +7,6 @@
 mod access_token;
 pub mod address;
 mod arguments;
-mod audit;
 pub mod backup;
 mod ca;
 mod channels;
@@ -25,7 +24,6 @@ mod delete;
 pub mod describe;
 mod diff;
 mod digest;
-mod dry_run;
 mod du;
 pub mod end;
 mod export;
@@ -52,6 +50,7 @@ mod interruption;
 mod jobs;
 mod location;
 mod log;
+mod losses;
 mod materialize;
 mod mirror;
 mod namespace;
@@ -67,6 +66,8 @@ mod put;
 mod range_flags;
 mod record;
 mod record_json;
+pub mod restore;
+mod revert;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod round_trip_tests;
@@ -79,6 +80,7 @@ mod tag;
 pub mod text;
 mod token;
 mod transfer;
+mod undo;
 mod upgrade;
 pub mod waiting;
 mod watch;
@@ -276,7 +278,7 @@ fn usage_report(error: &clap::Error) -> CliError {
 fn run_verb(context: &Context, verb: Verb, clusters: &BTreeSet<String>) -> Result<(), CliError> {
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
-            "--stale only works with get, scan, history, export, watch, diff, du, reads of files, `collection \
+            "--stale only works with get, scan, log, export, watch, diff, du, reads of files, `collection \
              describe`, and the lists of namespaces, collections, tags, holds, slots and mirrors",
             "run the command without it",
         ));
@@ -308,7 +310,13 @@ async fn run_until_interrupted(
     let hint = if context.global.dry_run { None } else { interruption::hint(&verb) };
     let running = async {
         let remotes = Remotes::find(context, clusters).await?;
-        start(&Context { remotes, ..context.clone() }, verb).await
+        let context = &Context { remotes, ..context.clone() };
+        if !context.global.dry_run {
+            losses::confirm(context, &verb).await?;
+        } else if !verb.previews_itself() {
+            return losses::preview(context, &verb).await;
+        }
+        start(context, verb).await
     };
     if cancels {
         return interruption::run_or_cancel(context, running.boxed_local()).await;
@@ -324,9 +332,6 @@ async fn run_until_interrupted(
 /// Returns the future of a verb. Each verb has its own boxed future, because one future for all
 /// would be compiled as one huge function.
 fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliError>> {
-    if context.global.dry_run {
-        return dry_run::run(context, verb).boxed_local();
-    }
     match verb {
         Verb::Dev(arguments) => context.run(NodeCommand::Dev(arguments)).boxed_local(),
         Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).boxed_local(),
@@ -343,7 +348,6 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Increment(arguments) => increment::run(context, arguments).boxed_local(),
         Verb::Delete(arguments) => delete::run(context, arguments).boxed_local(),
         Verb::Scan(arguments) => scan::run(context, arguments).boxed_local(),
-        Verb::History(arguments) => history::run(context, arguments).boxed_local(),
         Verb::Clone(arguments) => clone::run(context, arguments).boxed_local(),
         Verb::Expire(arguments) => clone::expire(context, arguments).boxed_local(),
         Verb::Import(arguments) => import::run(context, arguments).boxed_local(),
@@ -357,7 +361,8 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Update(arguments) => {
             async move { diff::merge::merge(context, arguments.into_merge()?).await }.boxed_local()
         }
-        Verb::Revert(arguments) => diff::revert::run(context, arguments).boxed_local(),
+        Verb::Revert(arguments) => revert::run(context, arguments).boxed_local(),
+        Verb::Restore(arguments) => restore::run(context, arguments).boxed_local(),
         Verb::Log(arguments) => log::run(context, arguments).boxed_local(),
         Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).boxed_local(),
         Verb::Push(arguments) => fetch::run_push(context, arguments).boxed_local(),
@@ -370,7 +375,6 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Digest => digest::run(context).boxed_local(),
         Verb::Token(verb) => token::run(context, verb).boxed_local(),
         Verb::Node(verb) => node::run(context, verb).boxed_local(),
-        Verb::Audit(arguments) => audit::run(context, arguments).boxed_local(),
         Verb::Client(verb) => client::run(context, verb).boxed_local(),
         Verb::Ca(verb) => async move { ca::run(context, &verb).await }.boxed_local(),
         Verb::Clock(verb) => async move { clock::run(context, &verb).await }.boxed_local(),

@@ -1,41 +1,75 @@
-//! `log`: the commit history, which shows who tagged, merged, reset and imported what, and why.
+//! `log`: looks back at the changes of the cluster, of a namespace or collection, or of one record.
+
+use std::ffi::OsString;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use serde_json::json;
 
-use super::address::{self, Location};
+use super::address::{self, Address, Location, Named};
 use super::context::Context;
 use super::failure::CliError;
-use super::{describe, text};
-use ratoon_api::types::Note;
+use super::{describe, history, parse, text};
+use ratoon_api::types::{HistoryOptions, Index, Name, Note, Revision, Scope};
 use ratoon_api::v1::{LogEntry, log_entry::Kind};
+use ratoon_client::Client;
+
+/// The number of entries that are shown without --limit or --since.
+const LIMIT_DEFAULT: u32 = 20;
 
 const EXAMPLES: &str = "\
-Single writes are not in the commit history; `ratoon history` shows the writes to one key. The
-content before a merge, a reset or an import with --replace stays readable for 30 days, or as long
-as set with `ratoon collection set --undo`.
+For a collection or a namespace, it shows tags, and the changes that `ratoon revert` can undo: merges,
+imports, deleted ranges, drops, restores and reverts.
+
+With a key, it shows the versions of that record, one on each line: version, commit time, size in bytes
+(or `deleted`) and value, separated by tabs. The exit code is 1 if the history has no version.
+
+Without an argument, it shows an administrator the audit log: every change of the cluster except writes
+of single records. The cluster keeps the last 100,000 changes of data, of access, and of clones that
+have a TTL or are less than a day old.
 
 Examples:
   ratoon log lake/main
   ratoon log shop/ -n 5
+  ratoon log prod/users alice
+  ratoon log prod/users@-1d alice -n 1        the version of a day ago
+  ratoon log --since 1d --no-clones
   ratoon diff lake/main@4710 lake/main@4711   what the entry with the index 4711 has changed
   ratoon revert lake/main@4711                undo it, and keep later changes";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// The collection, or a whole namespace: NS/.
-    #[arg(value_name = "NS/NAME", value_parser = address::location)]
-    target: Location,
-    /// Show at most this many changes, the newest ones.
-    #[arg(long, short = 'n', default_value_t = 20, value_name = "COUNT")]
-    limit: usize,
+    /// The collection, or a whole namespace: NS/. With a key, it may have a revision.
+    #[arg(value_name = "NS/NAME", value_parser = address::location_with_revision)]
+    target: Option<Location>,
+    /// The key of a record.
+    #[arg(conflicts_with_all = ["since", "client"])]
+    key: Option<OsString>,
+    /// Show at most this many changes, the newest ones [default: 20; all with a key or --since].
+    #[arg(long, short = 'n', value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Only changes within this period before now, for example 1d.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    since: Option<Duration>,
+    /// Only changes by this client.
+    #[arg(long, value_name = "NAME", value_parser = parse::client)]
+    client: Option<Name>,
+    /// In the audit log, omit clones that have a TTL or were less than a day old.
+    #[arg(long, conflicts_with = "target")]
+    no_clones: bool,
+    /// KEY is given in hexadecimal.
+    #[arg(long, requires = "key")]
+    key_hex: bool,
+    /// Omit the values of the record.
+    #[arg(long, requires = "key")]
+    no_values: bool,
 }
 
-/// The flags of the commands that add to the commit history.
+/// The flags of the commands that add to the log.
 #[derive(Clone, Debug, Default, Args)]
 pub struct NoteFlags {
-    /// A message for the commit history (`ratoon log`).
+    /// A message for `ratoon log`.
     #[arg(long, short, value_name = "TEXT")]
     message: Option<String>,
     /// The author to record, if the client's name does not identify them.
@@ -58,35 +92,100 @@ fn is_same_change(one: &LogEntry, other: &LogEntry) -> bool {
     (one.index, one.kind, &one.tag) == (other.index, other.kind, &other.tag)
 }
 
-pub async fn run(
-    context: &Context,
-    Arguments { target, limit }: Arguments,
-) -> Result<(), CliError> {
-    let client = context.client_of(target.profile.as_deref())?;
-    let scope = target.what.scope();
-    let mut changes = Vec::<Vec<LogEntry>>::new();
-    let mut before = 0;
-    loop {
-        let mut page = client.log(&scope, before).await?;
-        page.entries
-            .sort_by_key(|entry| (std::cmp::Reverse(entry.index), entry.kind, entry.tag.clone()));
-        changes.extend(page.entries.chunk_by(is_same_change).map(<[_]>::to_vec));
-        before = page.next;
-        if before == 0 || changes.len() > limit {
-            break;
-        }
-    }
-    if changes.len() > limit {
-        changes.truncate(limit);
-        context.output.note("there are older entries; --limit shows more");
-    }
-    let shown: Vec<String> = changes.iter().map(|entries| paragraph(entries)).collect();
-    let shown = if shown.is_empty() {
-        "no tags, merges or imports yet".to_owned()
-    } else {
-        shown.join("\n\n")
+pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
+    let Some(target) = &arguments.target else {
+        let entries = arguments.changes(context, &context.default_client()?, None).await?.concat();
+        return context.output.result(json!({"entries": entries}), &audit_table(&entries));
     };
+    if let Some(key) = &arguments.key {
+        return versions(context, target, key, &arguments).await;
+    }
+    if target.revision != Revision::Now {
+        let message = "only the log of a key takes a revision";
+        return Err(CliError::usage(
+            message,
+            format!("write {}, with --since if needed", target.what),
+        ));
+    }
+
+    let client = context.client_of(target.profile.as_deref())?;
+    let changes = arguments.changes(context, &client, Some(&target.what.scope())).await?;
+    let mut shown = Vec::from_iter(changes.iter().map(|entries| paragraph(entries))).join("\n\n");
+    if shown.is_empty() {
+        shown = "no tags, and no changes but those of single records".to_owned();
+    }
     context.output.result(json!({"entries": changes.concat()}), &shown)
+}
+
+async fn versions(
+    context: &Context,
+    Location { profile, what, revision }: &Location,
+    key: &OsString,
+    arguments: &Arguments,
+) -> Result<(), CliError> {
+    let Named::Collection(collection) = what.clone() else {
+        return Err(CliError::usage("a namespace has no keys", "name one of its collections"));
+    };
+    let target = Address { profile: profile.clone(), collection, revision: revision.clone() };
+    let options = HistoryOptions {
+        key: parse::key(key, arguments.key_hex)?,
+        keys_only: arguments.no_values,
+        revision: revision.clone(),
+        limit: arguments.limit.unwrap_or(0),
+        ..HistoryOptions::default()
+    };
+    history::print(context, &target, options).await
+}
+
+impl Arguments {
+    /// The changes that the flags select, newest first, each with its entries in all collections.
+    async fn changes(
+        &self,
+        context: &Context,
+        client: &Client,
+        scope: Option<&Scope>,
+    ) -> Result<Vec<Vec<LogEntry>>, CliError> {
+        let limit_default = if self.since.is_some() { u32::MAX } else { LIMIT_DEFAULT };
+        let limit = self.limit.unwrap_or(limit_default) as usize;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let from_unix_ms =
+            self.since.map_or(0, |since| parse::milliseconds(now.saturating_sub(since)));
+
+        let mut changes = Vec::new();
+        let mut before: Index = 0;
+        loop {
+            let mut page = client.log(scope, before).await?;
+            let is_last = page.next == 0 || page.entries.iter().all(|it| it.unix_ms < from_unix_ms);
+            page.entries.retain(|entry| entry.unix_ms >= from_unix_ms && self.selects(entry));
+            page.entries.sort_by_key(|entry| {
+                (std::cmp::Reverse(entry.index), entry.kind, entry.tag.clone())
+            });
+            changes.extend(page.entries.chunk_by(is_same_change).map(<[_]>::to_vec));
+            if is_last || changes.len() > limit {
+                break;
+            }
+            before = page.next;
+        }
+
+        if changes.len() > limit {
+            changes.truncate(limit);
+            context.output.note("there are older entries; --limit shows more");
+        }
+        Ok(changes)
+    }
+
+    fn selects(&self, entry: &LogEntry) -> bool {
+        let is_of_client = self.client.as_ref().is_none_or(|name| entry.client == name.as_str());
+        is_of_client && !(self.no_clones && entry.of_clone)
+    }
+}
+
+fn audit_table(entries: &[LogEntry]) -> String {
+    let rows = entries.iter().map(|LogEntry { index, unix_ms, client, action, object, .. }| {
+        let client = if client.is_empty() { "-" } else { client };
+        vec![index.to_string(), text::time(*unix_ms), client.into(), action.into(), object.into()]
+    });
+    text::table(&["INDEX", "TIME", "CLIENT", "ACTION", "OBJECT"], &[0], rows.collect())
 }
 
 /// One change, with its entries in all collections.
@@ -107,6 +206,11 @@ fn paragraph(entries: &[LogEntry]) -> String {
         first.message.lines().map(|line| format!("    {}", text::printable(line.as_bytes()))),
     );
     lines.extend(entries.iter().filter(|entry| entry.kind() != Kind::Tag).map(effect));
+
+    // The change can be reverted as long as each of its entries can.
+    if let Some(until) = entries.iter().map(|entry| entry.undo_unix_ms).min().flatten() {
+        lines.push(format!("  can be reverted until {}", text::time(until)));
+    }
     lines.join("\n")
 }
 
@@ -120,22 +224,16 @@ pub fn summary(entry: &LogEntry) -> String {
         LogEntry { renamed_from: Some(old), .. } => {
             format!("  {name}: renamed from {old}, {records} changed")
         }
+        LogEntry { object, .. } if !object.is_empty() => format!("  {name}: the keys {object}"),
+        _ if entry.kind() == Kind::Delete => format!("  {name}: all {records}"),
         _ => format!("  {name}: {records} changed"),
     }
 }
 
 fn effect(entry: &LogEntry) -> String {
-    let name = describe::full_name(entry.collection.as_ref());
     let mut line = summary(entry);
     if let (Some(from), Some(index)) = (&entry.from, entry.from_index) {
         line += &format!(", from {}@{index}", describe::full_name(Some(from)));
-    }
-    if let (Some(index), Some(until)) = (entry.undo_index, entry.undo_unix_ms) {
-        let until = text::time(until);
-        line += &match entry.dropped {
-            true => format!(", restorable until {until}"),
-            false => format!("\n  before it: {name}@{index}, readable until {until}"),
-        };
     }
     line
 }
@@ -167,10 +265,8 @@ mod tests {
         assert!(
             shown.contains("merge by Ada (client ci)\n    Fix delays\n") && !shown.contains('\x1b')
         );
-        assert!(
-            shown.contains(
-                "lake/main: 3 records changed, from lake/fix@7\n  before it: lake/main@8"
-            )
-        );
+        assert!(shown.contains(
+            "lake/main: 3 records changed, from lake/fix@7\n  can be reverted until 1970"
+        ));
     }
 }

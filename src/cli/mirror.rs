@@ -189,7 +189,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     context.output.result(json!(replication), &shown)
 }
 
-pub fn promotion(force: bool, cancel: bool) -> ReplicationAction {
+fn promotion(force: bool, cancel: bool) -> ReplicationAction {
     match (force, cancel) {
         (true, _) => ReplicationAction::ForcePromote,
         (_, true) => ReplicationAction::CancelPromotion,
@@ -383,10 +383,7 @@ fn notes(replication: &v1::Replication) -> impl Iterator<Item = String> {
 
 /// The push of this cluster that `REMOTE:SCOPE` names; `None` if there is no prefix, or if the
 /// prefix names a profile.
-pub async fn push_to(
-    context: &Context,
-    target: &Scoped,
-) -> Result<Option<v1::Replication>, CliError> {
+async fn push_to(context: &Context, target: &Scoped) -> Result<Option<v1::Replication>, CliError> {
     let Some(prefix) = &target.prefix else { return Ok(None) };
     let finding =
         async { Ok(fetch::find_push(&context.default_client()?, prefix, &target.scope).await?) };
@@ -398,7 +395,7 @@ pub async fn push_to(
     }
 }
 
-pub fn require_push_droppable(push: &v1::Replication, force: bool) -> Result<(), CliError> {
+fn require_push_droppable(push: &v1::Replication, force: bool) -> Result<(), CliError> {
     if force || !push.is_mirror {
         return Ok(());
     }
@@ -436,7 +433,7 @@ async fn drop_replication(context: &Context, target: &Scoped, force: bool) -> Re
     )
 }
 
-pub fn require_droppable(replication: &v1::Replication, force: bool) -> Result<(), CliError> {
+fn require_droppable(replication: &v1::Replication, force: bool) -> Result<(), CliError> {
     let scope = &replication.scope;
     if !force
         && (replication.is_mirror

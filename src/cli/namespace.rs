@@ -5,7 +5,8 @@ use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
-use super::{parse, text};
+use super::undo::{self, Undo};
+use super::{describe, parse, text};
 use ratoon_api::types::{Code, Failure, Name, NamespacePattern};
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -73,7 +74,7 @@ Clones of its collections in other namespaces keep their records.
 
 Examples:
   ratoon namespace drop lab                       only if it is empty
-  ratoon namespace drop lab --recursive           `collection undrop` can restore its collections
+  ratoon namespace drop lab --recursive           an administrator can restore it
   ratoon namespace drop pr-17 --recursive --purge";
 
 #[derive(Debug, Args)]
@@ -87,6 +88,17 @@ pub struct DropArguments {
     /// Free the space of its collections immediately. They cannot be restored.
     #[arg(long, requires = "recursive")]
     pub purge: bool,
+}
+
+impl DropArguments {
+    /// The collections that the command drops.
+    pub async fn affected(&self, client: &Client) -> Result<Vec<v1::Collection>, Failure> {
+        if self.recursive {
+            client.list_collections(Some(&self.name)).await
+        } else {
+            Ok(Vec::new())
+        }
+    }
 }
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
@@ -103,24 +115,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             };
             output.result(json!({"namespace": name.as_str(), "index": index}), &text)
         }
-        Verb::Drop(DropArguments { name, recursive, purge }) => {
-            let client = context.default_client()?;
-            let index = match recursive {
-                true => client.drop_namespace_recursively(&name, purge).await?,
-                false => client.drop_namespace(&name).await?,
-            };
-            let done = if purge { "purged" } else { "dropped" };
-            // The drop has succeeded, so this must not fail the command.
-            match remaining_grants(&client, &name).await {
-                Ok(Some(note)) => output.note(&note),
-                Ok(None) => {}
-                Err(failure) => {
-                    output.note(&format!("cannot list the grants for {name}: {}", failure.message))
-                }
-            }
-            let document = json!({"namespace": name.as_str(), "index": index});
-            output.result(document, &format!("{done} namespace {name}"))
-        }
+        Verb::Drop(arguments) => drop_namespace(context, arguments).await,
         Verb::Quota { name, limit } => {
             let index = context.default_client()?.set_quota(name.clone(), limit).await?;
             let text = match limit {
@@ -158,9 +153,41 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     }
 }
 
+async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
+    let client = context.default_client()?;
+    let affected = arguments.affected(&client).await?;
+    let DropArguments { name, recursive, purge } = arguments;
+    let index = if recursive {
+        client.drop_namespace_recursively(&name, purge).await?
+    } else {
+        client.drop_namespace(&name).await?
+    };
+
+    // The drop has succeeded, so this must not fail the command.
+    match remaining_grants(&client, &name).await {
+        Ok(Some(note)) => context.output.note(&note),
+        Ok(None) => {}
+        Err(failure) => {
+            context.output.note(&format!("cannot list the grants for {name}: {}", failure.message))
+        }
+    }
+
+    let done = if purge { "purged" } else { "dropped" };
+    let mut lines = vec![format!("{done} namespace {name}")];
+    lines.extend(
+        affected.iter().map(|collection| format!("  {}", describe::with_records(collection))),
+    );
+    let history_ms =
+        if purge { None } else { affected.iter().map(v1::Collection::history_ms).min() };
+    let undo = history_ms
+        .map(|ms| Undo::revert(context, None, &(&name).into(), index).within(ms).by_admin());
+    let document = json!({"namespace": name.as_str(), "index": index});
+    undo::report(context, document, &lines.join("\n"), undo)
+}
+
 /// Names the clients that would get access to a new namespace with this name. The cluster shows other
 /// clients only to an administrator.
-pub async fn remaining_grants(client: &Client, name: &Name) -> Result<Option<String>, Failure> {
+async fn remaining_grants(client: &Client, name: &Name) -> Result<Option<String>, Failure> {
     let prefix = format!("{name}=");
     let mut clients = client.list_clients().await?;
     clients.retain(|client| client.grants.iter().any(|grant| grant.starts_with(&prefix)));

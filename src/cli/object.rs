@@ -10,7 +10,7 @@ use super::waiting::Waiting;
 use ratoon_api::objects::PutMode;
 use ratoon_api::parse::milliseconds;
 use ratoon_api::types::{Code, Failure, ShownDuration};
-use ratoon_stores::{Store, Upload};
+use ratoon_stores::Upload;
 
 /// Timeout for aborting an upload. It is shorter than a command's grace period after a signal.
 const ABORT_TIME_MAX: Duration = Duration::from_secs(2);
@@ -59,11 +59,6 @@ pub async fn write<T>(
         }
     }
     written
-}
-
-/// The size of an object; `None` if there is no such object.
-pub async fn size(context: &Context, url: &str) -> Result<Option<u64>, CliError> {
-    Calls::new(context, url).run(Store::open(url)?.size()).await
 }
 
 pub fn exists(url: &str) -> CliError {

@@ -15,7 +15,7 @@ pub struct SettingsFlags {
     /// [default of `collection create`: 1h].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
     history: Option<Duration>,
-    /// Keep the content from before a merge, a reset or an import with --replace this long [default
+    /// Keep the content from before a merge, a restore or an import with --replace this long [default
     /// of `collection create`: 30d].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration_or_none)]
     undo: Option<Duration>,

@@ -45,14 +45,6 @@ impl Client {
         self.call_in_order(Kind::Once, request, rpc::cluster::create_token).await
     }
 
-    /// One page of the audit log: which client has changed what, with the entries after a log
-    /// index. An empty page is the end.
-    pub async fn audit(&self, after: Index) -> Result<Vec<v1::AuditEntry>, Failure> {
-        let consistency = Some(self.consistency.into());
-        let request = v1::ListAuditRequest { after, consistency };
-        Ok(self.call(Kind::Read, request, rpc::cluster::list_audit).await?.entries)
-    }
-
     /// The join tokens that can still be used, by expiry.
     pub async fn list_tokens(&self) -> Result<Vec<v1::Token>, Failure> {
         let request = v1::ListTokensRequest {};

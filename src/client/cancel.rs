@@ -1,4 +1,4 @@
-//! Cancels merges, resets and imports, which outlast single calls.
+//! Cancels merges, restores and imports, which outlast single calls.
 //!
 //! | the caller | learns whether it was in time |
 //! |---|---|
@@ -45,13 +45,13 @@ impl Drop for CancelOnDrop {
 }
 
 impl Client {
-    /// A client whose merges, resets and imports stop when the token is cancelled. Each then fails with
+    /// A client whose merges, restores and imports stop when the token is cancelled. Each then fails with
     /// [`Code::Cancelled`], or succeeds because it was published first.
     pub fn cancelled_by(&self, token: CancellationToken) -> Client {
         Client { cancellation: Some(token), ..self.clone() }
     }
 
-    /// Cancels the merge, reset or load that is writing to a collection; it then changes nothing.
+    /// Cancels the merge, restore or load that is writing to a collection; it then changes nothing.
     /// Returns false if there is none. Cancelling another client's operation needs the permission
     /// `own`.
     pub async fn cancel_merge(&self, target: &CollectionName) -> Result<bool, Failure> {

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, MergeRules, Name, Note, Retry,
-    Revision, Scope,
+    Code, Failure, Index, KeyBounds, MergeOptions, MergeRules, Name, Note, Retry, Revision, Scope,
 };
 use tonic::Streaming;
 
@@ -41,6 +40,25 @@ pub struct WatchOptions {
     pub prefix: Bytes,
     /// Add to each put, deletion and expiry the record that it replaces. Not together with `latest`.
     pub with_previous: bool,
+}
+
+/// What [`Client::restore`] returns to.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RestoreOptions {
+    /// The earlier revision. [`Revision::Now`] means just before the scope was last dropped.
+    pub revision: Revision,
+    /// In a collection, restore only these keys.
+    pub bounds: KeyBounds,
+    /// Instead of a revision: a copy in another namespace, whose collections the restore may move.
+    pub source: Option<Scope>,
+    /// The message and author for the log.
+    pub note: Note,
+}
+
+impl From<Revision> for RestoreOptions {
+    fn from(revision: Revision) -> RestoreOptions {
+        RestoreOptions { revision, ..RestoreOptions::default() }
+    }
 }
 
 /// A change feed, from [`Client::watch`]. It fails over to another node when its node fails.
@@ -93,7 +111,7 @@ pub(super) async fn next_message<T>(stream: &mut Streaming<T>) -> Result<Option<
 }
 
 /// A diff in progress, from [`Client::diff`]. If a collection has several pages, it takes retention
-/// holds like a scan. The diff of a namespace or of a revert needs its revisions to stay within the
+/// holds like a scan. The diff of a namespace, a restore or a revert needs its revisions to stay within the
 /// history.
 pub struct Diff {
     client: Client,
@@ -126,6 +144,7 @@ impl Diff {
         }
         if self.holds.is_empty()
             && request.revert_index == 0
+            && !request.restore
             && request.to.parse::<Scope>()?.name.is_some()
         {
             let mut holds = Vec::new();
@@ -226,7 +245,7 @@ impl Client {
     }
 
     /// The changes that [`revert`](Client::revert) would write, and the conflicts that its rules
-    /// leave unresolved. A collection that the revert would restore is listed without its records.
+    /// leave unresolved.
     pub fn diff_of_revert(
         &self,
         scope: &Scope,
@@ -240,6 +259,18 @@ impl Client {
         self.begin_diff(scope, &Revision::Now, request)
     }
 
+    /// The changes that [`restore`](Client::restore) would write.
+    pub fn diff_of_restore(
+        &self,
+        scope: &Scope,
+        options: &RestoreOptions,
+        keys_only: bool,
+    ) -> Diff {
+        let from = options.source.as_ref().map(Scope::to_string).unwrap_or_default();
+        let request = v1::DiffRequest { from, restore: true, keys_only, ..Default::default() };
+        self.begin_diff(scope, &options.revision, request).within(&options.bounds)
+    }
+
     fn begin_diff(&self, to: &Scope, revision: &Revision, request: v1::DiffRequest) -> Diff {
         let consistency = Some(self.consistency.into());
         let request = v1::DiffRequest {
@@ -251,29 +282,17 @@ impl Client {
         Diff { client: self.clone(), request: Some(request), holds: Vec::new(), last_page: None }
     }
 
-    /// One page of the commit history (tags, merges, resets and imports) of a collection or a
-    /// namespace, newest first. `before` is `next` of the previous page, or 0.
-    pub async fn log(&self, scope: &Scope, before: Index) -> Result<v1::LogResponse, Failure> {
-        let consistency = Some(self.consistency.into());
-        let request = v1::LogRequest { scope: scope.to_string(), before, consistency };
-        self.call(Kind::Read, request, rpc::changes::log).await
-    }
-
-    /// Adds to the commit history of a collection an import that has written `changed` records in
-    /// batches. With `undo_index`, the content at that earlier index stays readable. Returns the
-    /// log index.
-    pub async fn log_import(
+    /// One page of the log of a collection or a namespace, newest first: its tags, merges, imports,
+    /// range deletions, drops, restores and reverts. Without a scope, it is the audit log of the
+    /// cluster, which only administrators may read. `before` is `next` of the previous page, or 0.
+    pub async fn log(
         &self,
-        collection: &CollectionName,
-        note: Note,
-        changed: u64,
-        undo_index: Option<Index>,
-    ) -> Result<Index, Failure> {
-        let collection = Some(collection.into());
-        let note = Some(note);
-        let undo_index = undo_index.unwrap_or(0);
-        let request = v1::LogImportRequest { collection, note, changed, undo_index, session: None };
-        Ok(self.write_in_session(request, rpc::changes::log_import).await?.index)
+        scope: Option<&Scope>,
+        before: Index,
+    ) -> Result<v1::LogResponse, Failure> {
+        let scope = scope.map(Scope::to_string).unwrap_or_default();
+        let request = v1::LogRequest { scope, before, consistency: Some(self.consistency.into()) };
+        self.call(Kind::Read, request, rpc::changes::log).await
     }
 
     /// Merges a cloned collection or namespace into its source: writes what the clone has changed
@@ -297,27 +316,35 @@ impl Client {
         self.await_merge(&clone.namespace, began).await
     }
 
-    /// Gives the keys within `bounds` the records that they had at an earlier revision, as new
-    /// versions. It runs like [`merge`](Client::merge). Records that have expired since then stay
-    /// expired.
-    pub async fn reset(
+    /// Makes a collection or a namespace as it was at an earlier revision, also if it was dropped. It
+    /// runs like [`merge`](Client::merge). Records that have expired since then stay expired. `options`
+    /// may be just a [`Revision`].
+    ///
+    /// # Errors
+    ///
+    /// [`Code::BelowGcHorizon`] if the revision is no longer readable. [`Code::HasDependants`] if the
+    /// restore would drop a collection that has tags.
+    pub async fn restore(
         &self,
-        name: &CollectionName,
-        revision: &Revision,
-        bounds: &KeyBounds,
-        note: Note,
+        scope: impl Into<Scope>,
+        options: impl Into<RestoreOptions>,
     ) -> Result<v1::MergeResponse, Failure> {
-        let collection = Some(name.into());
-        let revision = revision.into();
-        let note = Some(note);
-        let KeyBounds { start, end } = bounds.clone();
-        let request =
-            v1::ResetRangeRequest { collection, revision, start, end, note, ..Default::default() };
-        let began = self.write_in_session(request, rpc::changes::reset_range).await?;
-        self.await_merge(&name.namespace, began).await
+        let scope = scope.into();
+        let RestoreOptions { revision, bounds, source, note } = options.into();
+        let request = v1::RestoreRequest {
+            scope: scope.to_string(),
+            revision: (&revision).into(),
+            start: bounds.start,
+            end: bounds.end,
+            source: source.as_ref().map(Scope::to_string).unwrap_or_default(),
+            note: Some(note),
+            ..Default::default()
+        };
+        let began = self.write_in_session(request, rpc::changes::restore).await?;
+        self.await_merge(&scope.namespace, began).await
     }
 
-    /// Undoes the merge, update, import, reset or revert at `index` in the [`log`](Client::log) of
+    /// Undoes the entry at `index` in the [`log`](Client::log) of
     /// a collection or a namespace, and keeps later changes. It runs like [`merge`](Client::merge).
     /// In its rules, *ours* is the current content, and *theirs* is the content before that entry.
     ///
@@ -342,22 +369,6 @@ impl Client {
         };
         let began = self.write_in_session(request, rpc::changes::revert).await?;
         self.await_merge(&scope.namespace, began).await
-    }
-
-    /// A dry run: returns the failure with which a command would be rejected now; `None` if it
-    /// would succeed. Changes nothing. For work that continues in the background, such as a large
-    /// merge, only the first step is tried.
-    pub async fn rehearse(
-        &self,
-        command: v1::rehearse_request::Command,
-    ) -> Result<Option<Failure>, Failure> {
-        let request = v1::RehearseRequest { command: Some(command) };
-        match self.call(Kind::Read, request, rpc::changes::rehearse).await {
-            Ok(answer) => Ok(answer.refusal.map(failure_from_proto)),
-            // A rehearsal needs the same permissions as its command.
-            Err(failure) if failure.code == Code::PermissionDenied => Ok(Some(failure)),
-            Err(failure) => Err(failure),
-        }
     }
 
     pub(super) async fn poll_merge(

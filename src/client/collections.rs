@@ -184,16 +184,8 @@ impl Client {
         Ok(self.write_in_session(request, rpc::collections::rename_collection).await?.index)
     }
 
-    /// Deletes all records of a collection atomically. They remain visible in clones of the
-    /// collection and in reads of earlier revisions. Returns the log index.
-    pub async fn truncate_collection(&self, collection: &CollectionName) -> Result<Index, Failure> {
-        let request =
-            v1::TruncateCollectionRequest { collection: Some(collection.into()), session: None };
-        Ok(self.write_in_session(request, rpc::collections::truncate_collection).await?.index)
-    }
-
     /// Drops a collection that has no clones. As long as the cluster keeps its history,
-    /// [`undrop_collection`](Client::undrop_collection) can restore it.
+    /// [`restore`](Client::restore) can bring it back.
     ///
     /// # Errors
     ///
@@ -203,12 +195,12 @@ impl Client {
     }
 
     /// Drops a collection that may have clones; `dependants` decides what happens to them. Returns
-    /// the number of dropped collections.
+    /// the log index, and the number of dropped collections.
     pub async fn drop_collection_with(
         &self,
         collection: &CollectionName,
         dependants: Dependants,
-    ) -> Result<u64, Failure> {
+    ) -> Result<v1::DropCollectionResponse, Failure> {
         self.drop_or_purge(collection, dependants, false).await
     }
 
@@ -218,7 +210,7 @@ impl Client {
         &self,
         collection: &CollectionName,
         dependants: Dependants,
-    ) -> Result<u64, Failure> {
+    ) -> Result<v1::DropCollectionResponse, Failure> {
         self.drop_or_purge(collection, dependants, true).await
     }
 
@@ -227,52 +219,11 @@ impl Client {
         collection: &CollectionName,
         dependants: Dependants,
         purge: bool,
-    ) -> Result<u64, Failure> {
+    ) -> Result<v1::DropCollectionResponse, Failure> {
         let collection = Some(collection.into());
         let dependants = dependants.into();
         let request = v1::DropCollectionRequest { collection, dependants, purge, session: None };
-        Ok(self.write_in_session(request, rpc::collections::drop_collection).await?.dropped)
-    }
-
-    /// The dropped collections that can be restored, in one namespace or in all.
-    pub async fn list_dropped(
-        &self,
-        namespace: Option<&Name>,
-    ) -> Result<Vec<v1::DroppedCollection>, Failure> {
-        let mut dropped = Vec::new();
-        let mut cursor = Bytes::new();
-        let mut consistency = self.consistency;
-        loop {
-            let request = v1::ListDroppedRequest {
-                namespace: namespace.map(Name::to_string).unwrap_or_default(),
-                consistency: Some(consistency.into()),
-                cursor,
-            };
-            let page = self.call(Kind::Read, request, rpc::collections::list_dropped).await?;
-            dropped.extend(page.dropped);
-            consistency = consistency.not_before(page.index);
-            cursor = page.cursor;
-            if cursor.is_empty() {
-                return Ok(dropped);
-            }
-        }
-    }
-
-    /// Restores a dropped collection with all its records. Returns the log index.
-    ///
-    /// If several dropped collections had this name, `collection_id` selects one of them; with
-    /// `None`, the cluster restores the one that was dropped last.
-    pub async fn undrop_collection(
-        &self,
-        collection: &CollectionName,
-        collection_id: Option<u64>,
-    ) -> Result<Index, Failure> {
-        let request = v1::UndropCollectionRequest {
-            collection: Some(collection.into()),
-            collection_id: collection_id.unwrap_or(0),
-            session: None,
-        };
-        Ok(self.write_in_session(request, rpc::collections::undrop_collection).await?.index)
+        self.write_in_session(request, rpc::collections::drop_collection).await
     }
 
     /// The collections of one namespace or of all, sorted by name.

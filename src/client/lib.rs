@@ -262,7 +262,7 @@ use self::renewal::Credentials;
 use self::session::Sessions;
 use self::write_order::WriteOrder;
 
-pub use self::changes::{Diff, Watch, WatchOptions};
+pub use self::changes::{Diff, RestoreOptions, Watch, WatchOptions};
 pub use self::chunks::RemoteChunks;
 pub use self::files::Download;
 pub use self::load::Load;
@@ -341,7 +341,7 @@ pub struct Client {
     /// See `data_age`; `u64::MAX`: unknown.
     data_age_ms: Arc<AtomicU64>,
     on_wait: Option<Arc<Report>>,
-    /// Cancels the merges, resets and imports of this client.
+    /// Cancels the merges, restores and imports of this client.
     cancellation: Option<CancellationToken>,
 }
 

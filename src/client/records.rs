@@ -150,10 +150,12 @@ impl Client {
         written.existed.first().copied().ok_or_else(|| missing("result for the key"))
     }
 
-    /// Deletes a range of keys in constant time. Returns the log index.
-    pub async fn delete_range(&self, range: &DeleteRange) -> Result<Index, Failure> {
+    /// Deletes a range of keys in constant time; without bounds, all keys. Returns the log index, which
+    /// [`revert`](Client::revert) takes, or `None` if the range had no records.
+    pub async fn delete_range(&self, range: &DeleteRange) -> Result<Option<Index>, Failure> {
         let request = v1::DeleteRangeRequest::from(range);
-        Ok(self.write_in_session(request, rpc::records::delete_range).await?.index)
+        let deleted = self.write_in_session(request, rpc::records::delete_range).await?;
+        Ok((!deleted.was_empty).then_some(deleted.index))
     }
 
     /// Executes a batch atomically and exactly once. It may span collections, but contain each key

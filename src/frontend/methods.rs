@@ -110,17 +110,14 @@ const CHANGES: &[Row] = &[
     ("ListSlots", Client, Nothing),
     ("Diff", Client, Nothing),
     ("Log", Client, Nothing),
-    ("LogImport", Client, Data),
     ("BeginLoad", Client, Administration),
     ("Load", Client, Data),
     ("EndLoad", Client, Administration),
     ("CancelMerge", Client, Administration),
     ("Merge", Client, Administration),
-    ("Reset", Client, Administration),
-    ("ResetRange", Client, Administration),
+    ("Restore", Client, Administration),
     ("Revert", Client, Administration),
     ("DescribeMerge", Client, Nothing),
-    ("Rehearse", Client, Nothing),
 ];
 
 const CLIENTS: &[Row] = &[
@@ -140,7 +137,6 @@ const CLUSTER: &[Row] = &[
     ("CreateToken", Administrator, Administration),
     ("ListTokens", Administrator, Nothing),
     ("RevokeToken", Administrator, Administration),
-    ("ListAudit", Administrator, Nothing),
     ("PromoteNode", Administrator, Administration),
     ("RemoveNode", Administrator, Administration),
     ("TransferLeader", Operator, Administration),
@@ -165,9 +161,6 @@ const COLLECTIONS: &[Row] = &[
     ("DescribeCollection", Client, Nothing),
     ("ConfigureCollection", Client, Administration),
     ("RenameCollection", Client, Administration),
-    ("TruncateCollection", Client, Administration),
-    ("ListDropped", Client, Nothing),
-    ("UndropCollection", Client, Administration),
     ("CloneCollection", Client, Administration),
     ("CloneNamespace", Client, Administration),
     ("SetTtl", Client, Administration),
@@ -294,7 +287,7 @@ fn message_bytes_max(service: &str) -> usize {
 fn working_bytes(method: &str) -> usize {
     match method {
         // They read two records for each key, or the commit histories of a thousand collections.
-        "Diff" | "Rehearse" | "Log" => 8 * limits::MIB,
+        "Diff" | "Log" => 8 * limits::MIB,
         // Their lists are not paginated.
         "ListTags" | "ListClients" | "MeasureUsage" => 24 * limits::MIB,
         _ => 0,

@@ -127,7 +127,7 @@ fn clones_and_tags_can_be_read_and_all_replicas_stay_equal() {
 }
 
 #[test]
-fn a_collection_can_be_renamed_truncated_dropped_and_undropped() {
+fn a_collection_can_be_renamed_truncated_dropped_and_restored() {
     let mut cluster = Cluster::of_three(&[]);
     with_clients(&mut cluster, |follower, leader| async move {
         let c = name("default/c");
@@ -166,16 +166,21 @@ fn a_collection_can_be_renamed_truncated_dropped_and_undropped() {
         let described = described.collection.expect("it is described");
         assert_eq!(described.settings.expect("it has settings").history_ms, Some(60_000));
         assert_eq!((described.records, described.inexact), (2, false), "a range was deleted");
-        follower.truncate_collection(&new).await.expect("it is truncated");
+        follower
+            .delete_range(&DeleteRange {
+                collection: new.clone(),
+                start: "".into(),
+                end: "".into(),
+            })
+            .await
+            .expect("it is truncated");
         assert_eq!(records(&leader, "default/new", Revision::Now).await, "");
 
         follower.put(&new, "k", "1").await.expect("it is written");
-        assert_eq!(follower.drop_collection_with(&new, Dependants::Refuse).await, Ok(1));
-        let dropped = leader.list_dropped(None).await.expect("they are listed");
-        assert_eq!(dropped.len(), 1);
-        assert!(dropped[0].dropped_unix_ms.is_some());
-        let collection_id = Some(dropped[0].collection_id);
-        follower.undrop_collection(&new, collection_id).await.expect("it is undropped");
+        follower.drop_collection(&new).await.expect("it is dropped");
+        let log = leader.log(Some(&(&new).into()), 0).await.expect("it has a log");
+        assert!(log.entries[0].dropped);
+        follower.restore(&new, Revision::Now).await.expect("it is restored");
         assert_eq!(records(&leader, "default/new", Revision::Now).await, "k=1");
     });
     cluster.wait_until_equal();
@@ -312,7 +317,7 @@ fn refused_requests_about_clones_have_a_hint_and_change_nothing() {
         let listed = leader.list_collections(None).await.expect("they are listed");
         assert_eq!(listed.len(), depth + 1, "a refused request created a collection");
         assert_eq!(
-            follower.drop_collection_with(&c, Dependants::Cascade).await,
+            follower.drop_collection_with(&c, Dependants::Cascade).await.map(|it| it.dropped),
             Ok(depth as u64 + 1)
         );
     });

@@ -16,16 +16,12 @@ const COMMANDS: &[(&str, &str)] = &[
     ("ratoon file list $c --json", r#""size":1048576"#),
     ("ratoon scan $c", "k\t1048576\t"),
     ("ratoon scan $c --count --json", r#""bytes":1048577"#),
-    ("ratoon history $c k | cut -f 3", "1048576"),
+    ("ratoon log $c k | cut -f 3", "1048576"),
     ("ratoon watch $c --from empty --no-follow | cut -f 2,4", "put\tk"),
     ("ratoon collection describe $c", "1 record with 1.00 MiB"),
     ("ratoon diff $c@empty $c || true", "add\tk"),
     ("ratoon diff $c@empty $c --stat || true", "+1.00 MiB"),
-    ("ratoon put $c k other --dry-run", "1.00 MiB"),
-    ("ratoon delete $c k --dry-run", "1.00 MiB"),
-    ("ratoon delete $c --prefix k --dry-run", "1.00 MiB"),
-    ("ratoon collection truncate $c --dry-run", "1.00 MiB"),
-    ("ratoon collection drop $c --dry-run", "1.00 MiB"),
+    ("ratoon restore $c@empty --dry-run", "delete\tk"),
     ("ratoon export $c tree --force && cmp tree/k content && rm -r tree", "1.00 MiB"),
     ("ratoon export $c lines --format jsonl --force", "1.00 MiB"),
     ("ratoon import lines $c --format jsonl --dry-run", "1 equal"),
@@ -35,7 +31,7 @@ const COMMANDS: &[(&str, &str)] = &[
         "ratoon file copy $c-clone k $c-clone l && ratoon merge $c-clone && ratoon scan $c",
         "l\t1048576",
     ),
-    ("ratoon collection reset $c@empty && ratoon scan $c --count", "0 records"),
+    ("ratoon restore $c@empty && ratoon scan $c --count", "0 records"),
 ];
 
 #[test]

@@ -145,7 +145,7 @@ fn a_signal_cancels_a_large_merge_and_says_so() {
     let steps = "
         ratoon collection create c; ratoon clone c d; lines new 1 1 200000 >new; write d new
         \"$PROGRAM\" merge d 2>errors &
-        until ratoon audit | grep 'merge clone'; do kill -0 $!; done
+        until ratoon log --since 1d | grep 'merge clone'; do kill -0 $!; done
         kill $!; wait $! || cat errors
         lines later 1 1 1 >later; write c later; expect later";
     let printed = run(&Cluster::of_one(&[]), steps);

@@ -36,11 +36,7 @@ fn every_step_of_a_review_names_the_drops_and_renames() {
         ("diff pr/", 1, [conflict, rename]),
         ("diff pr/ --stat --theirs", 1, ["delete collection\tgone", rename]),
         ("merge pr/", 1, [conflict, "has 1 conflict"]),
-        (
-            "merge pr/ --theirs --dry-run",
-            0,
-            ["would drop collection shop/gone", "shop/old: to new"],
-        ),
+        ("merge pr/ --theirs --dry-run", 0, ["delete collection\tgone", rename]),
         (
             "merge pr/ --theirs-key gone/",
             0,
@@ -91,7 +87,7 @@ fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
              read_all() {{ ratoon export default/c - --format lines 2>/dev/null | grep -o 'old\\|new' | uniq -c | xargs; }}
              (while [ ! -e stop ]; do read_all; done) & trap 'touch stop; wait' EXIT
              write c new --replace; expect new; read_all
-             ratoon collection reset default/c@old >/dev/null; expect old; read_all"
+             ratoon restore default/c@old >/dev/null; expect old; read_all"
         ),
     );
     assert!(seen.lines().count() > 4, "{seen}");
@@ -106,7 +102,7 @@ fn a_reset_of_a_prefix_undoes_its_deletion_and_keeps_later_writes_to_other_keys(
         lines old 1 1 25000 >old; write c old; ratoon tag create default/c old >/dev/null
         ratoon delete default/c --prefix 01 >/dev/null
         lines new 9990 1 9999 >new; lines new 20000 1 20009 >>new; write c new
-        ratoon collection reset default/c@old --prefix 01; expect old new";
+        ratoon restore default/c@old --prefix 01; expect old new";
     let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
     assert_eq!(printed, "reset default/c: 10000 records changed\n");
 }

@@ -1,6 +1,6 @@
-//! Runs every command of the guide on a real node and compares its output with the page.
+//! Runs every command of two guides on a real node and compares its output with the page.
 //!
-//! The `console` blocks of `docs/tutorials/command_line.md` are one shell session. A line that begins with `$ ` is a command, which a
+//! The `console` blocks of a page are one shell session. A line that begins with `$ ` is a command, which a
 //! `\` at its end continues on the next line. The lines after it are its output. `normalize` replaces
 //! log indexes, times and speeds, which differ in every run. With `make reference`, the test writes
 //! the current output to the page instead.
@@ -10,7 +10,6 @@ use std::path::Path;
 use super::WRITE_VARIABLE;
 use crate::support::Cluster;
 
-const PAGE: &str = "docs/tutorials/command_line.md";
 /// Printed after each command to separate the outputs.
 const END: &str = "=== end of the command ===";
 
@@ -43,7 +42,7 @@ fn parts(page: &str) -> Vec<Part> {
                     parts.push(Part::Command { command, output: String::new() });
                 }
                 (None, Some(Part::Command { output, .. })) => output.push_str(&line),
-                (None, _) => panic!("a session of {PAGE} begins with output: {line}"),
+                (None, _) => panic!("a session begins with output: {line}"),
             },
             (false, Some(Part::Text(text))) => text.push_str(&line),
             (false, _) => parts.push(Part::Text(line)),
@@ -110,7 +109,16 @@ fn run(cluster: &Cluster, commands: &[&String]) -> Vec<String> {
 
 #[test]
 fn every_command_of_the_guide_prints_the_documented_output() {
-    let path = Path::new("../..").join(PAGE);
+    check_page("docs/tutorials/command_line.md");
+}
+
+#[test]
+fn every_command_of_the_guide_to_undoing_prints_the_documented_output() {
+    check_page("docs/guides/undo.md");
+}
+
+fn check_page(path: &str) {
+    let path = Path::new("../..").join(path);
     let page = std::fs::read_to_string(&path).expect("the guide exists");
     let mut parts = parts(&page);
     assert_eq!(joined(&parts), page, "the page was not parsed correctly");
@@ -121,7 +129,7 @@ fn every_command_of_the_guide_prints_the_documented_output() {
             Part::Text(_) => None,
         })
         .collect();
-    assert!(commands.len() > 20, "only {} commands were found", commands.len());
+    assert!(commands.len() > 5, "only {} commands were found", commands.len());
     let cluster = Cluster::of_one(&[]);
     let mut outputs = run(&cluster, &commands).into_iter();
     if std::env::var_os(WRITE_VARIABLE).is_some() {

@@ -132,7 +132,7 @@ fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes(
         assert_right(&cluster, leader);
     }
     assert_clean(&cluster);
-    assert_eq!(succeed(&cluster, "ratoon audit").matches(" completed: ").count(), 3);
+    assert_eq!(succeed(&cluster, "ratoon log --since 1d").matches(" completed: ").count(), 3);
     for number in 1..=3 {
         let log = std::fs::read_to_string(&cluster.node(number).log).unwrap();
         assert_eq!(log.matches(" serving").count(), 1, "node {number} has restarted: {log}");
@@ -334,7 +334,7 @@ fn a_trusted_node_first_fetches_the_rows_that_only_the_others_can_read() {
     let trust = format!("ratoon scrub --trust {}", cluster.node(2).id);
     succeed(&cluster, &trust);
     (1..=3).for_each(|number| assert_right(&cluster, number));
-    assert!(succeed(&cluster, "ratoon audit").contains("the client admin trusts node 2"));
+    assert!(succeed(&cluster, "ratoon log --since 1d").contains("the client admin trusts node 2"));
 }
 
 #[test]

@@ -21,16 +21,17 @@ use crate::support::{Cluster, DEADLINE};
 /// Commands that call a cluster. Commas and line ends separate them.
 pub const CALLING: &str = "
     start --data started --join-file token, join --data joined --join-file token
-    status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
-    put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
+    status, du, console, digest, scrub, ca rotate, clock confirm, profile renew
+    put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, watch a
     increment a/b k, upgrade status, upgrade finalize
     clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, revert a/b@7, log a/b
+    restore a/b@7
     import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
     file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k
     file copy a/b k a/c k, file move a/b k a/c k, file storage, file store a --nodes
     backup create /b, backup schedule /b, backup list, backup prune /b, backup forget /b
-    backup restore /b a c --key-file key, backup repair /b --key-file key, file corrupt
+    restore a/ --from /b --key-file key, backup repair /b --key-file key, file corrupt
     token create, token list, token revoke 0011223344556677
     node list, node promote 2, node remove 2, node transfer-leader 2, node priority 2 1
     node replace 2 --data replaced
@@ -40,8 +41,8 @@ pub const CALLING: &str = "
     namespace create a, namespace list, namespace quota a 1GiB, namespace drop a
     namespace protect a, namespace unprotect a
     collection create a/b, collection set a/b --history 1h, collection list, collection describe a/b
-    collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
-    collection materialize a/b, collection cancel a/b, collection drop a/b, collection undrop a/b
+    collection rename a/b a/c
+    collection materialize a/b, collection cancel a/b, collection drop a/b
     tag create a/b t, tag list a/b, tag drop a/b t
     hold open a/b, hold renew 7, hold close 7, hold list
     slot set a s, slot list, slot drop a/s
@@ -56,95 +57,18 @@ pub const CALLING: &str = "
 const DETACHING: &str = "
     fetch far:a a, clone a/b a/c, merge a/b, update a/b, revert a/b@7, scrub
     mirror create far:a a, mirror create a far:a, mirror promote a, mirror verify a
-    collection reset a/b@7, collection materialize a/b
+    restore a/b@7, collection materialize a/b
     backup create /b, backup schedule /b, backup prune /b";
 
 /// The commands that drive their job, which cannot continue without them.
-const DRIVING: &str = "push a far:a, backup restore /b a c --key-file key";
+const DRIVING: &str = "push a far:a, restore a/ --from /b --key-file key";
 
 /// Commands that need no cluster.
-const LOCAL: &str = "
+pub const LOCAL: &str = "
     init --data new --profile new, profile create --data none --profile none, profile list
     backup key other-key, backup verify /b --key-file key, completions bash, dev
     recover --data none, chaos, dev add, dev kill 1, dev pause 1, dev restart 1, dev cut 1
     dev link 1, dev heal, dev wait, dev check";
-
-/// The commands that delete or overwrite data, each with a part of what its dry run prints after
-/// `DRY_RUN_SETUP`.
-const DESTRUCTIVE: &[(&str, &str)] = &[
-    ("put a/b k v", "would overwrite 1 record in a/b (2 B)\n  k\n"),
-    ("patch a/b j {}", "would overwrite 1 record in a/b"),
-    ("increment a/b k", "would overwrite 1 record in a/b"),
-    ("delete a/b k", "would delete 1 record in a/b"),
-    ("delete a/b --range j l", "would delete 2 records in a/b (5 B)\n  j\n  k\n"),
-    ("expire a/c 1h", "would drop clone a/c: in 1h"),
-    ("merge a/c", "would delete 1 record in a/b\n  j\n"),
-    ("update a/u", "would overwrite 1 record in a/u\n  k\n"),
-    ("revert a/r@$RESET", "would overwrite 1 record in a/r\n  k\n"),
-    ("import lines a/b --key id --replace", "1 new, 0 changed, 0 equal, 4 removed"),
-    ("export a/b tree --force", "would overwrite 1 file in tree (4 B)"),
-    ("fetch far:a/b a/copy", "would overwrite collection a/copy with 4 records"),
-    ("push a/b far:a/pushed", "would overwrite collection far:a/pushed"),
-    ("file put a/b d/1 lines", "would overwrite 1 record in a/b"),
-    ("file get a/b d/1 tree/k", "would overwrite file tree/k (4 B)"),
-    ("file copy a/b d a/c d -r", "would overwrite 2 files in a/c"),
-    ("file move a/b d/1 a/b d/2", "would overwrite 1 file in a/b"),
-    ("file delete a/b d -r", "would delete 2 files in a/b (24 B)\n  d/1\n  d/2\n"),
-    ("backup create $PWD/backups", "would delete restore points of"),
-    ("backup schedule $PWD/backups", "those older than 30d"),
-    ("backup prune $PWD/backups --keep 1h", "those older than 1h"),
-    ("backup restore $PWD/backups a/b a/copy --key-file key", "would overwrite collection a/copy"),
-    ("node remove 2", "would drop node 2"),
-    ("namespace drop empty", "would drop namespace empty"),
-    ("collection set a/b --history 1m", "more than 1m ago instead of 1h"),
-    ("collection truncate a/b", "would delete 4 records in a/b"),
-    ("collection reset a/b@t --prefix k", "would overwrite 1 record in a/b\n  k\nnothing"),
-    ("collection materialize a/c", "would delete history of a/c"),
-    ("collection drop a/b --cascade", "would drop collection a/c with 3 records"),
-    ("tag drop a/b t", "would drop tag a/b@t"),
-    ("hold close $HOLD", "would drop hold"),
-    ("slot drop a/s", "would drop slot a/s"),
-    ("mirror create far:a/b a/copy", "would overwrite collection a/copy"),
-    ("mirror create a/b far:a/pushed", "would overwrite collection far:a/pushed"),
-    ("mirror promote a/mirror --force", "would drop writes of far:a/b"),
-    ("mirror drop a/mirror --force", "would drop replication a/mirror"),
-];
-
-/// Its dry run needs a stopped node, and has its own test.
-const OFFLINE: &str = "recover";
-
-/// All other commands. None of them destroys records, files, history or backups.
-const HARMLESS: &str = "
-    chaos, dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
-    dev check, init, start, join, status, du, console, digest, scrub, audit, completions
-    get, scan, history, watch, clone, diff, log, ca rotate, clock confirm
-    upgrade status, upgrade finalize
-    file stat, file list, file storage, file store, file corrupt, backup repair
-    backup key, backup list, backup verify, backup forget, token create, token list, token revoke
-    node list, node promote, node replace, node transfer-leader, node priority
-    client create, client list, client set, client disable, client enable, client renew
-    client s3-key, client drop, client token create, client token list, client token revoke
-    namespace create, namespace list, namespace quota, namespace protect, namespace unprotect
-    collection create, collection list, collection describe, collection rename, collection undrop
-    collection cancel
-    tag create, tag list, hold open, hold renew, hold list, slot set, slot list
-    remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
-    snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit
-    profile create, profile list, profile renew";
-
-/// Gives every destructive command something to destroy. The cluster is its own remote.
-const DRY_RUN_SETUP: &str = r#"
-    echo '{"id":1}' >lines; mkdir tree; echo old >tree/k
-    ratoon namespace create a; ratoon namespace create empty; ratoon collection create a/b
-    ratoon put a/b k 1; ratoon tag create a/b t; ratoon put a/b k 2; ratoon put a/b j {}
-    ratoon file put a/b d/1 lines; ratoon file put a/b d/2 lines
-    ratoon clone a/b a/c; ratoon delete a/c j; ratoon clone a/b@t a/u; ratoon slot set a s
-    ratoon hold open a/b | cut -d ' ' -f 2 >hold
-    ratoon collection create a/r; ratoon put a/r k 1; ratoon tag create a/r t; ratoon put a/r k 2
-    ratoon collection reset a/r@t --json | grep -o '"index":[0-9]*' | cut -d : -f 2 >reset
-    ratoon remote add far profiles/profiles/test.toml
-    ratoon fetch far:a/b a/copy; ratoon mirror create far:a/b a/mirror
-    ratoon backup key key; ratoon backup create $PWD/backups --key-file key"#;
 
 pub fn examples(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', '\n']).map(str::trim).filter(|example| !example.is_empty())
@@ -286,51 +210,6 @@ pub fn is_example_of(example: &str, name: &str) -> bool {
 }
 
 #[test]
-fn every_command_either_has_a_dry_run_or_is_harmless_and_refuses_the_flag() {
-    for name in &names(&ratoon_cli::grammar()) {
-        let is_destructive =
-            name == OFFLINE || DESTRUCTIVE.iter().any(|(example, _)| is_example_of(example, name));
-        let is_harmless = examples(HARMLESS).any(|harmless| harmless == name);
-        assert!(is_destructive != is_harmless, "add `{name}` to either DESTRUCTIVE or HARMLESS");
-    }
-    let setup = Setup::new("127.0.0.1:1".parse().unwrap());
-    for example in examples(CALLING).chain(examples(LOCAL)) {
-        if examples(HARMLESS).any(|name| is_example_of(example, name)) {
-            let output = setup.command(example).arg("--dry-run").output().unwrap();
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            assert!(stderr.contains("--dry-run only works with"), "{example}: {stderr}");
-            assert_eq!(output.status.code(), Some(2), "{example}");
-        }
-    }
-}
-
-#[test]
-fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
-    let mut cluster = Cluster::of_one(&[]);
-    let second = cluster.add();
-    let flags = cluster.node(second).flags().join(" ");
-    script(
-        &cluster,
-        &format!("{DRY_RUN_SETUP}; ratoon token create | ratoon join --join-file - {flags}"),
-    );
-    // The audit log has all changes except those of records and retention holds. A node changes a
-    // remote by itself when it learns addresses.
-    let everything =
-        "ratoon audit | grep -v 'set remote'; ratoon hold list; ratoon collection list; cat tree/*
-                      for name in b c copy; do ratoon scan a/$name; done";
-    let before = script(&cluster, everything);
-    for (example, expected) in DESTRUCTIVE {
-        let command = format!("HOLD=$(cat hold) RESET=$(cat reset); ratoon {example} --dry-run");
-        let printed = cluster.script(&command);
-        assert!(printed.stdout.contains(expected), "{example}: {printed:?}");
-        assert_eq!(printed.code, Some(0), "{example}: {printed:?}");
-        let json = cluster.script(&format!("{command} --json 2>/dev/null")).document().unwrap();
-        assert_eq!(json["dry_run"], true, "{example}");
-    }
-    assert_eq!(script(&cluster, everything), before);
-}
-
-#[test]
 fn the_dry_run_of_a_recovery_leaves_the_node_as_it_was() {
     let mut cluster = Cluster::of_one(&[]);
     cluster.kill(1);
@@ -340,33 +219,6 @@ fn the_dry_run_of_a_recovery_leaves_the_node_as_it_was() {
     let report = script(&cluster, &format!("ratoon recover --data {data} --take-over --dry-run"));
     assert!(report.contains("all writes up to"), "{report}");
     assert_eq!(script(&cluster, &listing), before);
-}
-
-#[test]
-fn a_dry_run_fails_as_its_command_does() {
-    let cluster = Cluster::of_one(&[]);
-    script(&cluster, DRY_RUN_SETUP);
-    cluster.ok(&["client", "create", "reader", "--grant", "a=read"]);
-    for command in [
-        "collection drop a/b",
-        "namespace drop a",
-        "collection truncate a/mirror",
-        "collection truncate a/b --profile reader",
-        "delete a/b missing",
-        "put a/b k v --if-absent",
-        "tag drop a/b missing",
-        "mirror drop a/mirror",
-        "fetch far:a/b a/c",
-        "import lines a/b --key id --replace --max-removed 1",
-        "import lines a/mirror --key id",
-        "node remove 1",
-    ] {
-        let run = |flags: &str| {
-            let outcome = cluster.script(&format!("ratoon {command} {flags} --json >/dev/null"));
-            (outcome.code, outcome.document().unwrap()["code"].clone())
-        };
-        assert_eq!(run("--dry-run"), run(""), "{command}");
-    }
 }
 
 #[test]
@@ -461,7 +313,7 @@ fn only_large_inputs_need_temporary_files_and_their_errors_name_the_directory() 
         "import large default/t --key id",
         "import http://127.0.0.1:1/x default/t --key id",
         "backup verify /b --key-file key",
-        "backup restore /b a c --key-file key",
+        "restore a/ --from /b --key-file key",
     ] {
         let outcome = run(command);
         assert_eq!(outcome.code, Some(3), "{command}: {outcome:?}");

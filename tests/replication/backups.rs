@@ -38,16 +38,16 @@ fn a_backup_is_incremental_and_encrypted_and_any_point_restores_into_a_running_c
             < 20_000
     );
     run(&cluster, &format!("test -z \"$(grep -rl secret-value store)\"
-         ratoon backup restore {STORE} default old --at {first}; ratoon diff default/c@first old/c
-         ratoon backup restore {STORE} default/c new/c; ratoon diff default/c new/c; same new/c@first big big
-         fails already_exists backup restore {STORE} default/c default/c --at {first}
-         fails backup_not_found backup restore {STORE} default none --at 2"));
+         ratoon restore default/@{first} --into old/ --from {STORE}; ratoon diff default/c@first old/c
+         ratoon restore default/c --into new/c --from {STORE}; ratoon diff default/c new/c; same new/c@first big big
+         ratoon restore default/c@{first} k --from {STORE}; ratoon get default/c k | grep secret-value
+         fails backup_not_found restore default/@2 --from {STORE}"));
     let other = Cluster::of_one(&[]);
     let there = cluster.directory().display();
     run(
         &other,
         &format!(
-            "cd {there}; ratoon backup restore {STORE} default old --at {first}; same old/c big big
+            "cd {there}; ratoon restore default/@{first} --into old/ --from {STORE}; same old/c big big
          fails wrong_cluster backup create {STORE}"
         ),
     );
@@ -134,7 +134,7 @@ fn pruning_removes_deleted_files_from_the_store() {
     run(
         &cluster,
         &format!(
-            "ratoon backup prune $PWD/store --keep 0s; ratoon backup restore {STORE} default new; ratoon get new/c k"
+            "ratoon backup prune $PWD/store --keep 0s; ratoon restore default/ --into new/ --from {STORE}; ratoon get new/c k"
         ),
     );
     assert!(directory_bytes(&cluster.directory().join("store/data")) < 100_000);
@@ -154,7 +154,7 @@ fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
             (it.ok(&["file", "storage"])["corrupt_packs"] == 1).then_some(())
         });
         assert_eq!(cluster.run(&["status", "--check"]).code, Some(1));
-        run(&cluster, &format!("ratoon backup create $PWD/second --key-file key; ratoon backup restore {STORE} default/c default/d
+        run(&cluster, &format!("ratoon backup create $PWD/second --key-file key; ratoon restore default/c --into default/d --from {STORE}
              same default/c big big; ratoon status --check"));
     }
 }
@@ -164,7 +164,7 @@ fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
     let repairs = [
         "ratoon file put default/c again big".to_owned(),
         "mkdir tree; cp big tree; ratoon import tree default/tree --create".to_owned(),
-        format!("ratoon backup restore {STORE} default/c default/restored"),
+        format!("ratoon restore default/c --into default/restored --from {STORE}"),
         format!("ratoon backup repair {STORE}"),
     ];
     for (place, loss) in [("$PWD/far", "rm"), ("$PWD/far", "truncate -s 900"), ("--nodes", "rm")] {

@@ -248,7 +248,7 @@ fn replacing_the_own_key_rewrites_the_profile_and_changes_nothing_if_the_key_can
     let unwritable = cluster.run(&["client", "renew", "admin", "--output", "/dev/null/x"]);
     assert_ne!(unwritable.code, Some(0));
     cluster.ok(&["client", "renew", "admin"]);
-    cluster.ok(&["audit", "--client", "admin"]);
+    cluster.ok(&["log", "--client", "admin"]);
     assert_eq!(runtime().block_on(plain_request(&cluster, &before)), Err(Code::Unauthenticated));
     assert_eq!(profile(&cluster).endpoints.len(), 3);
     let files = std::fs::read_dir(before.file.unwrap().parent().unwrap()).unwrap();

@@ -101,7 +101,7 @@ fn after_the_documented_steps_nothing_on_a_stolen_disk_opens_anything() {
         [("ratoon", "old", false), ("ratoon-2", "old", false), ("ratoon-2", "new", true)]
     {
         let restore = format!(
-            "ratoon backup restore $PWD/backups/{store} --key-file {key}.key default/later default/copy"
+            "ratoon restore default/later --into default/copy --from $PWD/backups/{store} --key-file {key}.key"
         );
         assert_eq!(cluster.script(&restore).code == Some(0), opens, "{restore}");
     }

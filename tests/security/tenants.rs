@@ -18,7 +18,7 @@ fn what_a_tenant_has_written_cannot_control_a_terminal() {
           for command in 'collection describe' scan log 'tag list' 'diff --patch default/d'; do
             ratoon $command default/c $json || test $? = 1
           done
-          ratoon history default/c "$evil" $json
+          ratoon log default/c "$evil" $json
           ratoon collection list $json
         done"#,
     );
@@ -58,11 +58,8 @@ fn the_drop_of_a_namespace_names_the_clients_whose_grants_stay() {
     );
     for (profile, named) in [("test", "owner, reader"), ("owner", "owner")] {
         script(&cluster, "ratoon namespace create lab");
-        for flag in ["--dry-run", ""] {
-            let printed =
-                script(&cluster, &format!("ratoon --profile {profile} namespace drop lab {flag}"));
-            assert!(printed.contains(&format!("a new namespace lab: {named}\n")), "{printed}");
-        }
+        let printed = script(&cluster, &format!("ratoon --profile {profile} namespace drop lab"));
+        assert!(printed.contains(&format!("a new namespace lab: {named}\n")), "{printed}");
     }
 }
 

@@ -120,7 +120,7 @@ class Lab:
         self.directory, self.library = directory, library
         self.cleanup = contextlib.ExitStack()
         self.clusters: list[Cluster] = []
-        self.environment: dict[str, str] = {}
+        self.environment = {"RATOON_YES": "1"}
         """For all nodes and commands."""
         self.begun_codes: set[str] = set()
         self.proved_codes: set[str] = set()

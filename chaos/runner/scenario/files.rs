@@ -175,7 +175,7 @@ pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
     }
     compare_and_drop(cluster, FILES, &files).await?;
     // The cluster has no chunk now, so every byte comes from the backup.
-    command(cluster, &format!("backup restore {backups} {FILES} {RESTORED}"))?;
+    command(cluster, &format!("restore {FILES} --into {RESTORED} --from {backups}"))?;
     compare_and_drop(cluster, RESTORED, &files).await?;
     let changes: u64 = writers.iter().map(|it| it.changes).sum();
     cluster.timeline.note(format!(

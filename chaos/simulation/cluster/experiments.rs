@@ -1,5 +1,5 @@
 //! Sends random commands of all kinds: clones, batches across collections, patches, expiring
-//! records, tags, retention holds, drops and undrops.
+//! records, tags, retention holds, drops and restores.
 //!
 //! No command waits for the response to another. The model checks all responses after it has
 //! applied the whole log.
@@ -78,7 +78,6 @@ pub fn changes(command: &Command, name: &CollectionName) -> bool {
         Command::DeleteRange(range) => is_named(&range.collection),
         Command::ConfigureCollection(configure) => is_named(&configure.collection),
         Command::DropCollection(drop) => is_named(&drop.collection),
-        Command::TruncateCollection(truncate) => is_named(&truncate.collection),
         Command::RenameCollection(rename) => is_named(&rename.from),
         _ => false,
     }

@@ -33,12 +33,14 @@ fn needs(command: &Command) -> Option<Vec<(Name, Permission)>> {
         | Command::CreateCollection(v1::CreateCollectionRequest { collection, .. })
         | Command::ConfigureCollection(v1::ConfigureCollectionRequest { collection, .. })
         | Command::DropCollection(v1::DropCollectionRequest { collection, .. })
-        | Command::UndropCollection(v1::UndropCollectionRequest { collection, .. })
-        | Command::TruncateCollection(v1::TruncateCollectionRequest { collection, .. })
         | Command::MaterializeCollection(v1::MaterializeCollectionRequest { collection, .. })
         | Command::CreateTag(v1::CreateTagRequest { collection, .. })
         | Command::DropTag(v1::DropTagRequest { collection, .. }) => {
             vec![(of(collection), Permission::Own)]
+        }
+        Command::Restore(restore) => {
+            let namespace = restore.scope.split('/').next().unwrap_or_default();
+            vec![(name_of(namespace), Permission::Own)]
         }
         Command::RenameCollection(rename) => {
             vec![(of(&rename.from), Permission::Own), (of(&rename.to), Permission::Own)]

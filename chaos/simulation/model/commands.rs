@@ -11,7 +11,9 @@ use ratoon_core::types::{
 };
 
 use super::fields::{collection_in, name_of, revision_in, valid};
-use super::reference::{Answer, Collection, Era, ReadView, Reference, RetentionHold, Session};
+use super::reference::{
+    Answer, Collection, Era, ReadView, Reference, RetentionHold, Session, UNKNOWN_COUNT,
+};
 use super::time::{Running, Time, sum};
 
 type Result = std::result::Result<Reply, Code>;
@@ -150,13 +152,10 @@ impl Reference {
             Command::DropCollection(drop) => {
                 self.drop_collection(client, &collection_in(&drop.collection), drop.dependants())
             }
-            Command::UndropCollection(undrop) => {
-                let id = (undrop.collection_id > 0).then_some(undrop.collection_id);
-                self.undrop(client, &collection_in(&undrop.collection), id)
-            }
-            Command::TruncateCollection(truncate) => {
-                self.truncate(&collection_in(&truncate.collection))
-            }
+            Command::Restore(restore) if restore.revision.is_none() => self.restore_dropped(
+                client,
+                &restore.scope.parse().expect("the model draws only collections"),
+            ),
             Command::CloneCollection(clone) => self.clone_collection(&CloneCollection {
                 source: collection_in(&clone.source),
                 revision: revision_in(&clone.revision),
@@ -347,24 +346,18 @@ impl Reference {
         self.collections.iter().filter(depends).map(|(collection_id, _)| *collection_id).collect()
     }
 
-    fn undrop(
-        &mut self,
-        client: Option<&Name>,
-        name: &CollectionName,
-        wanted: Option<u64>,
-    ) -> Result {
+    fn restore_dropped(&mut self, client: Option<&Name>, name: &CollectionName) -> Result {
         self.require_free(name)?;
         let dropped_at = |collection: &Collection| match &collection.names[..] {
             [.., (_, Some(before)), (index, None)] if before == name => Some(*index),
             _ => None,
         };
         let candidates = self.collections.iter().filter_map(|(collection_id, collection)| {
-            let is_wanted = wanted.is_none_or(|wanted| wanted == *collection_id);
-            let is_there = is_wanted && !collection.era().removed;
+            let is_there = !collection.era().removed;
             is_there.then(|| dropped_at(collection).map(|at| (at, *collection_id))).flatten()
         });
         let first = self.first_reachable(client, &name.namespace);
-        let (_, collection_id) =
+        let (dropped_index, collection_id) =
             candidates.filter(|(at, _)| *at >= first).max().ok_or(Code::CollectionNotFound)?;
         let index = self.index();
         let collection =
@@ -377,7 +370,7 @@ impl Reference {
         }
         collection.era_mut().closed = None;
         collection.names.push((index, Some(name.clone())));
-        Ok(Reply::Collections { count: 1, index })
+        Ok(Reply::Collections { count: UNKNOWN_COUNT, index: dropped_index - 1 })
     }
 
     fn truncate(&mut self, name: &CollectionName) -> Result {
@@ -512,6 +505,9 @@ impl Reference {
         let DeleteRange { collection, start, end } = range;
         if !end.is_empty() && start >= end {
             return Err(Code::InvalidArgument);
+        }
+        if start.is_empty() && end.is_empty() {
+            return self.truncate(collection);
         }
         let index = self.index();
         let era = self.collection(collection)?.era_mut();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
 use ratoon_core::proto::internal::v1::{CreateAccessToken, TrimChanges, TrimTimes};
-use ratoon_core::proto::v1::{RenewHoldRequest, RevokeAccessTokenRequest};
+use ratoon_core::proto::v1::{RenewHoldRequest, RestoreRequest, RevokeAccessTokenRequest};
 use ratoon_core::types::{
     Action, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag, DeleteRange,
     Dependants, Expiry, Grants, Index, Name, OpenHold, Permission, Principal, Purge, Revision,
@@ -85,7 +85,7 @@ impl<'a> Draw<'a> {
                 };
                 Command::drop_collection_with(name, dependants)
             }
-            19..22 => self.undrop(),
+            19..22 => self.restore_dropped(),
             22..24 => Command::truncate_collection(self.name()),
             24 => Command::rename_collection(self.name(), self.any_name()),
             25..28 => {
@@ -389,21 +389,17 @@ impl<'a> Draw<'a> {
         DeleteRange { collection: self.name(), start: self.bound(), end: self.bound() }
     }
 
-    fn undrop(&mut self) -> Command {
+    fn restore_dropped(&mut self) -> Command {
         let mut dropped = Vec::new();
-        for (collection_id, collection) in &self.model.collections {
+        for collection in self.model.collections.values() {
             if let [.., (_, Some(name)), (_, None)] = &collection.names[..] {
-                dropped.push((name.clone(), *collection_id));
+                dropped.push(name.clone());
             }
         }
-        match dropped.is_empty() || self.random.chance(50) {
-            true => Command::undrop_collection(self.any_name(), None),
-            false => {
-                let (name, collection_id) = self.random.pick(&dropped).clone();
-                let collection_id = self.random.chance(500).then_some(collection_id);
-                Command::undrop_collection(name, collection_id)
-            }
+        if dropped.is_empty() || self.random.chance(50) {
+            return Command::restore_dropped(self.any_name());
         }
+        Command::restore_dropped(self.random.pick(&dropped).clone())
     }
 
     fn hold(&mut self) -> u64 {
@@ -494,8 +490,7 @@ pub fn is_about_collection(command: &Command) -> bool {
             | Command::ConfigureCollection(_)
             | Command::RenameCollection(_)
             | Command::DropCollection(_)
-            | Command::UndropCollection(_)
-            | Command::TruncateCollection(_)
+            | Command::Restore(RestoreRequest { revision: None, .. })
             | Command::CloneCollection(_)
             | Command::MaterializeCollection(_)
     )

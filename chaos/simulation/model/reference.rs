@@ -126,12 +126,20 @@ pub struct Session {
 /// The index at which a command was executed, and its result.
 pub type Answer = (Index, Result<Reply, Code>);
 
+/// In a response of the model: a number of records that the state only estimates.
+pub const UNKNOWN_COUNT: u64 = u64::MAX;
+
 /// Compares a response with the model's, which does not predict what garbage collection deletes.
 pub fn agree(actual: &Answer, expected: &Answer) -> anyhow::Result<()> {
     let mut actual = actual.clone();
     if let Ok(Reply::Purged { rows, bytes, .. }) = &mut actual.1 {
         *rows = 0;
         *bytes = 0;
+    }
+    if let Ok(Reply::Collections { count: UNKNOWN_COUNT, .. }) = expected.1
+        && let Ok(Reply::Collections { count, .. }) = &mut actual.1
+    {
+        *count = UNKNOWN_COUNT;
     }
     match actual == *expected {
         true => Ok(()),

@@ -49,7 +49,7 @@ impl Workload for Prefixes {
                 0 => FileCommand::PlacePrefix(place).into(),
                 1 => Command::create_collection(own),
                 2 => Command::drop_collection(own),
-                3 => Command::undrop_collection(own, None),
+                3 => Command::restore_dropped(own),
                 4 => Command::write([Write::put(&root, OBJECT, "")].into()),
                 _ => Command::write([Write::delete(&root, OBJECT)].into()),
             }

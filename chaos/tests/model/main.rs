@@ -58,7 +58,7 @@ fn the_state_behaves_like_the_model() {
         ("CloneCollection done", commands / 200),
         ("CloneNamespace done", commands / 2_000),
         ("DeleteRange done", commands / 200),
-        ("UndropCollection done", commands / 1_000),
+        ("Restore done", commands / 1_000),
         ("clones materialized", commands / 500),
         ("reads compared", commands),
         ("pages compared", commands / 4),

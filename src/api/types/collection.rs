@@ -69,6 +69,15 @@ impl KeyBounds {
         KeyBounds { start, end: end.into() }
     }
 
+    /// Only this key.
+    pub fn of_key(key: Bytes) -> KeyBounds {
+        // A bound may not be longer than a key, and the longest key is the prefix of no other.
+        if key.len() >= crate::limits::KEY_BYTES_MAX {
+            return KeyBounds::of_prefix(key);
+        }
+        KeyBounds { end: [&key, &[0][..]].concat().into(), start: key }
+    }
+
     /// Whether `key` is within the bounds.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && (self.end.is_empty() || *key < *self.end)

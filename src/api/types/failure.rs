@@ -77,7 +77,7 @@ codes! {
     TooManyRemoved = "too_many_removed", Never;
     /// The input of a replacing import has no records.
     EmptyInput = "empty_input", Never;
-    /// A client has cancelled the merge, reset or import.
+    /// A client has cancelled the merge, restore or import.
     Cancelled = "cancelled", Never;
     /// A patch, or the value that it changes, is not JSON.
     NotJson = "not_json", Never;
@@ -129,7 +129,7 @@ codes! {
     /// A mirror lags by more than the read allows, or by more than the maximum lag that its source
     /// enforces.
     MirrorBehind = "mirror_behind", Later;
-    /// A large merge, a reset or an atomic import is writing to the collection, or is being rolled
+    /// A large merge, a restore or an atomic import is writing to the collection, or is being rolled
     /// back.
     CollectionBusy = "collection_busy", Later;
     /// A clone and its source, or an import and another write, have changed the same record or collection. Nothing was merged.
@@ -223,7 +223,7 @@ impl Code {
             Code::EmptyInput => {
                 "check the input; `ratoon delete NS/NAME --prefix PREFIX` removes records"
             }
-            Code::Cancelled => "`ratoon audit` shows who has cancelled it",
+            Code::Cancelled => "`ratoon log` shows who has cancelled it",
             Code::NotJson | Code::NotInteger => "`ratoon put` replaces the whole value",
             Code::CursorInvalid => "scan again from the start, without a cursor",
             Code::SessionExpired => "read back what was written, then open a new session",

@@ -60,6 +60,11 @@ impl v1::Collection {
     pub fn estimated_bytes(&self) -> u64 {
         self.content_bytes.unwrap_or(self.bytes.max(self.charged_bytes()))
     }
+
+    /// How long it keeps replaced and deleted records, in milliseconds.
+    pub fn history_ms(&self) -> u64 {
+        self.settings.as_ref().and_then(|settings| settings.history_ms).unwrap_or_default()
+    }
 }
 
 impl PeerChannel {

@@ -1,22 +1,21 @@
-//! `merge`, `update` and `collection reset`.
+//! `merge` and `update`, and the preview and the report that they share with `restore` and `revert`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::choices::count_left_out;
-use super::print::{Form, Printer};
-use crate::address::{self, Address, Location};
+use super::print::{Form, Printed, Printer};
+use crate::address::{self, Location};
 use crate::context::Context;
 use crate::failure::CliError;
 use crate::log::{self, NoteFlags};
-use crate::range_flags::RangeFlags;
+use crate::undo::{self, Undo};
 use crate::{parse, text};
 use ratoon_api::types::{
-    Code, Failure, KeyBounds, MergeOptions, MergeRules, Name, OnConflict, Resolution, Revision,
-    Scope,
+    Code, Failure, MergeOptions, MergeRules, Name, OnConflict, Resolution, Revision, Scope,
 };
 use ratoon_api::v1;
 use ratoon_client::{Client, Diff};
@@ -51,16 +50,6 @@ Examples:
   ratoon diff lab/users --update               what it would change
   ratoon update lab/users
   ratoon update pr-12/ --ours";
-
-const RESET_EXAMPLES: &str = "\
-The records that differ get new versions, so watches and mirrors see the reset, and another reset
-can undo this one. Tags, clones and settings stay. Records that have expired stay expired. With a
-range, all keys outside of it stay as they are.
-
-Examples:
-  ratoon collection reset prod/users@-10m --dry-run     what it would replace
-  ratoon collection reset prod/users@-10m
-  ratoon collection reset prod/users@4711 --prefix eu/  undo a wrong delete";
 
 /// How to resolve conflicts: records that both sides have changed.
 #[derive(Debug, Default, PartialEq, Args)]
@@ -190,147 +179,142 @@ impl UpdateArguments {
 }
 
 impl Merge {
-    pub fn conflicts(&self, count: u64) -> Failure {
+    fn refusal(&self, printed: &Printed) -> Failure {
         let clone = address::shown(&self.clone);
-        let conflicts = text::counted(count, "conflict");
+        let conflicts = text::counted(printed.conflicts, "conflict");
         let message = format!("{clone} has {conflicts} with its source; nothing was merged");
         let hint = "choose a side with --ours, --theirs, --ours-key or --theirs-key; --by-field merges JSON";
-        Failure::new(Code::MergeConflict, message).hint(conflict_hint(&self.options.rules, hint))
+        let hint = conflict_hint(printed, &self.options.rules, hint);
+        Failure::new(Code::MergeConflict, message).hint(hint)
     }
 }
 
-/// The hint for unresolved conflicts: `to_choose`, unless the user has already chosen a side, when
-/// that advice would not help.
-pub(super) fn conflict_hint(rules: &MergeRules, to_choose: &'static str) -> &'static str {
-    match rules.on_conflict() {
-        OnConflict::Ours | OnConflict::Theirs => {
+/// The hint for unresolved conflicts: `to_choose`, unless choosing a side would not help.
+pub fn conflict_hint(printed: &Printed, rules: &MergeRules, to_choose: &str) -> String {
+    let first_step =
+        printed.collection_conflict.as_ref().and_then(|reason| reason.split_once("; first "));
+    match (first_step, rules.on_conflict()) {
+        (Some((_, step)), _) => format!("first {step}, and then this command again"),
+        (None, OnConflict::Ours | OnConflict::Theirs) => {
             "the chosen side cannot be taken for the listed reasons; a protected namespace keeps its \
              collections with tags until `ratoon namespace unprotect`"
+                .to_owned()
         }
-        _ => to_choose,
-    }
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = RESET_EXAMPLES)]
-pub struct ResetArguments {
-    /// The collection, and the revision to reset it to.
-    #[arg(value_name = "NS/NAME@REVISION", value_parser = address::collection_with_revision)]
-    target: Address,
-    #[command(flatten)]
-    note: NoteFlags,
-    #[command(flatten)]
-    pub range: RangeFlags,
-}
-
-impl ResetArguments {
-    /// The address to reset. Fails unless it has a revision.
-    pub fn target(&self) -> Result<&Address, CliError> {
-        if self.target.revision != Revision::Now {
-            return Ok(&self.target);
-        }
-        let hint = format!("write for example {}@-10m", self.target.collection);
-        Err(CliError::usage("a reset needs an earlier revision", hint))
+        (None, _) => to_choose.to_owned(),
     }
 }
 
 pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     let Merge { profile, clone, options } = &merge;
     let client = context.patient(&context.client_of(profile.as_deref())?);
-    let left_out = count_left_out(context, &options.rules, |rules| {
+    let diff = |rules| {
         client.diff_of_merge(clone.clone(), &MergeOptions { rules, ..options.clone() }, true)
-    });
-    let left_out = left_out.await?;
-    let merged = match client.merge(clone.clone(), options.clone()).await {
+    };
+    if context.global.dry_run {
+        let printed = preview(context, &client, diff(options.rules.clone()), clone).await?;
+        return if printed.conflicts == 0 { Ok(()) } else { Err(merge.refusal(&printed).into()) };
+    }
+
+    let left_out = count_left_out(context, &options.rules, diff).await?;
+    let response = match client.merge(clone.clone(), options.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let diff = client.diff_of_merge(clone.clone(), options, true);
-            return Err(match print_conflicts(context, &client, diff, clone).await? {
-                0 => failure.into(),
-                count => merge.conflicts(count).into(),
-            });
+            let printed =
+                print_conflicts(context, &client, diff(options.rules.clone()), clone).await?;
+            return Err(
+                if printed.conflicts == 0 { failure } else { merge.refusal(&printed) }.into()
+            );
         }
-        merged => merged?,
+        response => response?,
     };
+
     let clone = address::shown(clone);
-    let target = address::shown(&merged.target.parse()?);
-    let what = match options.update {
-        true => format!("updated {target} from its source"),
-        false => format!("merged {clone}@{} into {target}", merged.from_index),
+    let target = address::shown(&response.target.parse()?);
+    let what = if options.update {
+        format!("updated {target} from its source")
+    } else {
+        format!("merged {clone}@{} into {target}", response.from_index)
     };
-    report(context, &client, &what, &merged, left_out).await
+    let done = Done { what, response, left_out, document: json!({}) };
+    done.report(context, &client, profile.as_deref()).await
 }
 
-/// Prints the conflicts of a rejected merge, and returns their number. That is 0 if they have been
-/// resolved since.
-pub(super) async fn print_conflicts(
+/// Prints the diff of a command for `--dry-run`.
+pub async fn preview(
     context: &Context,
     client: &Client,
     diff: Diff,
     scope: &Scope,
-) -> Result<u64, CliError> {
-    let printer =
-        Printer { output: context.output, form: Form::Conflicts, bounds: KeyBounds::default() };
-    Ok(printer.all(client, diff, scope).await?.count)
+) -> Result<Printed, CliError> {
+    let printer = Printer { output: context.output, form: Form::Keys };
+    let printed = printer.all(client, diff, scope).await?;
+    let changes = text::counted(printed.count - printed.conflicts, "change");
+    context.output.note(&format!("would make {changes}; nothing was changed"));
+    Ok(printed)
 }
 
-pub async fn reset(context: &Context, arguments: ResetArguments) -> Result<(), CliError> {
-    let target = arguments.target()?;
-    let bounds = arguments.range.bounds()?.unwrap_or_default();
-    let Address { collection, revision, .. } = target;
-    let client = context.patient(&context.client(target)?);
-    let reset = client.reset(collection, revision, &bounds, arguments.note.note()?).await?;
-    report(context, &client, &format!("reset {collection}"), &reset, 0).await
-}
-
-/// Prints the result of a completed merge. `left_out` counts the conflicts that were resolved in
-/// favour of the target.
-pub(super) async fn report(
+/// Prints the conflicts of a rejected merge. There are none if they have been resolved since.
+pub async fn print_conflicts(
     context: &Context,
     client: &Client,
-    what: &str,
-    done: &v1::MergeResponse,
-    left_out: u64,
-) -> Result<(), CliError> {
-    let v1::MergeResponse { target, changed, index, from_index, .. } = done;
-    // The merge is done, so the command must not fail now.
-    let collections = rearranged(client, done).await.unwrap_or_else(|failure| {
-        context
-            .output
-            .note(&format!("the changed collections cannot be listed: {}", failure.message));
-        Vec::new()
-    });
-    let document = json!({
-        "target": target,
-        "changed_records": changed,
-        "kept_conflicts": left_out,
-        "collections": collections,
-        "index": index,
-        "from_index": from_index,
-    });
-    let mut lines = vec![format!("{what}: {} changed", text::counted(*changed, "record"))];
-    lines.extend(collections.iter().map(log::summary));
-    if left_out > 0 {
-        lines
-            .push(format!("  left out: {}, decided for ours", text::counted(left_out, "conflict")));
-    }
-    context.output.result(document, &lines.join("\n"))
+    diff: Diff,
+    scope: &Scope,
+) -> Result<Printed, CliError> {
+    Printer { output: context.output, form: Form::Conflicts }.all(client, diff, scope).await
 }
 
-/// The commit history entries of the collections that a merge has added to a namespace, dropped or
-/// renamed.
-async fn rearranged(
-    client: &Client,
-    done: &v1::MergeResponse,
-) -> Result<Vec<v1::LogEntry>, Failure> {
-    let target: Scope = done.target.parse()?;
-    if target.name.is_some() {
-        return Ok(Vec::new());
+/// A completed merge, restore or revert.
+pub struct Done {
+    /// Like "merged A into B".
+    pub what: String,
+    pub response: v1::MergeResponse,
+    /// The conflicts that were resolved in favour of the target.
+    pub left_out: u64,
+    /// Further fields of the result.
+    pub document: Value,
+}
+
+impl Done {
+    /// Prints the result, and how to undo it. `cluster` is the prefix of the address.
+    pub async fn report(
+        self,
+        context: &Context,
+        client: &Client,
+        cluster: Option<&str>,
+    ) -> Result<(), CliError> {
+        let Done { what, response, left_out, mut document } = self;
+        let v1::MergeResponse { target, changed, index, from_index, .. } = response;
+        let scope: Scope = target.parse()?;
+
+        // The change is done, so the command must not fail now.
+        let mut entries = match client.log(Some(&scope), index + 1).await {
+            Ok(page) => page.entries,
+            Err(failure) => {
+                let cause = failure.message;
+                context.output.note(&format!("the changed collections cannot be listed: {cause}"));
+                Vec::new()
+            }
+        };
+        entries.retain(|entry| {
+            entry.index == index && (entry.added || entry.dropped || entry.renamed_from.is_some())
+        });
+
+        let mut lines = vec![format!("{what}: {} changed", text::counted(changed, "record"))];
+        lines.extend(entries.iter().map(log::summary));
+        if left_out > 0 {
+            let conflicts = text::counted(left_out, "conflict");
+            lines.push(format!("  left out: {conflicts}, decided for ours"));
+        }
+        document["target"] = target.into();
+        document["changed_records"] = changed.into();
+        document["kept_conflicts"] = left_out.into();
+        document["collections"] = json!(entries);
+        document["index"] = index.into();
+        document["from_index"] = from_index.into();
+
+        let has_changed = changed > 0 || !entries.is_empty();
+        let undo = has_changed.then(|| Undo::revert(context, cluster, &scope, index));
+        undo::report(context, document, &lines.join("\n"), undo)
     }
-    let mut entries = client.log(&target, done.index + 1).await?.entries;
-    entries.retain(|entry| {
-        entry.index == done.index && (entry.added || entry.dropped || entry.renamed_from.is_some())
-    });
-    Ok(entries)
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
-//! `diff`. The commands that apply a diff are in `merge.rs` and `revert.rs`.
+//! `diff`, and in `merge.rs` what the commands that apply a diff have in common.
 
-mod choices;
+pub(crate) mod choices;
 pub(crate) mod merge;
-mod print;
-pub(crate) mod revert;
+pub(crate) mod print;
 mod screen;
 
 use clap::Args;
@@ -18,8 +17,8 @@ use super::fetch;
 use super::range_flags::RangeFlags;
 use ratoon_api::limits::TEMPORARY_HISTORY_MS;
 use ratoon_api::types::{
-    CloneCollection, CollectionName, Failure, MergeOptions, Name, ReplicationAction, Revision,
-    SettingsChange,
+    CloneCollection, CollectionName, Failure, KeyBounds, MergeOptions, Name, ReplicationAction,
+    Revision, SettingsChange,
 };
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -85,14 +84,14 @@ impl Arguments {
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let form = arguments.form();
     let bounds = arguments.range.bounds()?.unwrap_or_default();
-    let printer = Printer { output: context.output, form, bounds };
+    let printer = Printer { output: context.output, form };
     let printed = match &arguments.second {
-        None => of_merge(context, &printer, &arguments).await?,
+        None => of_merge(context, &printer, &bounds, &arguments).await?,
         Some(_) if arguments.rules != RuleFlags::default() => {
             let hint = "name only the clone, to see what a merge would change";
             return Err(CliError::usage("a diff of two arguments has no conflicts", hint));
         }
-        Some(second) => of_two(context, &printer, &arguments.first, second).await?,
+        Some(second) => of_two(context, &printer, &bounds, &arguments.first, second).await?,
     };
     if printed.count == 0 { Ok(()) } else { Err(CliError::silent(EXIT_NEGATIVE)) }
 }
@@ -100,6 +99,7 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), C
 async fn of_merge(
     context: &Context,
     printer: &Printer,
+    bounds: &KeyBounds,
     arguments: &Arguments,
 ) -> Result<Printed, CliError> {
     let Location { profile, what, revision } = arguments.first.clone();
@@ -108,7 +108,7 @@ async fn of_merge(
     let update = arguments.update;
     let rules = arguments.rules.rules(&clone)?;
     let options = MergeOptions { revision, update, rules, ..MergeOptions::default() };
-    let diff = client.diff_of_merge(clone.clone(), &options, printer.is_keys_only());
+    let diff = client.diff_of_merge(clone.clone(), &options, printer.is_keys_only()).within(bounds);
     let printed = printer.all(&client, diff, &clone).await?;
     if printed.count > 0 && !update && !context.output.json {
         let profile = profile.map(|name| name + ":").unwrap_or_default();
@@ -121,13 +121,14 @@ async fn of_merge(
 async fn of_two(
     context: &Context,
     printer: &Printer,
+    bounds: &KeyBounds,
     from: &Location,
     to: &Location,
 ) -> Result<Printed, CliError> {
     let compare = async |client: &Client, from: &Location, to: &Location| {
         let sides = [from, to].map(|side| (side.what.scope(), &side.revision));
         let [from_side, to_side] = sides;
-        let diff = client.diff(from_side, to_side, printer.is_keys_only());
+        let diff = client.diff(from_side, to_side, printer.is_keys_only()).within(bounds);
         printer.all(client, diff, &to.what.scope()).await
     };
     if fetch::is_remote(context, &from.profile, &to.profile).await? {

@@ -13,7 +13,7 @@ use ratoon_api::diff::{
 };
 use ratoon_api::documents::set_key;
 use ratoon_api::proto::collection_from;
-use ratoon_api::types::{Failure, Index, KeyBounds, Record, Revision, Scope};
+use ratoon_api::types::{Failure, Index, Record, Revision, Scope};
 use ratoon_api::v1::{self, DiffResponse, Difference};
 use ratoon_client::{Client, Diff};
 
@@ -30,13 +30,16 @@ pub enum Form {
 pub struct Printer {
     pub output: Output,
     pub form: Form,
-    pub bounds: KeyBounds,
 }
 
 #[derive(Default)]
 pub struct Printed {
     /// The differences, including those of collections as a whole.
     pub count: u64,
+    /// Those of them that are conflicts.
+    pub conflicts: u64,
+    /// The reason of the first conflict of a collection as a whole.
+    pub collection_conflict: Option<String>,
     /// The index at which the new side was read.
     pub to_index: Index,
 }
@@ -77,10 +80,9 @@ impl Printer {
     pub async fn all(
         &self,
         client: &Client,
-        diff: Diff,
+        mut diff: Diff,
         scope: &Scope,
     ) -> Result<Printed, CliError> {
-        let mut diff = diff.within(&self.bounds);
         let mut screen = None;
         let mut stat = Stat::default();
         let mut printed = Printed::default();
@@ -95,6 +97,11 @@ impl Printer {
                 && (change.is_conflict() || self.form != Form::Conflicts)
             {
                 printed.count += 1;
+                if change.is_conflict() {
+                    printed.conflicts += 1;
+                    printed.collection_conflict =
+                        printed.collection_conflict.or(change.reason.clone());
+                }
                 match self.form {
                     Form::Stat => collections.push(change),
                     _ => self.print(&mut screen, &[self.collection_line(&change)])?,
@@ -102,6 +109,8 @@ impl Printer {
             }
             page.differences.retain(|found| found.conflict || self.form != Form::Conflicts);
             printed.count += page.differences.len() as u64;
+            printed.conflicts +=
+                page.differences.iter().filter(|found| found.conflict).count() as u64;
             page.differences.iter().for_each(|difference| stat.add(difference));
             if self.form != Form::Stat {
                 self.page(client, &page, &mut screen).await?;

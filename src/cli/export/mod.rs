@@ -35,9 +35,6 @@ use ratoon_api::objects::PutMode;
 use ratoon_api::types::{CollectionName, Revision, ScanOptions, ScanPage, ScanShow};
 use ratoon_client::{Client, Pages};
 
-pub use self::path::unsafe_path;
-pub use self::sink::check as check_target;
-
 const EXAMPLES: &str = "\
 Formats:
   tree   One file per record, named by its key. If a key is not a safe relative path (absolute, with
@@ -197,7 +194,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
 
 /// Rejects the format `tree` for an object store. The objects of a tree would appear one by one,
 /// and an interrupted export would look complete.
-pub fn check_format_of_object(format: Format) -> Result<(), CliError> {
+fn check_format_of_object(format: Format) -> Result<(), CliError> {
     if format == Format::Tree {
         return Err(CliError::usage(
             "a tree cannot be written to a URL",
@@ -277,7 +274,7 @@ async fn check_keys(context: &Context, source: &Source, root: &Path) -> Result<(
 }
 
 /// Whether the key is the folder marker of the target directory itself.
-pub fn is_root_marker(key: &[u8], prefix: &[u8]) -> bool {
+fn is_root_marker(key: &[u8], prefix: &[u8]) -> bool {
     key == prefix && directory_of_marker(key).is_some()
 }
 

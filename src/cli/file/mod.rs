@@ -19,7 +19,7 @@ use ratoon_api::types::{Expiry, Name, NodeId, Record, ScanOptions, ScanShow, Wri
 use ratoon_api::v1::FileStorage;
 use ratoon_client::{Client, File};
 
-pub use transfer::{GetArguments, print};
+pub use transfer::print;
 
 /// How many files of a directory are copied, moved or deleted concurrently.
 const CONCURRENT: usize = 16;

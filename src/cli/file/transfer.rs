@@ -96,13 +96,6 @@ pub struct GetArguments {
 }
 
 impl PutArguments {
-    /// A write that has the preconditions of the upload, but no content.
-    pub fn into_write(self) -> Result<(Address, Write), CliError> {
-        let empty = Write::put(&self.target.collection, parse::key(&self.key, false)?, Vec::new());
-        let write = Write { condition: self.condition(), ..empty };
-        Ok((self.target, write))
-    }
-
     fn condition(&self) -> Condition {
         match self.if_absent {
             true => Condition::Absent,

@@ -35,9 +35,10 @@ use super::location::{self, Location};
 use super::log::NoteFlags;
 use super::progress::Progress;
 use super::text::Listing;
-use super::{content, dry_run, parse, text};
+use super::undo::{self, Undo};
+use super::{content, parse, text};
 use ratoon_api::limits::{IMPORT_SORTED_BYTES_MAX, LOAD_IDLE_MS_MAX};
-use ratoon_api::types::{Code, CollectionName, Failure, Write};
+use ratoon_api::types::{Code, CollectionName, Failure};
 use ratoon_api::v1;
 use ratoon_client::Client;
 use ratoon_client::import::{Counts, Mode, Options, RemovedMax, Replacement, Sorter};
@@ -71,8 +72,7 @@ it lacks.
 An import is atomic, whatever its size: readers see all of its changes or none, and Ctrl-C cancels
 it. It fails if another client meanwhile writes one of its keys, or a key that --replace covers.
 
-`ratoon log` shows the import. If the import has replaced records, the previous content stays
-readable for 30 days.
+`ratoon log` shows the import. If it has replaced records, `ratoon revert` can undo it for 30 days.
 
 Exit code 6: some files could not be read, for example because they had vanished. They are listed,
 and the others were imported. With --replace, the import fails instead.
@@ -115,8 +115,8 @@ pub struct Arguments {
     #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::removed_max)]
     max_removed: Option<RemovedMax>,
     /// Write in separate batches, not atomically. Readers then see partial results, and concurrent
-    /// writes are overwritten, but the same command resumes an interrupted import.
-    #[arg(long)]
+    /// writes are overwritten, and the log does not show it, but the same command resumes it.
+    #[arg(long, conflicts_with = "message")]
     non_atomic: bool,
     /// In directories, follow symbolic links instead of skipping them.
     #[arg(long)]
@@ -167,13 +167,27 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         seconds: started.elapsed().as_secs_f64(),
     };
     if context.global.dry_run {
-        let refusal = prepared.refusal(collection, &counts).await?;
-        let refusal = refusal.map(|error| with_hint(error, &arguments));
-        dry_run::report(context, report.document(), &report.dry_run_text(), refusal)?;
+        let mut document = report.document();
+        document["dry_run"] = true.into();
+        context.output.result(document, &report.dry_run_text())?;
+        if let Some(replacement) = &prepared.options.replace {
+            counts.check(replacement).map_err(|refusal| with_hint(refusal.into(), &arguments))?;
+        }
     } else {
-        context.output.result(report.document(), &report.text())?;
+        let undo = way_back(context, &arguments, &counts);
+        undo::report(context, report.document(), &report.text(), undo)?;
     }
     require_all(collection, &unread)
+}
+
+/// How to undo an import; `None` if it has only added records.
+fn way_back(context: &Context, arguments: &Arguments, counts: &Counts) -> Option<Undo> {
+    let cluster = arguments.target.profile.as_deref();
+    let scope = (&arguments.target.collection).into();
+    (counts.changed_records + counts.removed_records > 0).then(|| match counts.index {
+        Some(index) => Undo::revert(context, cluster, &scope, index),
+        None => Undo::restore(context, cluster, &scope, counts.index_before, None),
+    })
 }
 
 async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, CliError> {
@@ -280,24 +294,6 @@ impl Prepared {
         let checked = self.checked.clone();
         let client = context.patient(&self.client);
         client.import(collection, options, move |feed| checked.feed(feed, replaces)).await
-    }
-
-    /// The error with which an import with these counts would be rejected.
-    async fn refusal(
-        &self,
-        collection: &CollectionName,
-        counts: &Counts,
-    ) -> Result<Option<CliError>, CliError> {
-        if let Some(replacement) = &self.options.replace
-            && let Err(refusal) = counts.check(replacement)
-        {
-            return Ok(Some(refusal.into()));
-        }
-        if !self.exists {
-            return Ok(None);
-        }
-        // Rehearse a delete of any key to find out whether this client may write to the collection.
-        dry_run::refusal_of_write(&self.client, &Write::delete(collection, "any")).await
     }
 }
 
@@ -494,6 +490,7 @@ impl Report<'_> {
             "collection": collection.to_string(),
             "dry_run": false,
             "atomic": is_atomic,
+            "index": counts.index,
             "records": counts.records(),
             "bytes": counts.written_bytes + counts.unchanged_bytes,
             "new_records": counts.new_records,

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
-use ratoon_api::types::{NodeId, Revision, Scope};
+use ratoon_api::types::{NodeId, Revision};
 
 pub use self::flags::NodeFlags;
 use self::steps::Step;
-use crate::address::{self, Scoped};
+use crate::address;
 use crate::context::Context;
 use crate::failure::CliError;
 use crate::parse;
+use crate::restore::{BackupPart, Restore};
 
 #[derive(Debug)]
 pub enum NodeCommand {
@@ -32,7 +33,7 @@ pub enum NodeCommand {
     ListRestorePoints { url: String, key_file: PathBuf },
     VerifyBackup(BackupSource),
     RepairFromBackup(BackupSource),
-    RestoreBackup(RestoreArguments),
+    RestoreBackup(Restore, BackupPart),
 }
 
 /// Executes a `NodeCommand`.
@@ -319,18 +320,6 @@ pub struct ReplaceArguments {
     pub node: NodeFlags,
 }
 
-const RESTORE_EXAMPLES: &str = "\
-This machine rebuilds the records of the whole backup in $TMPDIR, and sends the chosen collection or
-namespace to the cluster. The cluster verifies the data with range checksums before it becomes
-visible. Run the same command to resume an interrupted restore.
-
-New collections get their settings and tags, but no history. Restored clones are independent of
-their sources.
-
-Examples:
-  ratoon backup restore s3://company-backups/ratoon prod/users lab/users --key-file backup.key
-  ratoon backup restore s3://company-backups/ratoon prod old --at -2h --key-file backup.key";
-
 #[derive(Clone, Debug, Args)]
 pub struct BackupSource {
     /// The location of the backups.
@@ -342,25 +331,6 @@ pub struct BackupSource {
     /// Use the last restore point at or before this index or time, like 4711 or -2h.
     #[arg(long, value_name = "REVISION", value_parser = address::restore_point, allow_hyphen_values = true)]
     pub at: Option<Revision>,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = RESTORE_EXAMPLES)]
-pub struct RestoreArguments {
-    #[command(flatten)]
-    pub backup: BackupSource,
-    /// What to restore: NS or NS/NAME.
-    pub source: Scope,
-    /// The destination: NS or NS/NAME.
-    #[arg(value_parser = address::scope)]
-    pub target: Scoped,
-    /// Atomically replace the content of the existing target with this id. Run without the flag to
-    /// see the id.
-    #[arg(long, value_name = "ID")]
-    pub overwrite: Option<u64>,
-    /// Restore what is intact if the backup has lost objects, and list the rest. This reads all its files.
-    #[arg(long)]
-    pub allow_missing: bool,
 }
 
 #[derive(Debug, Args)]

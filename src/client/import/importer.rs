@@ -1,4 +1,4 @@
-//! The calls of one import, from its beginning to its entry in the commit history of the collection.
+//! The calls of one import, from its beginning to its publication.
 
 use std::time::{Duration, Instant};
 
@@ -187,27 +187,13 @@ impl Importer {
     }
 
     pub(super) async fn publish(self, mut counts: Counts) -> Result<Counts, Failure> {
-        match self.sink {
-            Sink::Load(load) => counts.removed_records += load.publish().await?.removed,
-            Sink::Batches => self.log(&counts).await?,
-            Sink::Nowhere => {}
+        counts.index_before = self.target.index;
+        if let Sink::Load(load) = self.sink {
+            let published = load.publish().await?;
+            counts.removed_records += published.removed;
+            counts.index = (published.changed > 0).then_some(published.index);
         }
         Ok(counts)
-    }
-
-    async fn log(&self, counts: &Counts) -> Result<(), Failure> {
-        let changed = counts.written_records() + counts.removed_records;
-        if changed == 0 {
-            return Ok(());
-        }
-        let undo_index = (changed > counts.new_records).then_some(self.target.index);
-        let note = self.options.note.clone();
-        let logged = self.client.log_import(&self.collection, note, changed, undo_index).await;
-        logged.map(drop).map_err(|failure| {
-            let message =
-                format!("the import is complete, but is not in the log: {}", failure.message);
-            Failure { message, ..failure }
-        })
     }
 
     pub(super) async fn abandon(self) {

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use ratoon_api::proto::Removals;
 use ratoon_api::types::{
-    Code, CollectionName, Failure, Note, Record, validate_content_type, validate_key,
+    Code, CollectionName, Failure, Index, Note, Record, validate_content_type, validate_key,
     validate_value,
 };
 pub use ratoon_api::v1::Replacement;
@@ -58,7 +58,8 @@ pub enum Mode {
     #[default]
     Atomic,
     /// In plain batches, with the removals last. Each takes effect immediately, and overwrites what
-    /// other clients have written. Running an interrupted import again resumes it.
+    /// other clients have written. Running an interrupted import again resumes it. The log does not
+    /// show it, so only a restore undoes it.
     Batches,
     /// Only counts. A collection that does not exist counts as empty, and the limits are left to
     /// [`Counts::check`].
@@ -72,7 +73,7 @@ pub struct Options {
     pub mode: Mode,
     /// Which records to remove if the input lacks them. With `None`, they all stay.
     pub replace: Option<Replacement>,
-    /// The message and author for the commit history of the collection.
+    /// The message and author for the log entry of an atomic import.
     pub note: Note,
     /// The cluster cancels an atomic import if it does not hear from this client for this long. At
     /// most 10 minutes.
@@ -139,6 +140,11 @@ pub struct Counts {
     pub removed_records: u64,
     /// Records that were skipped because they had expired, or would within 10 seconds.
     pub expired_records: u64,
+    /// The index of its entry in the log of the collection. Only an atomic import that has changed
+    /// something has one.
+    pub index: Option<Index>,
+    /// A log index before its first write.
+    pub index_before: Index,
 }
 
 impl Counts {
@@ -171,8 +177,8 @@ impl Counts {
 }
 
 impl Client {
-    /// Imports what `source` puts into its [`Feed`], and adds that to the commit history of the
-    /// collection. Returns the counts and the result of `source`, which runs on a thread that may
+    /// Imports what `source` puts into its [`Feed`].
+    /// Returns the counts and the result of `source`, which runs on a thread that may
     /// block. Ascending keys are several times faster, so pass a large input through a [`Sorter`].
     ///
     /// # Errors

@@ -366,7 +366,7 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
         ("configure-collection", Command::configure_collection(name.clone(), settings)),
         ("rename-collection", Command::rename_collection(name.clone(), target)),
         ("drop-collection", Command::drop_collection_with(name.clone(), dependants)),
-        ("undrop-collection", Command::undrop_collection(name.clone(), Some(3))),
+        ("restore", Command::restore_dropped(name.clone())),
         ("truncate-collection", Command::truncate_collection(name.clone())),
         ("clone-collection", Command::clone_collection(clone)),
         ("clone-namespace", namespaces),

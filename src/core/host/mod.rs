@@ -212,5 +212,5 @@ impl dyn Host {
 /// The failure of a command that was executed, but that this node has not applied.
 fn lags_behind(index: Index) -> Failure {
     let message = format!("the command was executed at index {index}, but this node lags");
-    Failure::new(Code::OutcomeUnknown, message).hint("`ratoon audit` shows the command")
+    Failure::new(Code::OutcomeUnknown, message).hint("`ratoon log` shows the command")
 }

@@ -1,9 +1,11 @@
 //! Short constructors for tests and the simulation. In a real cluster, only clients send these commands.
 
+use bytes::Bytes;
+
 use crate::proto::v1;
 use crate::types::{
-    CloneCollection, CollectionId, CollectionName, Command, CreateTag, DeleteRange, Dependants,
-    MergeOptions, Name, OnConflict, OpenHold, Revision, Scope, SettingsChange,
+    CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, MergeOptions,
+    Name, OnConflict, OpenHold, Revision, Scope, SettingsChange,
 };
 
 impl Command {
@@ -66,14 +68,12 @@ impl Command {
         v1::DropCollectionRequest { collection, dependants, ..Default::default() }.into()
     }
 
-    pub fn undrop_collection(name: CollectionName, id: Option<CollectionId>) -> Command {
-        let collection = field(name);
-        let collection_id = id.unwrap_or(0);
-        v1::UndropCollectionRequest { collection, collection_id, session: None }.into()
+    pub fn restore_dropped(name: CollectionName) -> Command {
+        Command::restore(&name, Revision::Now, 0)
     }
 
-    pub fn truncate_collection(name: CollectionName) -> Command {
-        v1::TruncateCollectionRequest { collection: field(name), session: None }.into()
+    pub fn truncate_collection(collection: CollectionName) -> Command {
+        Command::delete_range(DeleteRange { collection, start: Bytes::new(), end: Bytes::new() })
     }
 
     pub fn clone_collection(clone: CloneCollection) -> Command {
@@ -112,10 +112,10 @@ impl Command {
         v1::MergeRequest { step_rows, ..options.request(clone) }.into()
     }
 
-    pub fn reset(collection: CollectionName, revision: Revision, step_rows: u32) -> Command {
-        let collection = field(collection);
+    pub fn restore(scope: impl Into<Scope>, revision: Revision, step_rows: u32) -> Command {
+        let scope = scope.into().to_string();
         let revision = (&revision).into();
-        v1::ResetRequest { collection, revision, step_rows, ..Default::default() }.into()
+        v1::RestoreRequest { scope, revision, step_rows, ..Default::default() }.into()
     }
 
     pub fn resume_remote(name: Name) -> Command {

@@ -9,7 +9,7 @@ use std::fmt::Display;
 
 use crate::codec::stored::{AuditEntry, AuditShare};
 use crate::limits::AUDIT_ENTRIES_MAX;
-use crate::types::{Index, Reply, Scope};
+use crate::types::{Index, Reply, Scope, escape};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -64,6 +64,16 @@ impl Audit {
     pub fn routine_for_nodes(self) -> Audit {
         Audit { is_routine_for_nodes: true, ..self }
     }
+}
+
+/// A range of keys as logs name it.
+pub fn shown_range(start: &[u8], end: &[u8]) -> String {
+    format!("from {:?} to {:?}", shortened(start), shortened(end))
+}
+
+fn shortened(key: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 64;
+    if key.len() > SHOWN_BYTES_MAX { escape(&key[..SHOWN_BYTES_MAX]) + "..." } else { escape(key) }
 }
 
 impl Execution<'_> {

@@ -111,6 +111,28 @@ pub fn is_restorable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool
     }
 }
 
+/// The last layer of a dropped collection. Fails if that no longer has its content.
+pub fn require_restorable(
+    view: &dyn View,
+    id: CollectionId,
+    name: &CollectionName,
+) -> Result<LayerId, RequestError> {
+    if let Some(Descriptor { dropped: true, layer: id, .. }) = descriptor_at(view, id, Index::MAX)?
+        && let Some(layer) = rows::find::<Layer>(view, &Key::Layer(id))?
+        && is_restorable(view, id, &layer)?
+    {
+        return Ok(id);
+    }
+    Err(not_restorable(name).into())
+}
+
+pub fn not_restorable(name: impl Display) -> Failure {
+    Failure::new(Code::CollectionNotFound, format!("no dropped collection {name} can be restored")).hint(
+        "a dropped collection is kept as long as its history; if its namespace was dropped, too, \
+         only an administrator can restore it",
+    )
+}
+
 pub fn newest_descriptor(view: &dyn View, id: CollectionId) -> Result<Descriptor, StateError> {
     descriptor_at(view, id, Index::MAX)?
         .ok_or_else(|| StateError::corrupt(format!("collection {id} has no descriptor")))

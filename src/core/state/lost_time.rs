@@ -70,7 +70,7 @@ impl Risk {
             Risk::Quotas => ("quotas", "have their old limits"),
             Risk::ExpiringRecords => ("expiring_records", "expire, even if extended then"),
             Risk::ExpiringClones => ("expiring_clones", "are purged, even if extended or kept then, but not within a day from now"),
-            Risk::DroppedCollections => ("dropped_collections", "are deleted when their history ends, even if undropped then"),
+            Risk::DroppedCollections => ("dropped_collections", "are deleted when their history ends, even if restored then"),
             Risk::History => ("history", "ends after this time, even if extended, tagged or cloned then"),
             Risk::Backups => ("backups", "are written and pruned like this, even if stopped or kept longer then"),
             Risk::FileStores => ("file_stores", "are used again; the packs written then are deleted after a week"),

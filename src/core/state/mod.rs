@@ -9,13 +9,12 @@
 //! |---|---|
 //! | apply an entry | `State::apply`, `apply.rs` |
 //! | find what a command needs and does | `commands/` |
-//! | dry-run a command | `rehearsal.rs` |
 //! | write records | `write/` |
 //! | find the keys that a version has written | `change_log.rs` |
 //! | find the records that expire at an index | `expiries/` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, materialize, retain and drop collections | `collections/` |
-//! | merge, update, reset and revert them | `merge/` |
+//! | merge, update, restore and revert them | `merge/` |
 //! | let only merges change a namespace | `protection.rs` |
 //! | expire what has a TTL | `deadlines.rs` |
 //! | publish the writes of many entries atomically | `visibility/` |
@@ -64,7 +63,6 @@ pub mod prefixes;
 mod protection;
 mod quotas;
 pub mod read;
-mod rehearsal;
 pub mod replication;
 mod rivals;
 mod rows;
@@ -103,7 +101,6 @@ pub use feature_level::{load_supported, require_supported};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
 pub use merge::first_to_advance;
-pub use rehearsal::rehearse;
 pub use transaction::chained;
 
 use self::key::Key;

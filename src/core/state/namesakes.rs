@@ -10,7 +10,7 @@
 //!
 //! | what | dated by | reached through |
 //! |---|---|---|
-//! | dropped collections | their drop | undrop, their list, disk usage |
+//! | dropped collections | their drop | restore, revert, the log, disk usage |
 //! | earlier content | its index | a clone of the namespace at that index |
 //! | events of collections | their index | a watch, which never crosses a namesake |
 //! | the permission to use a chunk | its upload | reads by digest, files that name it, deduplication |

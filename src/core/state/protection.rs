@@ -9,7 +9,7 @@
 //! | change | is prevented by |
 //! |---|---|
 //! | a drop that cascades to clones; a fetch or mirror by an administrator | a check in its effect |
-//! | a running load, reset or replication | the refusal to protect until it has ended |
+//! | a running load, restore or replication | the refusal to protect until it has ended |
 //! | the expiry of a clone | the removal of its TTL |
 //! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
 

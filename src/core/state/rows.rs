@@ -225,10 +225,14 @@ pub fn dropped(namespace: Option<&Name>) -> Table<(CollectionName, CollectionId)
     Table::new(Family::Meta, prefix, take)
 }
 
-/// The dropped collections with one name.
-pub fn dropped_as(name: &CollectionName) -> Table<CollectionId, AtIndex> {
-    let prefix = tagged(key::DROPPED, &[&full_name(name), &[0]]);
-    Table::new(Family::Meta, prefix, fields!(Key::Dropped { collection_id, .. } => collection_id))
+/// The dropped collections whose last name is in a scope.
+pub fn dropped_in(scope: &Scope) -> Table<(CollectionName, CollectionId), AtIndex> {
+    let mut table = dropped(Some(&scope.namespace));
+    if let Some(name) = scope.collection() {
+        let prefix = tagged(key::DROPPED, &[&full_name(&name), &[0]]);
+        table.range = KeyRange::of_prefix(Family::Meta, prefix);
+    }
+    table
 }
 
 /// The retention references of a layer, by index.

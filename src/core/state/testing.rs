@@ -322,7 +322,7 @@ impl Replica {
         }
     }
 
-    /// Begins a merge or a reset that needs several entries, and returns its index.
+    /// Begins a merge or a restore that needs several entries, and returns its index.
     #[track_caller]
     pub fn begin_merge(&mut self, command: impl Into<Command>) -> Index {
         assert_eq!(self.run(command), Ok(Reply::Started));
@@ -337,6 +337,25 @@ impl Replica {
         status
             .failure
             .map_or(Ok(status.changed), |failure| Err(crate::proto::failure_from_proto(failure)))
+    }
+
+    /// Puts one record into `default/c` by an atomic import, and returns the index of that import.
+    pub fn import(&mut self, key: &str, value: &str, note: Note) -> Result<Index, Failure> {
+        let collection = Some((&collection("c")).into());
+        let note = Some(note);
+        self.run(v1::BeginLoadRequest { collection, note, idle_ms: 1_000, ..Default::default() })?;
+        let began_index = self.state.applied();
+        let namespace = "default".to_owned();
+
+        let run =
+            crate::proto::loaded_to(vec![(key.to_owned().into(), put_action(value))]).unwrap();
+        self.run(v1::LoadRequest { namespace: namespace.clone(), began_index, ..run })?;
+        self.run(v1::EndLoadRequest { namespace, began_index, records: 1, ..Default::default() })?;
+        self.advance_merge(began_index, 1);
+        let status = read::describe_merge(&self.view(), &name("default"), began_index)?;
+        status
+            .failure
+            .map_or(Ok(status.index), |failure| Err(crate::proto::failure_from_proto(failure)))
     }
 
     /// Advances the clock, then applies steps until none is due.
@@ -424,6 +443,11 @@ pub fn listed(
     let page = read::list_collections(&replica.view(), namespace, &Bytes::new(), |_| true)?;
     assert!(page.cursor.is_empty());
     Ok(page.collections)
+}
+
+/// The newest entries of the audit log, the oldest first.
+pub fn audit_log(replica: &Replica) -> Vec<v1::LogEntry> {
+    read::audit(&replica.view(), Index::MAX).unwrap().entries.into_iter().rev().collect()
 }
 
 pub fn name(text: &str) -> Name {
@@ -535,8 +559,12 @@ pub fn drop_with(name: &str, dependants: Dependants) -> Command {
     Command::drop_collection_with(collection(name), dependants)
 }
 
-pub fn undrop(name: &str, collection_id: Option<CollectionId>) -> Command {
-    Command::undrop_collection(collection(name), collection_id)
+pub fn restore_dropped(name: &str) -> Command {
+    Command::restore_dropped(collection(name))
+}
+
+pub fn restore(scope: &str, index: Index) -> Command {
+    Command::restore(scope.parse::<Scope>().unwrap(), Revision::Index(index), 0)
 }
 
 pub fn truncate(name: &str) -> Command {

@@ -1,4 +1,4 @@
-//! Merges, resets, reverts and the commit history.
+//! Merges, restores, reverts and the commit history.
 
 use std::time::Duration;
 
@@ -126,10 +126,10 @@ pub(super) async fn merge(
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ResetQuery {
-    /// The earlier revision: a log index, a time, `-10m`, or a tag.
-    at: String,
-    /// Only keys that begin with this.
+pub(super) struct RestoreQuery {
+    /// The earlier revision: a log index, a time, `-10m`, or a tag. Without it: just before the last drop.
+    at: Option<String>,
+    /// In a collection: only keys that begin with this.
     #[serde(default)]
     prefix: String,
     /// A message for the commit history.
@@ -140,25 +140,26 @@ pub(super) struct ResetQuery {
     author: String,
 }
 
-pub(super) async fn reset(call: Call, query: ResetQuery, (): ()) -> Handled<Json<Merged>> {
+pub(super) async fn restore(call: Call, query: RestoreQuery, (): ()) -> Handled<Json<Merged>> {
     let KeyBounds { start, end } = KeyBounds::of_prefix(query.prefix);
-    let request = v1::ResetRangeRequest {
-        collection: call.collection()?,
-        revision: call.revision(Some(&query.at)).await?,
+    let request = v1::RestoreRequest {
+        scope: call.scope()?.to_string(),
+        revision: call.revision(query.at.as_deref()).await?,
+        source: String::new(),
         start,
         end,
         step_rows: 0,
         session: call.session()?,
         note: Some(v1::Note { message: query.message, author: query.author }),
     };
-    let began = call.services().changes.reset_range(call.caller(), request).await?;
+    let began = call.services().changes.restore(call.caller(), request).await?;
     await_end(&call, began).await
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RevertQuery {
-    /// The index of a merge, update, import, reset or revert in the commit history.
+    /// The index of an entry in the log.
     index: u64,
     /// For what was changed again later: `ours` keeps that change, and `theirs` undoes it, too.
     on_conflict: Option<Side>,

@@ -131,7 +131,7 @@ pub(super) async fn describe(call: Call, _: NoQuery, (): ()) -> Handled<Json<Col
 pub(super) struct CreateQuery {
     /// How long earlier versions are kept, like `7d` or `0s`; by default an hour.
     history: Option<String>,
-    /// How long the content before a merge, a reset or a replacing import stays readable; by default 30 days.
+    /// How long the content before a merge, a restore or a replacing import stays readable; by default 30 days.
     undo: Option<String>,
     /// The content type of records that are written without one.
     content_type: Option<String>,

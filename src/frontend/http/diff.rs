@@ -102,6 +102,7 @@ async fn request_of(call: &Call, query: DiffQuery) -> Handled<v1::DiffRequest> {
         rules: has_rules.then(|| v1::MergeRules { on_conflict, by_field, resolutions: Vec::new() }),
         update: query.update,
         revert_index: query.revert,
+        restore: false,
     })
 }
 

@@ -108,18 +108,20 @@ fn changes() -> Vec<Route> {
             .named("merge", "Write the changes of a clone to its source. Readers see all or none.").headers(ONCE),
         Route::new("POST /v1/merge/{namespace}", "Changes/Merge", changes::merge)
             .named("mergeNamespace", "Merge all collections of a cloned namespace at one revision.").headers(ONCE),
-        Route::new("POST /v1/reset/{namespace}/{collection}", "Changes/ResetRange", changes::reset)
-            .named("reset", "Write the records that a collection had at an earlier revision.").headers(ONCE),
+        Route::new("POST /v1/restore/{namespace}/{collection}", "Changes/Restore", changes::restore)
+            .named("restore", "Make a collection as it was at an earlier revision, also if it was dropped.").headers(ONCE),
+        Route::new("POST /v1/restore/{namespace}", "Changes/Restore", changes::restore)
+            .named("restoreNamespace", "Make all collections of a namespace as they were at an earlier revision.").headers(ONCE),
         Route::new("POST /v1/revert/{namespace}/{collection}", "Changes/Revert", changes::revert)
-            .named("revert", "Undo one merge, import or reset of a collection, and keep later changes.").headers(ONCE),
+            .named("revert", "Undo one entry of the log of a collection, and keep later changes.").headers(ONCE),
         Route::new("POST /v1/revert/{namespace}", "Changes/Revert", changes::revert)
             .named("revertNamespace", "Undo one entry of the log in all collections of a namespace.").headers(ONCE),
         Route::new("POST /v1/cancel/{namespace}/{collection}", "Changes/CancelMerge", changes::cancel)
-            .named("cancel", "Cancel the merge, reset or import that is writing to a collection.").headers(ONCE),
+            .named("cancel", "Cancel the merge, restore or import that is writing to a collection.").headers(ONCE),
         Route::new("GET /v1/log/{namespace}/{collection}", "Changes/Log", changes::log)
-            .named("log", "One page of the tags, merges, resets and imports of a collection."),
+            .named("log", "One page of the tags, merges, imports, deletions and restores of a collection."),
         Route::new("GET /v1/log/{namespace}", "Changes/Log", changes::log)
-            .named("namespaceLog", "One page of the tags, merges, resets and imports in a namespace."),
+            .named("namespaceLog", "One page of the tags, merges, imports, deletions and restores in a namespace."),
         Route::new("GET /v1/watch/{namespace}/{collection}", "Changes/Watch", events::watch)
             .named("watchCollection", "Every change of a collection, once and in order.").headers(&[LastEventId]),
         Route::new("GET /v1/watch/{namespace}", "Changes/Watch", events::watch)

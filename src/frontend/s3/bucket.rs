@@ -76,7 +76,7 @@ impl Stored {
     }
 
     /// Converts a record, with the given modification time. The time stored in a file is not used:
-    /// it is the time of the upload, and a merge or a reset can bring an old file back.
+    /// it is the time of the upload, and a merge or a restore can bring an old file back.
     fn with_time(record: &Record, modified_unix_ms: u64) -> Outcome<Stored> {
         let file = File { modified_unix_ms, ..File::of(record)? };
         Ok(Stored {

@@ -5,11 +5,10 @@ use futures::stream;
 use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
-    WriteRequest, bounds_from, collection_from, cursor_from, failure_to_proto, invalid,
-    namespace_from, revision_from, rules_from,
+    WriteRequest, bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
 };
+use ratoon_core::state::admit;
 use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
-use ratoon_core::state::{admit, rehearse};
 use ratoon_core::types::{
     self, Command, Failure, Index, Permission, RegisteredClient, Reply, Scope,
 };
@@ -47,7 +46,7 @@ impl ChangesService {
 }
 
 impl ChangesService {
-    /// Executes a merge or a reset. Its target is the scope that it names, or the source of that
+    /// Executes a merge, a restore or a revert. Its target is the scope that it names, or the source of that
     /// scope.
     async fn begin_merge<Message: WriteRequest + Into<Command>>(
         &self,
@@ -93,7 +92,17 @@ fn diff_options(
     let revision = revision_from(request.to_revision)?;
     client.require(&to.namespace, Permission::Read)?;
     let has_from = !request.from.is_empty() || request.from_revision.is_some();
-    let against = if request.revert_index > 0 {
+    let against = if request.restore {
+        let is_merge = request.update || request.rules.is_some();
+        if is_merge || request.revert_index > 0 || request.from_revision.is_some() {
+            return Err(invalid("the diff of a restore has only a scope, a revision and a source"));
+        }
+        let source: Option<Scope> = has_from.then(|| request.from.parse()).transpose()?;
+        if let Some(source) = &source {
+            client.require(&source.namespace, Permission::Read)?;
+        }
+        Against::Restore { source }
+    } else if request.revert_index > 0 {
         if has_from || request.update || revision != types::Revision::Now {
             return Err(invalid("the diff of a revert has no other side, revision or direction"));
         }
@@ -127,7 +136,6 @@ fn diff_options(
 impl Changes for ChangesService {
     commands! {
         drop_slot: DropSlotRequest => DropSlotResponse;
-        log_import: LogImportRequest => LogImportResponse;
         end_load: EndLoadRequest => EndLoadResponse;
     }
 
@@ -207,9 +215,15 @@ impl Changes for ChangesService {
         let consistency = request.consistency;
         self.reads
             .answer(client, request, consistency, |request, state, client| {
+                let before = if request.before == 0 { Index::MAX } else { request.before };
+                if request.scope.is_empty() {
+                    client.require_admin()?;
+                    let page = read::audit(&*state.view, before)?;
+                    return Ok(LogResponse { index: state.index, ..page });
+                }
+
                 let scope: Scope = request.scope.parse()?;
                 client.require(&scope.namespace, Permission::Read)?;
-                let before = if request.before == 0 { Index::MAX } else { request.before };
                 let mut page = read::log(&*state.view, &scope, before)?;
                 for entry in &mut page.entries {
                     entry.from.take_if(|from| !may_read(client, &from.namespace));
@@ -226,18 +240,13 @@ impl Changes for ChangesService {
         self.begin_merge(client, request, clone, direction).await
     }
 
-    async fn reset(&self, client: Caller, request: ResetRequest) -> Result<MergeResponse, Failure> {
-        let collection = collection_from(request.collection.clone())?;
-        self.begin_merge(client, request, (&collection).into(), Direction::Update).await
-    }
-
-    async fn reset_range(
+    async fn restore(
         &self,
         client: Caller,
-        request: ResetRangeRequest,
+        request: RestoreRequest,
     ) -> Result<MergeResponse, Failure> {
-        let collection = collection_from(request.collection.clone())?;
-        self.begin_merge(client, request, (&collection).into(), Direction::Update).await
+        let scope = request.scope.parse()?;
+        self.begin_merge(client, request, scope, Direction::Update).await
     }
 
     async fn revert(
@@ -247,22 +256,6 @@ impl Changes for ChangesService {
     ) -> Result<MergeResponse, Failure> {
         let scope = request.scope.parse()?;
         self.begin_merge(client, request, scope, Direction::Update).await
-    }
-
-    async fn rehearse(
-        &self,
-        client: Caller,
-        request: RehearseRequest,
-    ) -> Result<RehearseResponse, Failure> {
-        self.reads
-            .answer(client, request, None, |request, state, client| {
-                let command =
-                    request.command.ok_or_else(|| invalid("the request has no command"))?;
-                let refusal = rehearse(&*state.view, state.now, client, command)?;
-                let refusal = refusal.as_ref().map(failure_to_proto);
-                Ok(RehearseResponse { refusal, index: state.index })
-            })
-            .await
     }
 
     async fn describe_merge(

@@ -6,7 +6,6 @@ use super::reads::Reads;
 use super::unexpected;
 use crate::grpc::Cluster;
 use crate::pipeline::Caller;
-use ratoon_core::proto::consistency_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::read;
 use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId, Reply};
@@ -98,21 +97,6 @@ impl Cluster for ClusterService {
         })?;
         let (index, _) = self.handle.execute(client.request(Command::revoke_token(id))).await?;
         Ok(RevokeTokenResponse { index })
-    }
-
-    async fn list_audit(
-        &self,
-        client: Caller,
-        request: ListAuditRequest,
-    ) -> Result<ListAuditResponse, Failure> {
-        let ListAuditRequest { after, consistency } = request;
-        let consistency = consistency_from(consistency)?;
-        let reading = move |state: &StateView, _: &types::RegisteredClient| {
-            Ok(read::audit(state.view.as_ref(), after)?)
-        };
-        let found = self.reads.read(client, consistency, reading).await;
-        let (entries, index) = found?;
-        Ok(ListAuditResponse { entries, index })
     }
 
     async fn promote_node(

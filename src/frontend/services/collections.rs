@@ -34,7 +34,7 @@ impl CollectionsService {
 }
 
 /// The namespace to list; None for all that the client may read.
-pub(super) fn within(client: &RegisteredClient, name: &str) -> Result<Option<Name>, Failure> {
+fn within(client: &RegisteredClient, name: &str) -> Result<Option<Name>, Failure> {
     if name.is_empty() {
         return Ok(None);
     }
@@ -86,8 +86,6 @@ impl Collections for CollectionsService {
         drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
         configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
         rename_collection: RenameCollectionRequest => RenameCollectionResponse;
-        truncate_collection: TruncateCollectionRequest => TruncateCollectionResponse;
-        undrop_collection: UndropCollectionRequest => UndropCollectionResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         renew_hold: RenewHoldRequest => RenewHoldResponse;
         close_hold: CloseHoldRequest => CloseHoldResponse;
@@ -160,20 +158,6 @@ impl Collections for CollectionsService {
             }
             other => Err(unexpected(&other)),
         }
-    }
-
-    async fn list_dropped(
-        &self,
-        client: Caller,
-        request: ListDroppedRequest,
-    ) -> Result<ListDroppedResponse, Failure> {
-        let within = within(&client, &request.namespace)?;
-        let cursor = cursor_from(request.cursor)?;
-        let reading = move |state: &StateView, client: &RegisteredClient| {
-            read::list_dropped(state.view.as_ref(), within.as_ref(), &cursor, Some(client))
-        };
-        let (page, index) = self.read(client, request.consistency, reading).await?;
-        Ok(ListDroppedResponse { index, ..page })
     }
 
     async fn clone_collection(

@@ -4,20 +4,15 @@
 use prost::Message;
 
 use super::cluster::{node, token_ttl};
-use super::collections::within;
 use super::enrollment::joining;
 use super::snapshots::snapshot_id;
 use crate::grpc::decoding;
 use ratoon_client::status::{failure_in_status, failure_to_status};
 use ratoon_core::codec::{decode_request, encode_request};
 use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{
-    collection_from, consistency_from, cursor_from, namespace_from, session_from,
-};
+use ratoon_core::proto::{collection_from, consistency_from, namespace_from, session_from};
 use ratoon_core::state::{Plan, plan_request};
-use ratoon_core::types::{
-    ClusterId, Failure, HistoryOptions, RegisteredClient, Request, ScanOptions,
-};
+use ratoon_core::types::{ClusterId, Failure, HistoryOptions, Request, ScanOptions};
 use ratoon_fuzz::{Target, Verdict, bounded};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
@@ -31,7 +26,7 @@ fn decode<M: prost::Name + Default>(input: &[u8]) -> Option<M> {
 }
 
 /// The methods, selected by the byte before the message.
-const METHODS: [Method; 13] = [
+const METHODS: [Method; 12] = [
     |input| Some(write(decode::<PutRequest>(input)?.into())),
     |input| Some(write(decode::<DeleteRequest>(input)?.into())),
     |input| Some(write(decode(input)?)),
@@ -91,12 +86,6 @@ const METHODS: [Method; 13] = [
     |input| {
         let request: LimitTransfersRequest = decode(input)?;
         Some(Ok(request).map(|_| None))
-    },
-    |input| {
-        let request: ListDroppedRequest = decode(input)?;
-        let checked = within(&RegisteredClient::first([0; 32]), &request.namespace)
-            .and_then(|_| cursor_from(request.cursor));
-        Some(checked.map(|_| None))
     },
 ];
 
@@ -196,8 +185,6 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         revision: revision(revision::Kind::Index(7)),
     };
     let list = ListCollectionsRequest { namespace: "n".into(), ..Default::default() };
-    let dropped =
-        ListDroppedRequest { namespace: "n".into(), consistency: None, cursor: "c".into() };
     let verify = VerifySnapshotRequest { id: "ab".repeat(32) };
     vec![
         ("get", example(3, &get)),
@@ -212,7 +199,6 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         ("remove-node", example(9, &RemoveNodeRequest { id: 3, force: false })),
         ("verify-snapshot", example(10, &verify)),
         ("limit-transfers", example(11, &LimitTransfersRequest { bytes_per_second: 1 << 20 })),
-        ("list-dropped", example(12, &dropped)),
     ]
 }
 

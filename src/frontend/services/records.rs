@@ -83,11 +83,14 @@ impl Records for RecordsService {
     ) -> Result<DeleteRangeResponse, Failure> {
         admit(request.clone().into(), &client)?;
         // Each range deletion takes space until it is collected, so skip it if the range is empty.
-        if let Some(index) = self.is_empty_since(client.clone(), &request).await? {
-            return Ok(DeleteRangeResponse { index });
+        // A truncation is still useful then: it gets rid of the earlier range deletions.
+        let is_truncation = request.start.is_empty() && request.end.is_empty();
+        if !is_truncation && let Some(index) = self.is_empty_since(client.clone(), &request).await?
+        {
+            return Ok(DeleteRangeResponse { index, was_empty: true });
         }
         let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(DeleteRangeResponse { index })
+        Ok(DeleteRangeResponse { index, was_empty: false })
     }
 
     async fn batch(&self, client: Caller, request: BatchRequest) -> Result<BatchResponse, Failure> {

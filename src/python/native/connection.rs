@@ -11,7 +11,7 @@ use ratoon_api::types::{Code, parse_watch_cursor};
 use ratoon_client::import::Options;
 use ratoon_client::{
     Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
-    Name, Profile, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
+    Name, Profile, RestoreOptions, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
 };
 
 use crate::call::Call;
@@ -333,10 +333,12 @@ impl Connection {
     fn drop_collection(&self, collection: &str, detaches_clones: bool, purges: bool) -> Call {
         let dependants = if detaches_clones { Dependants::Detach } else { Dependants::Refuse };
         self.call_on(collection, move |client, name| async move {
-            match purges {
-                true => client.purge_collection(&name, dependants).await,
-                false => client.drop_collection_with(&name, dependants).await,
-            }
+            let response = if purges {
+                client.purge_collection(&name, dependants).await?
+            } else {
+                client.drop_collection_with(&name, dependants).await?
+            };
+            Ok(response.dropped)
         })
     }
 
@@ -390,7 +392,7 @@ impl Connection {
                 let scope = scope.clone();
                 async move {
                     let Some(before) = before else { return Ok(None) };
-                    let page = client.log(&scope, before).await?;
+                    let page = client.log(Some(&scope), before).await?;
                     Ok(Some((page.entries, (page.next > 0).then_some(page.next))))
                 }
             })))
@@ -442,16 +444,17 @@ impl Connection {
         })
     }
 
-    fn reset(
+    fn restore(
         &self,
-        collection: &str,
+        scope: &str,
         at: RevisionArgument,
         prefix: Vec<u8>,
         note: NoteArgument,
     ) -> Call {
-        self.call_on(collection, move |client, name| async move {
+        self.call_in(scope, move |client, scope| async move {
             let bounds = KeyBounds::of_prefix(prefix);
-            Ok(client.reset(&name, &at.parse()?, &bounds, note.into()).await?.changed)
+            let options = RestoreOptions { bounds, note: note.into(), ..at.parse()?.into() };
+            Ok(client.restore(scope, options).await?.changed)
         })
     }
 }

@@ -216,6 +216,19 @@ class Scope(Generic[V]):
         options = self._merge(False, on_conflict, resolve, by_field)._replace(note=(message, author))
         return run(self._connection.native.revert(self._scope, index, options))
 
+    def restore(
+        self, revision: Revision | None = None, prefix: Key = "", *, message: str = "", author: str = ""
+    ) -> int:
+        """Makes this collection or namespace as it was at a revision, atomically. Returns the number of changed records.
+
+        Without a revision, it brings back what was dropped last under this name. In a collection, `prefix`
+        limits it to some keys.
+        """
+        if self._revision != NOW:
+            raise invalid("an earlier revision cannot be changed", "pass the revision to `restore` instead of `at`")
+        at = NOW if revision is None else native_revision(revision)
+        return run(self._connection.native.restore(self._scope, at, encode_key(prefix), (message, author)))
+
     def _merge(self, update: bool, side: Side | None, resolve: Mapping[str, Side] | None, by_field: bool) -> Merge:
         resolutions: list[tuple[str, bytes, str]] = []
         for name, take in (resolve or {}).items():
@@ -224,7 +237,7 @@ class Scope(Generic[V]):
         return Merge(self._revision, update, side, resolutions, by_field)
 
     def log(self) -> Iterator[LogEntry]:
-        """The commit history: tags, merges, resets and imports, newest first."""
+        """The tags, and the changes that `revert` can undo, newest first."""
         return Rows(lambda: self._connection.native.log(self._scope), _types.log_entry_of)
 
     def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
@@ -488,7 +501,7 @@ class Collection(CollectionBase[V], Scope[V]):
         return Loaded(*counts)
 
     def cancel(self) -> bool:
-        """Cancels the merge, reset or load that is writing to this collection. Returns False if there is none."""
+        """Cancels the merge, restore or load that is writing to this collection. Returns False if there is none."""
         return run(self._native.cancel_merge(self._changeable_name()))
 
     def scan(
@@ -588,11 +601,6 @@ class Collection(CollectionBase[V], Scope[V]):
     def expire(self, ttl: Duration | None) -> None:
         """Lets this clone expire after `ttl` from now on; None: never."""
         run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
-
-    def reset(self, revision: Revision, prefix: Key = "", *, message: str = "", author: str = "") -> int:
-        """Gives the keys with a prefix the records that they had at a revision, atomically. Returns their number."""
-        name, note = self._changeable_name(), (message, author)
-        return run(self._native.reset(name, native_revision(revision), encode_key(prefix), note))
 
 
 def _put(

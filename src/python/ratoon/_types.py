@@ -149,7 +149,7 @@ class Difference(Generic[V]):
 
 @dataclass(frozen=True)
 class LogEntry:
-    """A tag, merge, update, reset, import or revert in one collection.
+    """A tag, or a change that can be reverted, in one collection.
 
     Attributes:
         index: The revision at which the change became visible; for a tag, the revision that it names.
@@ -160,7 +160,7 @@ class LogEntry:
         reverted_index: For a revert, the entry that it has undone.
     """
 
-    kind: Literal["tag", "merge", "update", "reset", "import", "revert"]
+    kind: Literal["tag", "merge", "update", "import", "delete", "drop", "restore", "revert"]
     index: int
     time: datetime
     collection: str

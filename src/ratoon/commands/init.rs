@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use super::backups::{Restored, restore_cluster};
 use super::losses::{losses_json, losses_text};
 use super::lost_time::{lost_time_json, lost_time_text};
-use super::restore::{Restored, restore_cluster};
 use super::settings;
 use crate::service::{self, Succession};
 use ratoon_cli::context::Context;

@@ -63,7 +63,7 @@ pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliE
     let cluster = token.cluster;
     let is_new = !config.data.join("identity").exists();
     let node = enrol(context, &config, token).await?;
-    if let Some(news) = super::restore::bootstrap(context, &arguments.backup, &config).await {
+    if let Some(news) = super::backups::bootstrap(context, &arguments.backup, &config).await {
         context.output.note(&news);
     }
     let data = config.data.display().to_string();

@@ -1,6 +1,7 @@
 //! The commands that run a node, or read a data directory or a backup. `ratoon-cli` has their grammar, and
 //! all other commands.
 
+mod backups;
 mod chaos;
 mod dev;
 mod init;
@@ -34,11 +35,11 @@ pub fn run(context: &Context, command: NodeCommand) -> LocalBoxFuture<'_, Result
             NodeCommand::Replace(arguments) => replace::run(context, arguments).await,
             NodeCommand::CreateProfile { data } => profile::create(context, &data).await,
             NodeCommand::ListRestorePoints { url, key_file } => {
-                restore::list_points(context, &url, &key_file).await
+                backups::list_points(context, &url, &key_file).await
             }
-            NodeCommand::VerifyBackup(source) => restore::verify(context, source).await,
+            NodeCommand::VerifyBackup(source) => backups::verify(context, source).await,
             NodeCommand::RepairFromBackup(source) => repair::run(context, source).await,
-            NodeCommand::RestoreBackup(arguments) => restore::run(context, arguments).await,
+            NodeCommand::RestoreBackup(restore, part) => restore::run(context, restore, part).await,
         }
     })
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::restore::with_state;
+use super::backups::with_state;
 use crate::service::BackupReader;
 use ratoon_cli::backup::read_key;
 use ratoon_cli::context::Context;

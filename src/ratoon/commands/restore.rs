@@ -1,283 +1,148 @@
-//! Commands that read a backup: `backup verify`, `backup restore`, and `--from` of `init`, `join` and `start`.
+//! `restore --from`: copies a part of a backup into a running cluster.
+//!
+//! 1. Rebuild the state of a restore point in a temporary directory.
+//! 2. Push the wanted collections to a *staging* namespace. A tag can only name content that its
+//!    collection has had, so each collection gets the content of its tags first, one after the other.
+//! 3. Restore the target from that copy, in one atomic change.
+//! 4. Purge the staging namespace.
+//!
+//! Readers of the target see nothing before step 3. The name of the staging namespace follows from the
+//! command and the restore point, so the same command continues with what an earlier one has pushed.
 
-use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use futures::TryStreamExt;
 use serde_json::json;
 
+use super::backups::{Restored, with_state};
 use super::losses::{losses_json, losses_text};
-use crate::config::Config;
-use crate::service::{BackupReader, FirstBackup, InitOptions, Losses, Succession};
-use ratoon_cli::address::Scoped;
-use ratoon_cli::backup::{command, read_key};
 use ratoon_cli::context::Context;
-use ratoon_cli::end::interrupted;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, InitArguments, RestoreArguments};
+use ratoon_cli::parse;
 use ratoon_cli::progress::Progress;
-use ratoon_cli::{describe, parse, text};
+use ratoon_cli::restore::{BackupPart, Restore};
 use ratoon_client::Client;
-use ratoon_core::backup::{Download, Restore, RestoredChunks, restore_points};
+use ratoon_core::backup::{self, RestoredChunks};
 use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
-use ratoon_core::limits::REPLICATIONS_OF_NAMESPACE_MAX;
-use ratoon_core::proto::internal::v1::{BackupPoint, Page, PageRequest};
-use ratoon_core::proto::v1::{BackupAction, StartReplicationRequest};
+use ratoon_core::proto::internal::v1::{Page, PageRequest};
+use ratoon_core::proto::v1::StartReplicationRequest;
 use ratoon_core::replication::{Push, PushSource};
-use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::state::{files, read, replication};
-use ratoon_core::storage::StateStorage;
+use ratoon_core::state::{read, replication};
 use ratoon_core::types::{
-    Code, CollectionName, Failure, Name, Note, Now, ReplicationAction, Retry, Revision, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, Name, Note, Now, ReplicationAction, Retry,
+    Revision, Scope,
 };
 use ratoon_node::ClientRemote;
 
-/// Maximum of consecutive failed rounds during a restore into a cluster.
+/// The number of consecutive failed rounds after which a push gives up.
 const FAILURES_MAX: u32 = 30;
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
-/// The backup that the flags name. Fails, with its URL, if the key cannot be read.
-pub fn first_backup(flags: &BootstrapFlags) -> Result<Option<FirstBackup>, (&str, CliError)> {
-    let Some((url, key_file)) = flags.from.as_ref().zip(flags.key_file.as_ref()) else {
-        return Ok(None);
-    };
-    let key = read_key(key_file).map_err(|error| (url.as_str(), error))?;
-    Ok(Some(FirstBackup { url: url.clone(), key: key.into() }))
-}
-
-/// Seeds a node that does not run yet from a backup, if the flags name one. Returns a
-/// human-readable summary.
-pub async fn bootstrap(
+pub async fn run(
     context: &Context,
-    flags: &BootstrapFlags,
-    config: &Config,
-) -> Option<String> {
-    let FirstBackup { url, key } = match first_backup(flags) {
-        Ok(backup) => backup?,
-        Err((url, error)) => return Some(FirstBackup::news(url, Err(error))),
-    };
-    let bar = Progress::unbounded(context.output, "downloading");
-    let progress = |step: Download| bar.add(step.done_bytes());
-    let loaded = async { BackupReader::open(&url, &key, &progress)?.bootstrap(config).await };
-    Some(FirstBackup::news(&url, loaded.await.transpose()?))
-}
+    mut restore: Restore,
+    part: BackupPart,
+) -> Result<(), CliError> {
+    let reports = context.client_of(restore.cluster.as_deref())?;
+    // Find out that the cluster is down before the backup is read, which may take hours.
+    reports.list_namespaces().await?;
+    let client = context.patient(&reports);
 
-/// Resolves a relative time with the local clock, because there may be no cluster to ask.
-fn absolute(revision: Option<Revision>) -> Revision {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    match revision.unwrap_or_default() {
-        Revision::Ago(ms) => Revision::Time(parse::milliseconds(now).saturating_sub(ms)),
-        other => other,
-    }
-}
-
-/// The result of a restore.
-pub struct Restored {
-    pub point: BackupPoint,
-    pub losses: Losses,
-}
-
-/// Creates a cluster from a backup. Returns `None` if the flags name no backup.
-pub async fn restore_cluster(
-    context: &Context,
-    node: (&Config, &InitOptions),
-    arguments: &InitArguments,
-    succession: Succession,
-) -> Result<Option<(Restored, LostTime)>, CliError> {
-    let BootstrapFlags { from: Some(url), key_file: Some(key_file) } = &arguments.backup else {
-        return Ok(None);
-    };
-    let bar = Progress::unbounded(context.output, "restoring");
-    let progress = |step: Download| bar.add(step.done_bytes());
-    let mut reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
-    reader.allows_missing = arguments.allow_missing;
-    let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
-    let mut plan = reader.plan_by(&manifest, &absolute(arguments.at.clone())).await?;
-    let (losses, lost_time) =
-        reader.restore_cluster((manifest, &mut plan), node, succession).await?;
-    Ok(Some((Restored { point: plan.point, losses }, lost_time)))
-}
-
-/// Runs `work` on the state of a restore point, and then deletes that state. With `allows_missing`,
-/// files that lack content are left out of the state.
-pub(super) async fn with_state(
-    context: &Context,
-    source: &BackupSource,
-    allows_missing: bool,
-    work: impl AsyncFnOnce(&Restore, Arc<dyn View>, &Progress) -> Result<(), Failure>,
-) -> Result<Restored, CliError> {
-    let key = read_key(&source.key_file)?;
-    let bar = Progress::unbounded(context.output, "reading the backup");
-    let mut interruption = std::pin::pin!(interrupted("run the same command again"));
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    let directory =
-        tempfile::Builder::new().prefix("ratoon-restore-").permissions(private).tempdir();
-    let directory = directory.map_err(CliError::temporary)?;
-    let working = async {
-        let progress = |step: Download| bar.add(step.done_bytes());
-        let mut reader = BackupReader::open(&source.url, &key, &progress)?;
-        reader.allows_missing = allows_missing;
-        let at = absolute(source.at.clone());
-        let mut plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
-        let state = directory.path().join("state");
-        let db = reader.state(&mut plan, &state, &ratoon_storage::Options::default()).await?;
-        let result = async {
-            let lost_packs = match allows_missing {
-                true => reader.lost_packs(&plan, &*db.view()).await?,
-                false => BTreeSet::new(),
-            };
-            let losses = reader.losses(&plan, &*db.view(), &lost_packs)?;
-            if !lost_packs.is_empty() {
-                db.write(&files::hide_incomplete_files(&*db.view(), &lost_packs)?)?;
-            }
-            work(&plan, db.view(), &bar).await.map(|()| losses)
-        };
-        let result = result.await;
-        db.discard();
-        result.map(|losses| Restored { point: plan.point, losses })
-    };
-    tokio::select! {
-        result = working => Ok(result?),
-        error = &mut interruption => Err(error),
-    }
-}
-
-/// Reports the result to the backup's cluster, best effort: there may be no cluster, or the profile
-/// may belong to another. Returns whether the cluster got the message.
-async fn tell_cluster(context: &Context, url: &str, action: BackupAction) -> bool {
-    let Ok(client) = context.default_client() else { return false };
-    let client = client.on_wait(|_| {}).with_timeout(Duration::from_secs(2));
-    client.set_backup(command(url, action)).await.is_ok()
-}
-
-pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliError> {
-    let mut objects = 0;
-    let mut bytes = 0;
-    let check = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
-        if let [name, ..] = &plan.lost_objects()[..] {
-            let message =
-                format!("the backup is corrupt: {name} is lost, though this point can be restored");
-            return Err(Failure::new(Code::Corrupt, message));
-        }
-        files::check_references(&*view)?;
-        let packs = plan.packs(&*view)?;
-        packs.require_complete()?;
-        if let lost @ 1.. = packs.corrupt.len() {
-            let message =
-                format!("the cluster had lost {lost} packs of files before they were backed up");
-            return Err(Failure::new(Code::ChunkMissing, message)
-                .hint("upload these files again, or delete them"));
-        }
-        let mut all = plan.read(plan.objects());
-        while let Some(object) = all.try_next().await? {
-            objects += 1;
-            bytes += object.len() as u64;
-            bar.add(object.len() as u64);
+    let staging = Staging::of(&client, &part, &restore.target);
+    let with_tags = restore.options.bounds == KeyBounds::default();
+    let push = async |plan: &backup::Restore, view: Arc<dyn View>, bar: &Progress| {
+        let names = collections_in(&*view, &part.scope)?;
+        let namespace = staging.open(plan.point.index).await?;
+        let remote = Arc::new(ClientRemote::of(namespace.clone(), client.clone(), reports.clone()));
+        let chunks = plan.chunks(view.clone());
+        let sender = Sender { client: &client, remote, chunks, view, bar, began: Instant::now() };
+        for source in names {
+            let copy = CollectionName { namespace: namespace.clone(), name: source.name.clone() };
+            sender.copy(&source, &copy, with_tags).await?;
         }
         Ok(())
     };
-    let verified = with_state(context, &source, false, check).await;
-    let has_failed = |code: Code| verified.as_ref().is_err_and(|error| error.code == code.as_str());
-    // With a wrong key, not even a manifest can be read.
-    let read_manifest = async || {
-        let reader = BackupReader::open(&source.url, &read_key(&source.key_file)?, &drop)?;
-        Ok::<_, CliError>(reader.manifest().await?)
+    let Restored { point, mut losses } =
+        with_state(context, &part.backup, part.allow_missing, push).await?;
+    let is_wanted = |name: &CollectionName| {
+        name.namespace == part.scope.namespace
+            && part.scope.name.iter().all(|only| *only == name.name)
     };
-    let is_corrupt = has_failed(Code::Corrupt) && read_manifest().await.is_ok();
-    let is_gone = has_failed(Code::BackupNotFound) && source.at.is_none();
-    if (is_corrupt || is_gone) && tell_cluster(context, &source.url, BackupAction::Heal).await {
-        context.output.note(
-            "the cluster now reads the backup, and heals it if it can; verify it again later",
-        );
+    losses.files.retain(|(collection, _)| is_wanted(collection));
+
+    let namespace = staging.name(point.index)?;
+    restore.options.source = Some(Scope { namespace: namespace.clone(), ..part.scope.clone() });
+    let document = json!({"backup_index": point.index, "backup_unix_ms": point.unix_ms, "missing": losses_json(&losses)});
+    let applied = restore.apply(context, &client, Some((point.index, point.unix_ms)), document);
+    if let Err(error) = applied.await {
+        context.output.note(&format!(
+            "the same command continues with the copy in {namespace}; to give up instead, run `ratoon \
+             namespace drop {namespace} --recursive --purge`"
+        ));
+        return Err(error);
     }
-    let BackupPoint { index, unix_ms, .. } = verified?.point;
-    if source.at.is_none() {
-        tell_cluster(context, &source.url, BackupAction::NoteVerified).await;
+    staging.purge(&namespace).await?;
+
+    let missing = losses_text(&losses);
+    if !missing.is_empty() {
+        let hint = "another backup, or an earlier restore point, may have the rest";
+        return Err(CliError::incomplete(format!("the backup is incomplete:{missing}"), hint));
     }
-    let shown = format!(
-        "{} can be restored; {objects} objects with {} are intact",
-        describe::revision(index, unix_ms),
-        text::size(bytes)
-    );
-    context.output.result(
-        json!({"index": index, "unix_ms": unix_ms, "objects": objects, "bytes": bytes}),
-        &shown,
-    )
+    Ok(())
 }
 
-pub async fn run(context: &Context, arguments: RestoreArguments) -> Result<(), CliError> {
-    let RestoreArguments {
-        backup,
-        source,
-        target: Scoped { prefix, scope: target, .. },
-        overwrite,
-        allow_missing,
-    } = arguments;
-    if source.name.is_some() != target.name.is_some() {
-        return Err(CliError::usage(
-            "source and target must both be collections, or both be namespaces",
-            "write NS/NAME or NS twice",
-        ));
+fn collections_in(view: &dyn View, scope: &Scope) -> Result<Vec<CollectionName>, Failure> {
+    let names = match scope.collection() {
+        Some(name) => read::describe(view, &name).map(|_| vec![name]),
+        None => read::collection_names(view, &scope.namespace),
+    };
+    let hint = "this restore point lacks it; choose an earlier one, like NS/NAME@-1d";
+    names.map_err(|error| Failure::from(error).hint(hint))
+}
+
+/// The staging namespaces of one command. They differ in their restore point.
+struct Staging<'a> {
+    client: &'a Client,
+    prefix: String,
+}
+
+impl Staging<'_> {
+    fn of<'a>(client: &'a Client, part: &BackupPart, target: &Scope) -> Staging<'a> {
+        let command = format!("{} {} {target}", part.backup.url, part.scope);
+        let prefix = format!("restore-{:.12}-", blake3::hash(command.as_bytes()).to_hex().as_str());
+        Staging { client, prefix }
     }
-    let client = context.client_of(prefix.as_deref())?;
-    let existing =
-        client.list_namespaces().await?.into_iter().find(|it| it.name == target.namespace.as_str());
-    let client = context.patient(&client);
-    let reports = context.client_of(prefix.as_deref())?;
-    let remote = Arc::new(ClientRemote::of(target.namespace.clone(), client.clone(), reports));
-    let restore = async |plan: &Restore, view: Arc<dyn View>, bar: &Progress| {
-        let names = match source.collection() {
-            Some(name) => read::describe(&*view, &name).map(|_| vec![name]),
-            None => read::collection_names(&*view, &source.namespace),
-        };
-        let names = names.map_err(|it| {
-            Failure::from(it).hint("the backup lacks it; choose another restore point with --at")
-        })?;
-        if existing.is_none() {
-            client.create_namespace(&target.namespace).await?;
+
+    fn name(&self, point: Index) -> Result<Name, Failure> {
+        Name::parse("namespace", &format!("{}{point}", self.prefix))
+    }
+
+    /// Creates the namespace for a restore point, and purges those for other points.
+    async fn open(&self, point: Index) -> Result<Name, Failure> {
+        let name = self.name(point)?;
+        for other in self.client.list_namespaces().await? {
+            if other.name.starts_with(&self.prefix) && other.name != name.as_str() {
+                self.purge(&Name::parse("namespace", &other.name)?).await?;
+            }
         }
-        let sender = Sender {
-            client: &client,
-            remote: remote.clone(),
-            chunks: plan.chunks(view.clone()),
-            view,
-            bar,
-            began: Instant::now(),
-        };
-        let Some(id) = overwrite else {
-            return sender.create(names, &target).await.map_err(|failure| {
-                match (failure.code, &target.name, existing) {
-                    (Code::AlreadyExists, None, Some(it)) => failure.hint(format!(
-                        "choose another namespace, or replace all of this one with --overwrite {}",
-                        it.created_index
-                    )),
-                    _ => failure,
-                }
-            });
-        };
-        sender.send(&source, &target, &Revision::Now, id).await?;
-        client.change_replication(&target, ReplicationAction::Drop).await.map(drop)
-    };
-    let Restored { point: BackupPoint { index, unix_ms, .. }, mut losses } =
-        with_state(context, &backup, allow_missing, restore).await?;
-    let is_restored = |name: &CollectionName| {
-        name.namespace == source.namespace && source.name.iter().all(|only| *only == name.name)
-    };
-    losses.files.retain(|(collection, _)| is_restored(collection));
-    let shown = format!(
-        "restored {source} into {target}, with the writes up to {}{}",
-        describe::revision(index, unix_ms),
-        losses_text(&losses),
-    );
-    let target = target.to_string();
-    let missing = losses_json(&losses);
-    let document =
-        json!({"target": target, "index": index, "unix_ms": unix_ms, "missing": missing});
-    context.output.result(document, &shown)
+        match self.client.create_namespace(&name).await {
+            Err(failure) if failure.code != Code::AlreadyExists => Err(failure),
+            _ => Ok(name),
+        }
+    }
+
+    async fn purge(&self, namespace: &Name) -> Result<(), Failure> {
+        // An unfinished push would prevent the drop.
+        for push in self.client.list_replications().await? {
+            let scope: Scope = push.scope.parse()?;
+            if scope.namespace == *namespace {
+                self.client.change_replication(&scope, ReplicationAction::Drop).await?;
+            }
+        }
+        self.client.drop_namespace_recursively(namespace, true).await.map(drop)
+    }
 }
 
 /// Sends collections of a restored state, as a cluster would push them.
@@ -291,65 +156,53 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    async fn create(&self, names: Vec<CollectionName>, into: &Scope) -> Result<(), Failure> {
-        let pairs: Vec<_> = names
-            .into_iter()
-            .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
-            .collect();
-        // Each collection needs a replication, and a namespace's limit of those is below that of
-        // collections.
-        for group in pairs.chunks(REPLICATIONS_OF_NAMESPACE_MAX) {
-            self.create_group(group).await?;
-        }
-        Ok(())
-    }
-
-    /// Restores a group of collections with their tags. Their replications stay until the end, so
-    /// that a retry may write to what the first attempt has created.
-    async fn create_group(
+    async fn copy(
         &self,
-        pairs: &[(CollectionName, CollectionName)],
+        source: &CollectionName,
+        copy: &CollectionName,
+        with_tags: bool,
     ) -> Result<(), Failure> {
-        for (target, source) in pairs {
-            let mut tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
-            let known = self.client.list_tags(target).await.unwrap_or_default();
+        let mut tags = Vec::new();
+        if with_tags {
+            let known = match self.client.list_tags(copy).await {
+                Err(failure) if failure.code == Code::CollectionNotFound => Vec::new(),
+                known => known?,
+            };
+            tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
             tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
             tags.sort_by_key(|tag| tag.index);
-            for tag in tags {
-                let note = Note { author: tag.author, message: tag.message };
-                let tag = Name::parse("tag", &tag.name)?;
-                self.send(&source.into(), &target.into(), &Revision::Tag(tag.clone()), 0).await?;
-                self.client.create_tag_with(target, &tag, &Revision::Now, note).await?;
-            }
-            self.send(
-                &source.into(),
-                &target.into(),
-                &Revision::Index(read::applied(&*self.view)?),
-                0,
-            )
-            .await?;
         }
-        for (target, _) in pairs {
-            self.client.change_replication(&target.into(), ReplicationAction::Drop).await?;
+
+        for tag in tags {
+            let note = Note { author: tag.author, message: tag.message };
+            let tag = Name::parse("tag", &tag.name)?;
+            self.push(source, copy, &Revision::Tag(tag.clone())).await?;
+            self.client.create_tag_with(copy, &tag, &Revision::Now, note).await?;
         }
-        Ok(())
+        self.push(source, copy, &Revision::Index(read::applied(&*self.view)?)).await?;
+        self.client.change_replication(&copy.into(), ReplicationAction::Drop).await.map(drop)
     }
 
-    async fn send(
+    async fn push(
         &self,
-        source: &Scope,
-        target: &Scope,
+        source: &CollectionName,
+        copy: &CollectionName,
         revision: &Revision,
-        overwrite: u64,
     ) -> Result<(), Failure> {
+        // Whatever an earlier attempt has left in the copy is compared, and replaced if it differs.
+        let overwrite = match self.client.describe_collection(copy).await {
+            Err(failure) if failure.code == Code::CollectionNotFound => 0,
+            found => found?.collection.unwrap_or_default().collection_id,
+        };
         let options = StartReplicationRequest {
-            scope: target.to_string(),
+            scope: copy.to_string(),
             source: source.to_string(),
             revision: revision.into(),
             overwrite,
             ..Default::default()
         };
         let push = Push::start(self, options).await?;
+
         let meter = push.meter();
         let before = self.bar.position();
         let mut running = std::pin::pin!(push.run_alone(FAILURES_MAX));
@@ -358,9 +211,10 @@ impl Sender<'_> {
             self.bar.set(before + meter.crossed_bytes());
             match ended {
                 Ok(Err(failure)) if failure.retry == Retry::Never => {
-                    // The target must not stay read-only. The first failure is the one to report.
+                    // A push that cannot go on must not look like one that is under way. The first
+                    // failure is the one to report.
                     let _dropped =
-                        self.client.change_replication(target, ReplicationAction::Drop).await;
+                        self.client.change_replication(&copy.into(), ReplicationAction::Drop).await;
                     return Err(failure);
                 }
                 Ok(result) => return result,
@@ -400,35 +254,4 @@ impl PushSource for &Sender<'_> {
     fn chunks(&self) -> &dyn ChunkSource {
         &self.chunks
     }
-}
-
-pub async fn list_points(context: &Context, url: &str, key_file: &Path) -> Result<(), CliError> {
-    let reader = BackupReader::open(url, &read_key(key_file)?, &drop)?;
-    let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
-    for name in reader.corrupt_manifests() {
-        context.output.note(&format!("{name} is corrupt, and may have had later points"));
-    }
-    let points = restore_points(&manifest.points).into_iter().map(|(_, it)| {
-        let kind = if it.is_manual { "requested" } else { "scheduled" };
-        (
-            json!({
-                "index": it.index,
-                "unix_ms": it.unix_ms,
-                "kind": kind,
-                "version": it.version,
-                "feature_level": it.feature_level,
-            }),
-            vec![
-                it.index.to_string(),
-                text::time(it.unix_ms),
-                kind.to_owned(),
-                it.version.clone(),
-                it.feature_level.to_string(),
-            ],
-        )
-    });
-    let (documents, rows): (Vec<_>, _) = points.unzip();
-    let document = json!({"cluster_id": data_encoding::HEXLOWER.encode(&manifest.cluster), "points": documents});
-    let columns = ["INDEX", "TIME", "KIND", "RELEASE", "LEVEL"];
-    context.output.result(document, &text::table(&columns, &[0], rows))
 }

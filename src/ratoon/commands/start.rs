@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::join::{enrol, read_token};
 use super::settings;
-use super::{logging, restore};
+use super::{backups, logging};
 use crate::config::{self, Config};
 use crate::service::{self, Ended, FirstBackup, InitOptions, Place};
 use ratoon_cli::context::Context;
@@ -53,7 +53,7 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
             Some(placed) => placed?,
             None => return Ok(Ended::Stopped),
         }
-        let backup = restore::first_backup(&arguments.backup).unwrap_or_else(|(url, error)| {
+        let backup = backups::first_backup(&arguments.backup).unwrap_or_else(|(url, error)| {
             warn!(logger, "{}", FirstBackup::news(url, Err(error)));
             None
         });

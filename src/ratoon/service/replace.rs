@@ -18,7 +18,7 @@ use super::failure::{of_net, of_storage};
 use super::owner::require_owner;
 use crate::config::{Config, FILE_NAME};
 use ratoon_client::Client;
-use ratoon_core::proto::v1::{self, rehearse_request};
+use ratoon_core::proto::v1;
 use ratoon_core::storage::StorageError;
 use ratoon_core::types::{ClusterId, Code, Failure, JoinToken, NodeId, Retry};
 use ratoon_net::{Identity, NetError};
@@ -87,11 +87,6 @@ pub async fn replace(
         }
     };
     require_replaceable(&status, record.old)?;
-    let removal = v1::RemoveNodeRequest { id: record.old.0, force: false };
-    let rehearsal = client.rehearse(rehearse_request::Command::RemoveNode(removal)).await;
-    if let Some(refusal) = rehearsal.map_err(with_recovery_hint)? {
-        return Err(with_force_hint(refusal, record.old));
-    }
 
     let data = locked.map_or_else(|| lock(config), Ok)?;
     if !record.are_files_moved {
@@ -108,7 +103,8 @@ pub async fn replace(
 /// Removes the old node from the cluster and from the directory.
 async fn retire(data: &DataDir, client: &Client, record: &mut Replacement) -> Result<(), Failure> {
     record.save(data).map_err(of_storage)?;
-    client.remove_node(record.old).await?;
+    let old = record.old;
+    client.remove_node(old).await.map_err(|refusal| with_force_hint(refusal, old))?;
     set_aside::move_node(data, record.old, FILE_NAME).map_err(of_storage)?;
     record.are_files_moved = true;
     record.save(data).map_err(of_storage)

@@ -141,11 +141,14 @@ fn rocksdb_and_its_fake_agree_on_histories_space_and_dropped_collections() {
     assert!(on_disk.shared_bytes > 0 && on_disk.retained_bytes > 0, "{on_disk:?}");
     let [on_disk, in_memory] = views.each_ref().map(|view| {
         let whole = read::details(view.as_ref(), &collection("e")).unwrap();
-        let dropped = read::list_dropped(view.as_ref(), None, &Bytes::new(), None).unwrap();
+        let dropped = read::log(view.as_ref(), &"default".parse().unwrap(), u64::MAX).unwrap();
         (whole, dropped)
     });
     assert_eq!(on_disk, in_memory);
-    assert_eq!((on_disk.0.lineage.len(), on_disk.1.dropped.len()), (2, 1));
+    assert_eq!(
+        (on_disk.0.lineage.len(), on_disk.1.entries.iter().filter(|it| it.dropped).count()),
+        (2, 1)
+    );
 }
 
 #[test]

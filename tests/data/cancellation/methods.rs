@@ -67,12 +67,9 @@ fn collections_and_changes() -> Vec<Method> {
         create_collection_with(&trial.vacant, &Default::default());
         configure_collection(&trial.items, &SettingsChange { history_ms: Some(60_000), ..Default::default() });
         rename_collection(&trial.items, &trial.vacant);
-        truncate_collection(&trial.items);
         drop_collection(&trial.clone);
         drop_collection_with(&trial.items, Dependants::Detach);
         purge_collection(&trial.clone, Dependants::Detach);
-        list_dropped(None);
-        undrop_collection(&trial.vacant, None);
         list_collections(Some(&trial.namespace));
         describe_collection(&trial.items);
         clone_collection(&cloning(&trial.items, &trial.vacant));
@@ -90,15 +87,13 @@ fn collections_and_changes() -> Vec<Method> {
         set_slot(&(&trial.items).into(), &name("slot"), 0, 0);
         drop_slot(&trial.namespace, &name("none"));
         list_slots();
-        log(&(&trial.items).into(), 0);
-        log_import(&trial.items, Note::default(), 1, None);
+        log(Some(&(&trial.items).into()), 0);
         begin_load(&trial.items, Note::default(), LOAD_IDLE);
         import(&trial.items, import::Options { idle_timeout: LOAD_IDLE, ..Default::default() }, |feed| feed.keep(b"k"));
         merge(&trial.clone, OnConflict::Theirs);
         revert(&(&trial.items).into(), 1, &Default::default(), Note::default());
         cancel_merge(&trial.items);
-        reset(&trial.items, &Revision::Tag(name("v1")), &Default::default(), Note::default());
-        rehearse(v1::rehearse_request::Command::CloseHold(Default::default()));
+        restore(&trial.items, Revision::Tag(name("v1")));
     }
 }
 
@@ -109,7 +104,6 @@ fn administration() -> Vec<Method> {
         events(true);
         list_nodes();
         create_token(1_000, true, "");
-        audit(0);
         list_tokens();
         revoke_token(NO_TOKEN);
         join(Default::default());

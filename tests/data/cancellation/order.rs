@@ -17,7 +17,8 @@ macro_rules! calls {
 
 /// Each of these writes adds an entry to the audit, or a slot.
 async fn count_changes(client: &Client) -> usize {
-    client.audit(0).await.unwrap().len() + client.list_slots().await.unwrap().len()
+    client.log(None, 0).await.unwrap().entries.first().map_or(0, |newest| newest.index as usize)
+        + client.list_slots().await.unwrap().len()
 }
 
 async fn stall_every_write(cluster: &Cluster) {

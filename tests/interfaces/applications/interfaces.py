@@ -139,8 +139,8 @@ class Grpc(Interface):
     def merge(self):
         return self._call("Changes/Merge", clone=self.scope).changed
 
-    def reset(self, at):
-        return self._call("Changes/Reset", collection=self._collection, revision={"index": at}).changed
+    def restore(self, at):
+        return self._call("Changes/Restore", scope=self.scope, revision={"index": at}).changed
 
     def revert(self, index):
         return self._call("Changes/Revert", scope=self.scope, index=index).changed
@@ -227,8 +227,8 @@ class Rest(Interface):
     def merge(self):
         return self._call("POST merge").json["changed"]
 
-    def reset(self, at):
-        return self._call("POST reset", at=at).json["changed"]
+    def restore(self, at):
+        return self._call("POST restore", at=at).json["changed"]
 
     def revert(self, index):
         return self._call("POST revert", index=index).json["changed"]
@@ -316,8 +316,8 @@ class Python(Interface):
     def merge(self):
         return self._call("merge")
 
-    def reset(self, at):
-        return self._call("reset", at)
+    def restore(self, at):
+        return self._call("restore", at)
 
     def revert(self, index):
         return self._call("revert", index)
@@ -422,7 +422,7 @@ class CommandLine(Interface):
         return [record["key"] for record in self._json("scan", f"--prefix={prefix}")]
 
     def versions(self, key):
-        return [shown["version"] for shown in self._json("history", key)]
+        return [shown["version"] for shown in self._json("log", key)]
 
     def clone(self, name):
         self._json("clone", self.of(name).scope)
@@ -434,8 +434,8 @@ class CommandLine(Interface):
     def merge(self):
         return self._json("merge")[0]["changed_records"]
 
-    def reset(self, at):
-        return self._json("collection reset", at=at)[0]["changed_records"]
+    def restore(self, at):
+        return self._json("restore", at=at)[0]["changed_records"]
 
     def revert(self, index):
         return self._json("revert", at=index)[0]["changed_records"]

@@ -27,7 +27,7 @@ def test_a_namespace_is_merged_as_it_was_reviewed_and_the_log_leads_back(db, ite
     merged, tagged = items.log()
     assert (merged.kind, merged.message, merged.origin) == ("merge", "Raise the price", branch["items"].name)
     assert (tagged.tag, tagged.author, db.at("before")["items"]["eu/1"]["price"]) == ("before", "Ada", 1)
-    assert items.reset(merged.undo_index, message="Monday") == 1
+    assert items.restore(merged.undo_index, message="Monday") == 1
     assert items["eu/1"]["price"] == 1
 
 
@@ -62,7 +62,7 @@ def test_http_counts_a_diff_shows_a_patch_merges_and_resets(admin, db, items, br
     merged = admin.ok(f"POST /v1/merge/{name}?at={stat['to_index']}&message=why", resolutions)
     assert (merged["target"], merged["changed"], items["k"]) == (db.namespace, 1, 1)
     [entry] = admin.ok(f"GET /v1/log/{items.name}")["entries"]
-    assert admin.ok(f"POST /v1/reset/{items.name}?at={entry['undo_index']}")["changed"] == 1
+    assert admin.ok(f"POST /v1/restore/{items.name}?at={entry['undo_index']}")["changed"] == 1
 
 
 def test_the_patch_of_a_file_compares_its_lines(admin, items):

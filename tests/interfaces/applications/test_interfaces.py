@@ -179,13 +179,13 @@ def test_a_conflict_merges_nothing(api, put):
     assert content_of(api) == {"b": b"ours"}
 
 
-@through_all_with("reset")
+@through_all_with("restore")
 @values_and_files
-def test_a_reset_to_a_version_from_the_history_brings_it_back(api, put):
+def test_a_restore_to_a_version_from_the_history_brings_it_back(api, put):
     put(api, "k", b"good")
     put(api, "k", b"bad")
     put(api, "other", b"bad")
-    assert api.reset(api.versions("k")[1]) == 2
+    assert api.restore(api.versions("k")[1]) == 2
     assert content_of(api) == {"k": b"good"}
 
 

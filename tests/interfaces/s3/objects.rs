@@ -119,7 +119,7 @@ async fn a_reset_object_is_newer_than_the_one_that_it_replaces() {
     let date = cached.header("last-modified").unwrap();
     // A date has whole seconds.
     tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
-    server.reset_to_tag("c", "good").await;
+    server.restore_tag("c", "good").await;
     let revalidated = s3.ok(&format!("GET /media/c/k\nif-modified-since: {date}"), "").await;
     assert_eq!(revalidated.body, "10");
     assert_ne!(s3.get("/media").await, first_listing);

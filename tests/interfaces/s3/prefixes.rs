@@ -117,7 +117,7 @@ async fn a_bucket_with_more_collections_than_replications_is_restored_from_a_bac
     put_all(&s3, "media", &numbered("user", count + 5)).await;
     server.script(
         "ratoon backup key key; ratoon backup create $PWD/backups --key-file key
-         ratoon backup restore $PWD/backups media restored --key-file key",
+         ratoon restore media/ --into restored/ --from $PWD/backups --key-file key",
     );
     assert_eq!(listed(&s3, "restored").await, listed(&s3, "media").await);
     server.stop().await;

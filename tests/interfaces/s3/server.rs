@@ -90,13 +90,10 @@ impl Server {
             .unwrap();
     }
 
-    pub async fn reset_to_tag(&self, collection: &str, tag: &str) {
+    pub async fn restore_tag(&self, collection: &str, tag: &str) {
         let collection = CollectionName::parse("media", collection).unwrap();
         let revision = Revision::Tag(Name::parse("tag", tag).unwrap());
-        self.native
-            .reset(&collection, &revision, &Default::default(), Default::default())
-            .await
-            .unwrap();
+        self.native.restore(&collection, revision).await.unwrap();
     }
 
     pub async fn drop_client(&self, name: &str) {

@@ -154,7 +154,8 @@ def test_a_backup_has_lost_a_pack(lab):
     # After its response, the leader still reads the objects. It would repair one that is corrupted meanwhile.
     time.sleep(3)
     max((store / "data").iterdir(), key=lambda path: path.stat().st_size).write_bytes(random.randbytes(9))
-    assert "file" in centre.ok("backup restore --allow-missing --key-file backup.key", store, "prod", "lab")
+    partial = centre.run("restore prod/ --into lab/ --allow-missing --key-file backup.key --from", store)
+    assert partial.returncode == 6 and f"{COLLECTION} file" in partial.stderr, partial
     assert list(exported(centre, "lab/items")) == ["key-0"]
     flags = lose_disk(node)
     strict = centre.run("init --take-over --key-file backup.key --from", store, "--data", node.data, *flags)

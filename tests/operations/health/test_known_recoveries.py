@@ -34,7 +34,7 @@ def test_a_learner_takes_over_and_no_old_member_remains(lab):
     take_over(cluster, survivor)
     assert cluster.ok(f"get {COLLECTION} key-0").strip() == "kept"
     assert [node["id"] for node in cluster.json("status")["nodes"]] == [101]
-    assert "take over" in cluster.ok("audit")
+    assert "take over" in cluster.ok("log --since 1d")
 
 
 def test_nodes_that_join_after_a_take_over_have_the_same_data(lab):

@@ -146,7 +146,7 @@ def test_a_list_that_is_empty_for_lack_of_grants_says_so(lab):
     cluster.ok("client create operator --grant operate")
     cluster.ok("client create guest")
     lists = {
-        ("operator", "operate"): ["namespace list", "collection list", "collection list --dropped", "hold list"],
+        ("operator", "operate"): ["namespace list", "collection list", "hold list"],
         ("guest", "none"): ["slot list", "mirror list", "du"],
     }
     for (client, grants), commands in lists.items():

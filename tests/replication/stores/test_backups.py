@@ -32,7 +32,7 @@ def test_a_backup_gives_a_collection_a_cluster_and_a_node(lab, server, round_tri
     content = put_file(cluster, "file", MIB)
     cluster.ok(f"backup schedule {bucket.backups}")
     cluster.ok(f"backup verify {bucket.backups}")
-    cluster.ok(f"backup restore {bucket.backups} {COLLECTION} prod/restored")
+    cluster.ok(f"restore {COLLECTION} --into prod/restored --from {bucket.backups}")
     assert_has_file(cluster, "file", content, "prod/restored")
 
     drill = Cluster(lab, "drill")
@@ -71,7 +71,7 @@ def test_a_backup_that_has_lost_objects_is_refused_and_healed(lab, server):
     content = put_file(cluster, "file")
     cluster.ok(f"backup create {bucket.backups}")
     bucket.lose("backups/data/")
-    restore = f"backup restore {bucket.backups} {COLLECTION} prod/restored"
+    restore = f"restore {COLLECTION} --into prod/restored --from {bucket.backups}"
     assert_fails(cluster, restore, "data/")
     cluster.ok(f"backup create {bucket.backups}")
     cluster.ok(f"backup verify {bucket.backups}")
@@ -95,7 +95,7 @@ def test_an_outage_delays_backups_but_not_writes_or_joins(lab, server, outage):
     cluster = lab.cluster()
     cluster.ok(f"backup schedule {bucket.backups} --every 1s")
     wait_for("a healthy backup", lambda: not has_backup_alarm(cluster))
-    restore = f"backup restore {bucket.backups} {COLLECTION} prod/restored"
+    restore = f"restore {COLLECTION} --into prod/restored --from {bucket.backups}"
     with bucket.outage(outage):
         content = put_file(cluster, "file")
         node = join_from_backup(cluster, bucket)

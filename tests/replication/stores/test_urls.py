@@ -30,7 +30,6 @@ def test_an_import_reads_what_an_export_has_written(lab, server):
 
     lines = import_lines(cluster, 9)
     assert_fails(cluster, export, "--force")
-    assert bucket.url in cluster.ok(f"{export} --force --dry-run")
     assert bucket.read("out") == b""
     assert cluster.json(f"{export} --force")["records"] == 9
     assert_same(bucket.read("out"), lines)

@@ -72,7 +72,7 @@ fn the_audit_names_who_emptied_a_collection() {
     let all = v1::DeleteRangeRequest { collection: name("default", "notes"), ..Default::default() };
     runtime()
         .block_on(async { api_of(&cluster, &client).records().delete_range(all).await.unwrap() });
-    let audit = cluster.script("ratoon audit").stdout;
+    let audit = cluster.script("ratoon log --since 1d").stdout;
     assert!(
         audit.lines().any(|line| line.contains("mallory") && line.contains("default/notes")),
         "{audit}"

@@ -75,18 +75,13 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             ListSlots(Nothing): ListSlotsRequest::default();
             Diff(Read): DiffRequest { from: format!("{text}/none"), to: "a/records".into(), ..Default::default() };
             Log(Read): LogRequest { scope: scope(), ..Default::default() };
-            LogImport(Write): LogImportRequest { collection: of("none"), ..Default::default() };
             BeginLoad(Write): BeginLoadRequest { collection: of("none"), idle_ms: 1, ..Default::default() };
             Load(Write): LoadRequest { namespace: text.clone(), ..Default::default() };
             CancelMerge(Write): CancelMergeRequest { namespace: text.clone(), which: Some(cancel_merge_request::Which::BeganIndex(1)), session: None };
             EndLoad(Write): EndLoadRequest { namespace: text.clone(), ..Default::default() };
             Merge(Own): MergeRequest { clone: format!("{text}/none"), ..Default::default() };
-            Reset(Own): ResetRequest { collection: of("none"), ..Default::default() };
-            ResetRange(Own): ResetRangeRequest { collection: of("none"), ..Default::default() };
+            Restore(Own): RestoreRequest { scope: format!("{text}/none"), ..Default::default() };
             Revert(Own): RevertRequest { scope: format!("{text}/none"), ..Default::default() };
-            Rehearse(Own): RehearseRequest {
-                command: Some(rehearse_request::Command::DropNamespace(DropNamespaceRequest { name: text.clone(), ..Default::default() })),
-            };
             DescribeMerge(Read): DescribeMergeRequest { namespace: text.clone(), ..Default::default() };
         }
         "Files": {
@@ -144,7 +139,6 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             ListNodes(Nothing): ListNodesRequest::default();
             CreateToken(Admin): CreateTokenRequest::default();
             ListTokens(Admin): ListTokensRequest::default();
-            ListAudit(Admin): ListAuditRequest::default();
             RevokeToken(Admin): RevokeTokenRequest::default();
             PromoteNode(Admin): PromoteNodeRequest { id: 99 };
             RemoveNode(Admin): RemoveNodeRequest { id: 99, force: false };
@@ -186,15 +180,6 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 from: of("none"),
                 to: of("other"),
                 session: None,
-            };
-            TruncateCollection(Own): TruncateCollectionRequest {
-                collection: of("none"),
-                session: None,
-            };
-            ListDropped(Read): ListDroppedRequest { namespace: text.clone(), ..Default::default() };
-            UndropCollection(Own): UndropCollectionRequest {
-                collection: of("none"),
-                ..Default::default()
             };
             CloneCollection(Own): CloneCollectionRequest {
                 source: of("none"),
@@ -376,7 +361,6 @@ fn lists_show_only_what_a_client_may_read() {
     for command in [
         &["namespace", "list"][..],
         &["collection", "list"],
-        &["collection", "list", "--dropped"],
         &["collection", "describe", "a/copy"],
         &["collection", "describe", "a/copy", "--space"],
         &["hold", "list"],

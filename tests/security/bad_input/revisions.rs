@@ -42,9 +42,6 @@ async fn check_settings(api: &Api) {
     refused("a rename to the same name", Code::AlreadyExists, result);
     let result = collections.rename_collection(rename(name("nowhere", "notes"))).await;
     refused("an unknown namespace", Code::NamespaceNotFound, result);
-    let request = v1::TruncateCollectionRequest { collection: name("lab", "no"), session: None };
-    let result = collections.truncate_collection(request).await;
-    refused("an unknown collection", Code::CollectionNotFound, result);
     let request = v1::DropCollectionRequest {
         collection: name("lab", "notes"),
         dependants: 9,
@@ -52,10 +49,6 @@ async fn check_settings(api: &Api) {
     };
     let result = collections.drop_collection(request).await;
     refused("an unknown value for dependants", Code::InvalidArgument, result);
-    let request =
-        v1::UndropCollectionRequest { collection: name("lab", "no"), ..Default::default() };
-    let result = collections.undrop_collection(request).await;
-    refused("a collection that was not dropped", Code::CollectionNotFound, result);
 }
 
 async fn check_clones(api: &Api) {
@@ -158,9 +151,5 @@ async fn check_pages(api: &Api) {
     let request =
         v1::MeasureSpaceRequest { collection, read_keys: true, cursor, consistency: None };
     let result = collections.measure_space(request).await;
-    refused("an invalid cursor", Code::CursorInvalid, result);
-    let cursor = Bytes::from_static(b"x");
-    let request = v1::ListDroppedRequest { cursor, ..Default::default() };
-    let result = collections.list_dropped(request).await;
     refused("an invalid cursor", Code::CursorInvalid, result);
 }

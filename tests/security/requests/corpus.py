@@ -123,7 +123,7 @@ class Corpus:
             "CreateTagRequest.namespace": None, "DropTagRequest.namespace": None, "ListTagsRequest.namespace": None,
             "ReadFileRequest.record": [(1, [(1, b"data"), (2, b"c")]), (2, b"file")],
             "ReadPagesRequest.request": [(1, b"data/c"), (2, b"replication-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
-            "ResetRequest.revision": [(4, 1)], "ResetRangeRequest.revision": [(4, 1)],
+            "RestoreRequest.revision": [(4, 1)], "RestoreRequest.source": None,
             "LoadRequest.keys": None, "CancelMergeRequest.target": "c",
             "AcquireLockRequest.key": "grpc-lock",
             "key": "a", "keys": "a", "value": self.value, "PatchRequest.patch": '{"a":1}', "tag": "t", "message": "m",
@@ -156,7 +156,8 @@ class Corpus:
         resolutions = json.dumps({"resolutions": [{"key": "k", "take": "ours"}] * 100 * self.count}).encode()
         bodies = {"putRecord": self.value, "putFile": self.content, "patchRecord": b'{"a":1}', "merge": resolutions}
         bodies["batch"] = json.dumps({"writes": writes}).encode()
-        queries = {"cloneCollection": {"to": "scratch/d"}, "cloneNamespace": {"to": "scratch-2"}, "reset": {"at": "-1ms"}}
+        queries = {"cloneCollection": {"to": "scratch/d"}, "cloneNamespace": {"to": "scratch-2"}}
+        queries |= dict.fromkeys(["restore", "restoreNamespace"], {"at": "-1ms"})
         queries |= dict.fromkeys(["expireCollection", "expireNamespace"], {"ttl": "1h"})
         queries |= dict.fromkeys(["revert", "revertNamespace"], {"index": "1"})
         queries |= dict.fromkeys(["watchCollection", "watchNamespace"], {"content": "true"})

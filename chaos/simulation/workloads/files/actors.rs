@@ -183,7 +183,7 @@ fn restructure(random: &mut Random, view: &dyn View) -> Command {
             *random.pick(&[OnConflict::Theirs, OnConflict::Refuse]),
             step_rows,
         ),
-        8 => Command::reset(name, Revision::Tag(tag), step_rows),
+        8 => Command::restore(&name, Revision::Tag(tag), step_rows),
         9 => Command::create_tag(CreateTag { collection: name, tag, revision: Revision::Now }),
         10 => {
             Command::delete_range(DeleteRange { collection: name, start: key, end: Bytes::new() })

@@ -128,7 +128,7 @@ impl Replications {
         match self.random.below(30) {
             0 => return self.delete_range(target),
             1 => {
-                return Command::reset(target, self.revision(at), step_rows);
+                return Command::restore(&target, self.revision(at), step_rows);
             }
             2..=5 => {
                 let on_conflict =
@@ -164,7 +164,7 @@ impl Replications {
         match self.random.below(18) {
             0 => Command::create_collection_with(new, settings),
             1 => Command::drop_collection_with(new, Dependants::Detach),
-            2 => Command::undrop_collection(new, None),
+            2 => Command::restore_dropped(new),
             3 => Command::rename_collection(old, new),
             4 => Command::rename_collection(new, away),
             5 => Command::rename_collection(away, new),

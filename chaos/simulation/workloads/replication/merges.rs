@@ -1,4 +1,4 @@
-//! The expected result of a merge or a reset of one collection. Records may expire, and clients may
+//! The expected result of a merge or a restore of one collection. Records may expire, and clients may
 //! write to the target meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ pub struct Merge {
     pub began_index: Index,
     theirs: Records,
     kind: Kind,
-    /// Keys without an expectation: one of their records expires, or a reset skips them.
+    /// Keys without an expectation: one of their records expires, or a restore skips them.
     unknown: BTreeSet<Bytes>,
     /// Whether the merge may fail. A conflict that a later write removes may still fail it.
     may_conflict: bool,
@@ -27,7 +27,7 @@ pub enum Kind {
         base: Option<Records>,
         on_conflict: OnConflict,
     },
-    Reset,
+    Restore,
     /// A load (atomic import). The branches workload checks its result; here, only its atomicity is
     /// checked.
     Load,
@@ -49,7 +49,7 @@ impl Merge {
                 self.may_conflict = true;
                 return;
             }
-            Kind::Reset => Some(ours),
+            Kind::Restore => Some(ours),
         };
         let all = ours.iter().chain(&self.theirs).chain(base.into_iter().flatten());
         self.unknown.extend(all.filter(|(_, (_, expires))| *expires).map(|(key, _)| key.clone()));
@@ -62,7 +62,7 @@ impl Merge {
         let (base, side) = match &self.kind {
             Kind::Merge { base: None, .. } | Kind::Load => return Expected::new(),
             Kind::Merge { base: Some(base), on_conflict, .. } => (base, *on_conflict),
-            Kind::Reset => (ours, OnConflict::Theirs),
+            Kind::Restore => (ours, OnConflict::Theirs),
         };
         let sides = [base, ours, &self.theirs];
         let keys =
@@ -91,7 +91,7 @@ impl Merge {
         }
         Ok(match self.kind {
             Kind::Merge { clone, .. } => Some((clone, self.theirs)),
-            Kind::Reset | Kind::Load => None,
+            Kind::Restore | Kind::Load => None,
         })
     }
 }

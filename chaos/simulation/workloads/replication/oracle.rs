@@ -231,7 +231,7 @@ impl Oracle {
         let is_trusted = done.is_some_and(|command| {
             matches!(command, Command::Write(_) | Command::DeleteRange(_))
                 || is_about_collection(command)
-        });
+        }) || has_replaced_collection(entry, view);
         for name in before.keys().chain(now.keys()) {
             let [old, new] = [&before, &now].map(|content| content.get(name).map(|it| &it.records));
             let is_read_only =
@@ -410,7 +410,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The merge, reset or load that an entry requests, with the name of its target.
+    /// The merge, restore or load that an entry requests, with the name of its target.
     fn plan_merge(
         &mut self,
         at: usize,
@@ -437,10 +437,10 @@ impl Oracle {
                 };
                 (target, clone.records.clone(), kind)
             }
-            Command::Reset(reset) => {
-                let target = collection_in(&reset.collection);
-                let theirs = scan(view, &target, revision_in(&reset.revision)).ok()?.0;
-                (target, theirs, Kind::Reset)
+            Command::Restore(restore) if restore.revision.is_some() => {
+                let target = restore.scope.parse().ok()?;
+                let theirs = scan(view, &target, revision_in(&restore.revision)).ok()?.0;
+                (target, theirs, Kind::Restore)
             }
             Command::BeginLoad(load) => {
                 (collection_in(&load.collection), Records::new(), Kind::Load)
@@ -483,6 +483,9 @@ impl Oracle {
             };
             if let Some(code) = failure {
                 merge.check_failure(code)?;
+                continue;
+            }
+            if has_replaced_collection(entry, view) {
                 continue;
             }
             let next_base = merge.check_result(ours, &self.now(at)[&target].records)?;
@@ -557,6 +560,7 @@ pub fn own_command(entry: &Entry) -> Option<&Command> {
         let subject = match command {
             Command::CloneCollection(clone) => &clone.target,
             Command::Merge(v1::MergeRequest { clone: scope, .. })
+            | Command::Restore(v1::RestoreRequest { scope, .. })
             | Command::StartReplication(v1::StartReplicationRequest { scope, .. })
             | Command::ChangeReplication(v1::ChangeReplicationRequest { scope, .. })
             | Command::ReceivePage(ReceivePage { scope, .. })
@@ -564,11 +568,26 @@ pub fn own_command(entry: &Entry) -> Option<&Command> {
             | Command::ReportReplicationFailure(ReportReplicationFailure { scope, .. }) => {
                 return scope.split('/').next() == Some(NAMESPACE);
             }
-            Command::Reset(reset) => &reset.collection,
             Command::BeginLoad(load) => &load.collection,
             _ => return true,
         };
         collection_in(subject).namespace.as_str() == NAMESPACE
+    })
+}
+
+/// Whether an entry has published a restore that gave a name back to an earlier collection. The oracle
+/// follows collections by their names, so it cannot predict that result.
+fn has_replaced_collection(entry: &Entry, view: &dyn View) -> bool {
+    if !matches!(entry.command, Some(Command::Restore(_) | Command::AdvanceMerge(_))) {
+        return false;
+    }
+    let Ok(log) = read::log(view, &(&name(NAMESPACE)).into(), entry.index + 1) else {
+        return false;
+    };
+    log.entries.iter().any(|logged| {
+        let is_restore =
+            logged.index == entry.index && logged.kind() == v1::log_entry::Kind::Restore;
+        is_restore && (logged.added || logged.renamed_from.is_some())
     })
 }
 

@@ -57,8 +57,8 @@ impl Execution<'_> {
         self.drop_namespace(name)
     }
 
-    /// Purges the collections that this entry has dropped. With `Disposal::Keep`, it only makes
-    /// room in the crowded layers that they read.
+    /// Purges the collections that this entry has dropped. With `Disposal::Keep`, it logs their
+    /// drop, and makes room in the crowded layers that they read.
     pub(super) fn dispose_of(
         &mut self,
         mut dropped: Vec<CollectionId>,
@@ -66,6 +66,7 @@ impl Execution<'_> {
     ) -> Result<(), RequestError> {
         let mut budget = ScanBudget::of_step(0);
         if disposal == Disposal::Keep {
+            self.log_drops(&dropped)?;
             return dropped.into_iter().try_for_each(|id| self.evict_siblings(id, &mut budget));
         }
         // A clone has a higher id than its source, which it retains until it is gone.
@@ -128,7 +129,9 @@ impl Execution<'_> {
             let ((_, RetainedBy::Layer(clone)), _) = row? else { continue };
             let clone = self.layer(clone)?;
             let is_restorable = clone.closed_at.is_some() && !clone.is_out_of_history();
-            if is_restorable && self.descriptor(clone.collection_id)?.dropped {
+            let is_being_restored = clone.staging.is_some();
+            if is_restorable && !is_being_restored && self.descriptor(clone.collection_id)?.dropped
+            {
                 found.push(clone.collection_id);
             }
             if found.len() == EVICTED_CLONES_MAX {

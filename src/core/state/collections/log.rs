@@ -1,22 +1,28 @@
-//! The commit history of a collection, which `ratoon log` shows: who has merged, reset or imported
-//! what, and why.
+//! The log of a collection, which `ratoon log` shows: who has merged, imported, deleted, dropped or
+//! restored what, and why. `read/log.rs` adds the tags.
 //!
-//! An entry retains the content before and after its change for the collection's `undo_ms`. A reset
-//! to the content before undoes the change, and a diff between the two contents shows the change.
-//! `read/log.rs` adds the tags to the commit history.
+//! A revert compares the content before an entry with the content after it. An entry that has
+//! replaced records retains both for the collection's `undo_ms`. A deletion or a drop retains nothing,
+//! so it can be reverted as long as the history lasts.
+
+use std::collections::BTreeMap;
 
 use crate::codec::stored::Commit;
 use crate::limits::LOG_ENTRIES_MAX;
 use crate::proto::internal::v1::{LayerAt, LogRow};
 use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{CollectionId, CollectionName, Index, Note, Reply, Revision};
+use crate::types::{CollectionId, Index, Note};
 
 use crate::state::apply::Execution;
+use crate::state::commits::last_of_age;
 use crate::state::deadlines::deadline_of;
-use crate::state::error::{RequestError, StateError};
+use crate::state::error::StateError;
 use crate::state::key::{Expiring, Key, RetainedBy};
 use crate::state::read::read_view::ReadView;
 use crate::state::rows;
+
+/// The entries beyond the history among which each new entry looks for outdated deletions.
+const PRUNED_ENTRIES_MAX: usize = 16;
 
 impl Execution<'_> {
     /// Builds the fields of an entry of the commit history that come from the command.
@@ -25,24 +31,41 @@ impl Execution<'_> {
         LogEntry { kind: kind.into(), client, author, message, ..LogEntry::default() }
     }
 
-    pub fn log_import(
+    /// Logs the drop of each of these collections.
+    pub(super) fn log_drops(&mut self, dropped: &[CollectionId]) -> Result<(), StateError> {
+        let mut by_namespace = BTreeMap::<String, Vec<CollectionId>>::new();
+        for &id in dropped {
+            let descriptor = self.descriptor(id)?;
+            let changed = self.layer(descriptor.layer)?.published_counts().records;
+            let entry = self.log_entry(Kind::Drop, Note::default());
+            self.append_to_log(id, LogEntry { changed, dropped: true, ..entry }, None)?;
+            by_namespace.entry(descriptor.namespace).or_default().push(id);
+        }
+        by_namespace.values().try_for_each(|ids| self.count_siblings(ids))
+    }
+
+    /// Stores in each of these collections' new entry how many others have one, too. A log is deleted
+    /// with its collection, so a revert needs this count to notice that a part of the change is missing.
+    pub fn count_siblings(&mut self, logged: &[CollectionId]) -> Result<(), StateError> {
+        let siblings = logged.len().saturating_sub(1) as u64;
+        logged.iter().try_for_each(|id| self.amend_log(*id, |row| row.siblings = siblings))
+    }
+
+    /// What this entry has added to the log of a collection.
+    pub fn log_row(&self, collection_id: CollectionId) -> Result<Option<LogRow>, StateError> {
+        rows::message(&self.transaction, &Key::Log { collection_id, index: self.index() })
+    }
+
+    pub fn amend_log(
         &mut self,
-        name: &CollectionName,
-        entry: LogEntry,
-        undo_index: Option<Index>,
-    ) -> Result<Reply, RequestError> {
-        let found = self.collection(name)?;
-        self.require_writable(name, &self.layer(found.layer)?)?;
-        let before = match undo_index.map(|index| self.own_revision(name, &Revision::Index(index)))
-        {
-            Some(Ok((_, before))) => Some(before),
-            Some(Err(RequestError::State(error))) => return Err(error.into()),
-            // The import is done, so it is logged even if it has taken longer than the history
-            // reaches back.
-            Some(Err(_)) | None => None,
-        };
-        self.append_to_log(found.collection_id, entry, before)?;
-        Ok(Reply::Done)
+        collection_id: CollectionId,
+        amend: impl FnOnce(&mut LogRow),
+    ) -> Result<(), StateError> {
+        let row = self.log_row(collection_id)?;
+        let mut row = row.ok_or_else(|| StateError::corrupt("a change is not logged"))?;
+        amend(&mut row);
+        self.transaction.put_message(&Key::Log { collection_id, index: self.index() }, &row);
+        Ok(())
     }
 
     /// Logs a change that this entry completes. `before`: the readable content that it has replaced.
@@ -78,9 +101,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Evicts an entry if the commit history is full, and returns the sequence number of the next
-    /// entry. Any writer can log imports, so an import evicts another import if there is one, and
-    /// not a merge or a reset.
+    /// Evicts an entry if the log is full, and returns the number of entries that are left. Any writer
+    /// can import, so an import evicts another import if there is one, and not the entry of an owner.
     fn make_room_in_log(
         &mut self,
         collection_id: CollectionId,
@@ -88,14 +110,36 @@ impl Execution<'_> {
     ) -> Result<u64, StateError> {
         let log = rows::log(collection_id);
         let Some((_, newest)) = log.first(&self.transaction)? else { return Ok(0) };
-        let next = rows::decode_message::<LogRow>(newest)?.sequence + 1;
-        if next < LOG_ENTRIES_MAX {
-            return Ok(next);
+        let stored = rows::decode_message::<LogRow>(newest)?.sequence + 1;
+        let count = stored.saturating_sub(self.prune_deletions(collection_id)?);
+        if count < LOG_ENTRIES_MAX {
+            return Ok(count);
         }
+
         let oldest = log.last(&self.transaction)?.map(|(index, _)| index);
         let import = if kind == Kind::Import { self.oldest_import(collection_id)? } else { None };
         import.or(oldest).map_or(Ok(()), |index| self.remove_from_log(collection_id, index))?;
-        Ok(next)
+        Ok(count - 1)
+    }
+
+    /// Removes deletions that can no longer be reverted, and returns their number. Applications delete
+    /// ranges routinely, which must neither displace other entries nor use up a quota.
+    fn prune_deletions(&mut self, collection_id: CollectionId) -> Result<u64, StateError> {
+        let history_ms = self.layer(self.descriptor(collection_id)?.layer)?.settings.history_ms;
+        let horizon = last_of_age(&self.transaction, self.time(), history_ms)?;
+        let Some(Commit { index, .. }) = horizon else { return Ok(0) };
+        let past = rows::log(collection_id).starting_at(&Key::Log { collection_id, index });
+        let past = past.rows(&self.transaction).take(PRUNED_ENTRIES_MAX);
+
+        let mut pruned = 0;
+        for (index, row) in past.collect::<Result<Vec<_>, _>>()? {
+            let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
+            if entry.kind() == Kind::Delete {
+                self.transaction.delete(&Key::Log { collection_id, index });
+                pruned += 1;
+            }
+        }
+        Ok(pruned)
     }
 
     fn oldest_import(&self, collection_id: CollectionId) -> Result<Option<Index>, StateError> {

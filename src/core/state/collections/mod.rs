@@ -2,8 +2,8 @@
 //!
 //! Dropping a collection frees its name immediately. Garbage collection removes its records later;
 //! until then the collection can be restored. A new collection under the same name has another id
-//! and another layer, and sees none of the old records. Truncating a collection gives it a new
-//! layer.
+//! and another layer, and sees none of the old records. Deleting all records *truncates* a
+//! collection: it gets a new layer.
 //!
 //! Decoding has already checked lengths and names in commands.
 
@@ -22,11 +22,14 @@ use crate::limits::{
     COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
     RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
+use crate::proto::v1::log_entry::Kind;
 use crate::types::{
-    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Reply, SettingsChange,
+    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, Reply,
+    SettingsChange,
 };
 
 use super::apply::Execution;
+use super::audit::shown_range;
 use super::catalog;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
@@ -208,61 +211,37 @@ impl Execution<'_> {
         decrement("collections", &mut self.state.counters.collections)
     }
 
-    /// Restores the collection `id`, or the one that was dropped last under this name.
-    pub fn undrop_collection(
-        &mut self,
-        name: &CollectionName,
-        id: Option<CollectionId>,
-    ) -> Result<Reply, RequestError> {
+    /// Gives a dropped collection a name again.
+    pub fn undrop(&mut self, id: CollectionId, name: &CollectionName) -> Result<(), RequestError> {
         self.require_free(name)?;
         self.require_capacity(1)?;
         self.require_room_in(&name.namespace)?;
-        let candidates = rows::dropped_as(name).all(&self.transaction)?;
-        let candidates =
-            candidates.into_iter().filter(|(other, _)| id.is_none_or(|id| id == *other));
-        let gone = || {
-            let message = format!("no dropped collection {name} can be restored");
-            Failure::new(Code::CollectionNotFound, message).hint(
-                "a dropped collection is kept as long as its history; if its namespace was \
-                 dropped, too, only an administrator can restore it",
-            )
-        };
-        let (id, dropped) = candidates.max_by_key(|(id, at)| (at.index, *id)).ok_or_else(gone)?;
-        if !self.reaches(&name.namespace, dropped.index)? {
-            return Err(gone().into());
-        }
-        let descriptor = self.descriptor(id)?;
-        let mut row = self.layer(descriptor.layer)?;
-        if !catalog::is_restorable(&self.transaction, descriptor.layer, &row)? {
-            return Err(gone().into());
-        }
-        row.closed_at = None;
-        self.put_arrival(descriptor.layer)?;
+        let layer_id = self.restorable_layer(id, name)?;
+        let layer = Layer { closed_at: None, ..self.layer(layer_id)? };
+
+        let dropped = self.descriptor(id)?;
+        let last_name = catalog::name_in(&dropped)?;
+        self.transaction.delete(&Key::Dropped { name: last_name, collection_id: id });
+        self.put_arrival(layer_id)?;
         self.mark_rearranged(name)?;
-        self.transaction.put(&Key::Layer(descriptor.layer), &row);
-        self.transaction.delete(&Key::Dropped { name: name.clone(), collection_id: id });
-        self.put_entry(name, descriptor.layer, &row);
-        self.put_descriptor(id, &Descriptor { dropped: false, ..descriptor })?;
+        self.transaction.put(&Key::Layer(layer_id), &layer);
+        self.put_entry(name, layer_id, &layer);
+        let descriptor = Descriptor { name: name.name.to_string(), dropped: false, ..dropped };
+        self.put_descriptor(id, &descriptor)?;
         self.state.counters.collections += 1;
-        self.require_one_place(&name.into())?;
-        Ok(Reply::Collections { count: 1, index: self.index() })
+        self.require_one_place(&name.into())
     }
 
-    /// Empties a collection: it continues in a new layer. The old layer is kept as long as the
-    /// history.
-    pub fn truncate_collection(&mut self, name: &CollectionName) -> Result<Reply, RequestError> {
-        let CollectionEntry { collection_id, layer, .. } = self.collection(name)?;
-        let descriptor = self.descriptor(collection_id)?;
-        let old = self.layer(layer)?;
-        require_idle(name, &old)?;
-        self.require_writable(name, &old)?;
-        let id = self.new_id()?;
-        let new = self.new_layer(collection_id, old.settings);
-        self.close_layer(layer)?;
-        self.transaction.put(&Key::Layer(id), &new);
-        self.put_entry(name, id, &new);
-        self.put_descriptor(collection_id, &Descriptor { layer: id, ..descriptor })?;
-        Ok(Reply::Done)
+    /// The last layer of a dropped collection. Fails unless it still has its content, and no other
+    /// restore writes to it.
+    pub fn restorable_layer(
+        &self,
+        id: CollectionId,
+        name: &CollectionName,
+    ) -> Result<LayerId, RequestError> {
+        let layer_id = catalog::require_restorable(&self.transaction, id, name)?;
+        require_idle(name, &self.layer(layer_id)?)?;
+        Ok(layer_id)
     }
 
     /// Ends all writes to a layer. Once the layer's GC horizon has reached this entry's index, only
@@ -277,10 +256,48 @@ impl Execution<'_> {
     }
 
     pub fn delete_range(&mut self, range: &DeleteRange) -> Result<Reply, RequestError> {
-        let layer = self.collection(&range.collection)?.layer;
-        let mut row = self.layer(layer)?;
-        require_idle(&range.collection, &row)?;
-        self.require_writable(&range.collection, &row)?;
+        let layer_id = self.collection(&range.collection)?.layer;
+        let layer = self.layer(layer_id)?;
+        require_idle(&range.collection, &layer)?;
+        self.require_writable(&range.collection, &layer)?;
+
+        let collection_id = layer.collection_id;
+        let mut entry = self.log_entry(Kind::Delete, Note::default());
+        if range.start.is_empty() && range.end.is_empty() {
+            entry.changed = layer.published_counts().records;
+            self.truncate(&range.collection, layer_id, layer)?;
+        } else {
+            entry.object = shown_range(&range.start, &range.end);
+            self.add_range_deletion(range, layer_id, layer)?;
+        }
+        // People delete to free space, so the log retains nothing beyond the history.
+        self.append_to_log(collection_id, entry, None)?;
+        Ok(Reply::Done)
+    }
+
+    /// Empties a collection: it continues in a new layer. The old layer is kept as long as the
+    /// history.
+    fn truncate(
+        &mut self,
+        name: &CollectionName,
+        old_id: LayerId,
+        Layer { collection_id, settings, .. }: Layer,
+    ) -> Result<(), StateError> {
+        let descriptor = self.descriptor(collection_id)?;
+        let id = self.new_id()?;
+        let new = self.new_layer(collection_id, settings);
+        self.close_layer(old_id)?;
+        self.transaction.put(&Key::Layer(id), &new);
+        self.put_entry(name, id, &new);
+        self.put_descriptor(collection_id, &Descriptor { layer: id, ..descriptor })
+    }
+
+    fn add_range_deletion(
+        &mut self,
+        range: &DeleteRange,
+        layer: LayerId,
+        mut row: Layer,
+    ) -> Result<(), RequestError> {
         self.require_room_for_range(layer, &row, range)?;
         let index = self.index();
         let end = (!range.end.is_empty()).then(|| range.end.to_vec());
@@ -297,7 +314,7 @@ impl Execution<'_> {
         row.counts.inexact = true;
         self.transaction.put(&Key::Layer(layer), &row);
         self.put_entry(&range.collection, layer, &row);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     fn require_room_for_range(
@@ -306,7 +323,7 @@ impl Execution<'_> {
         layer: &Layer,
         range: &DeleteRange,
     ) -> Result<(), RequestError> {
-        let hint = "truncate the collection, or wait: garbage collection removes deleted ranges \
+        let hint = "delete all records, or wait: garbage collection removes deleted ranges \
                     that are older than the history, unless a tag, a hold or a clone needs them; \
                     if the collection is itself a clone, materialize it first";
         if layer.stored.ranges >= RANGES_PER_LAYER_MAX {

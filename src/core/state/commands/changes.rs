@@ -1,16 +1,15 @@
 //! Commands on slots, merges and loads. `changes.proto` explains their fields.
 
-use super::records::shown_range;
 use super::{Plan, Rules};
 use crate::limits::{LOAD_IDLE_MS_MAX, SLOT_BYTES_DEFAULT};
 use crate::proto::internal::v1 as internal;
 use crate::proto::v1::cancel_merge_request::Which;
-use crate::proto::v1::log_entry::Kind;
 use crate::proto::{
     DecodeError, bounds_from, collection_from, invalid, loaded_from, namespace_from, note_from,
     revision_from, rules_from, v1,
 };
-use crate::state::audit::Audit;
+use crate::state::audit::{Audit, shown_range};
+use crate::state::read::Restore;
 use crate::state::read::branch::Direction;
 use crate::types::{
     CollectionName, KeyBounds, MergeOptions, Name, Permission, Scope, SetSlot,
@@ -96,19 +95,6 @@ pub fn cancel_merge(request: v1::CancelMergeRequest) -> Result<Plan, DecodeError
         .call(move |execution| execution.cancel_merge(&namespace, &which)))
 }
 
-pub fn log_import(request: v1::LogImportRequest) -> Result<Plan, DecodeError> {
-    let collection = collection_from(request.collection)?;
-    let note = note_from(request.note)?;
-    let changed = request.changed;
-    let undo_index = (request.undo_index > 0).then_some(request.undo_index);
-    Ok(Rules::needs(Permission::Write, &collection.namespace).stores_data().metered().call(
-        move |execution| {
-            let entry = v1::LogEntry { changed, ..execution.log_entry(Kind::Import, note) };
-            execution.log_import(&collection, entry, undo_index)
-        },
-    ))
-}
-
 /// Plans a merge or an update. The effect checks the client's permission in the source.
 pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
     let clone: Scope = request.clone.parse()?;
@@ -148,31 +134,25 @@ pub fn revert(request: v1::RevertRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.revert(&scope, index, rules, note, step_rows)))
 }
 
-pub fn reset(request: v1::ResetRequest) -> Result<Plan, DecodeError> {
-    let v1::ResetRequest { collection, revision, step_rows, note, .. } = request;
-    reset_range(v1::ResetRangeRequest {
-        collection,
-        revision,
-        step_rows,
-        note,
-        ..Default::default()
-    })
-}
+pub fn restore(request: v1::RestoreRequest) -> Result<Plan, DecodeError> {
+    let v1::RestoreRequest { scope, revision, start, end, source, step_rows, note, .. } = request;
+    let source = (!source.is_empty()).then(|| source.parse()).transpose()?;
+    let bounds = bounds_from(start, end)?;
+    let restore = Restore::new(scope.parse()?, revision_from(revision)?, source, bounds)?;
+    let note = note_from(note)?;
 
-pub fn reset_range(request: v1::ResetRangeRequest) -> Result<Plan, DecodeError> {
-    let collection = collection_from(request.collection)?;
-    let revision = revision_from(request.revision)?;
-    let note = note_from(request.note)?;
-    let bounds = bounds_from(request.start, request.end)?;
-    let audit = match bounds == KeyBounds::default() {
-        true => Audit::data("reset collection", &collection),
-        false => Audit::data("reset range", shown_range(&collection, &bounds.start, &bounds.end)),
-    };
-    Ok(Rules::needs(Permission::Own, &collection.namespace)
+    let Restore { scope, source, bounds, .. } = &restore;
+    let mut object = scope.to_string();
+    if *bounds != KeyBounds::default() {
+        object += &format!(" {}", shown_range(&bounds.start, &bounds.end));
+    }
+    let mut rules = Rules::needs(Permission::Own, &scope.namespace);
+    if let Some(source) = source {
+        rules = rules.and_needs(Permission::Own, &source.namespace);
+    }
+    Ok(rules
         .stores_data()
         .metered()
-        .audit(audit.within(&collection.namespace))
-        .call(move |execution| {
-            execution.reset(&collection, &revision, bounds, note, request.step_rows)
-        }))
+        .audit(Audit::data("restore", object).within(&scope.namespace))
+        .call(move |execution| execution.restore(restore, note, step_rows)))
 }

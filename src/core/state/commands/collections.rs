@@ -32,8 +32,9 @@ pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Result<Plan, DecodeE
         (true, true) => ("purge namespace", Some(Disposal::Purge)),
         (false, true) => return Err(invalid("the purge of a namespace needs `recursive`").into()),
     };
-    let rules =
-        Rules::needs(Permission::Own, &name).audit(Audit::data(action, &name).within(&name));
+    let rules = Rules::needs(Permission::Own, &name)
+        .overdraws_quota()
+        .audit(Audit::data(action, &name).within(&name));
     Ok(rules.call(move |execution| match disposal {
         None => execution.drop_namespace(&name),
         Some(disposal) => execution.drop_namespace_recursively(&name, disposal),
@@ -152,23 +153,9 @@ pub fn drop_collection(request: v1::DropCollectionRequest) -> Result<Plan, Decod
     };
     Ok(Rules::needs(Permission::Own, &name.namespace)
         .stores_data_if(dependants == Dependants::Materialize)
+        .overdraws_quota()
         .audit(Audit::data(action, &name).within(&name))
         .call(move |execution| execution.drop_collection(&name, dependants, disposal)))
-}
-
-pub fn undrop_collection(request: v1::UndropCollectionRequest) -> Result<Plan, DecodeError> {
-    let name = collection_from(request.collection)?;
-    let collection_id = (request.collection_id > 0).then_some(request.collection_id);
-    Ok(Rules::needs(Permission::Own, &name.namespace)
-        .audit(Audit::data("undrop collection", &name).within(&name.namespace))
-        .call(move |execution| execution.undrop_collection(&name, collection_id)))
-}
-
-pub fn truncate_collection(request: v1::TruncateCollectionRequest) -> Result<Plan, DecodeError> {
-    let name = collection_from(request.collection)?;
-    Ok(Rules::needs(Permission::Own, &name.namespace)
-        .audit(Audit::data("truncate collection", &name).within(&name.namespace))
-        .call(move |execution| execution.truncate_collection(&name)))
 }
 
 pub fn clone_collection(request: v1::CloneCollectionRequest) -> Result<Plan, DecodeError> {

@@ -73,8 +73,6 @@ commands! {
     ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
     RenameCollection(v1::RenameCollectionRequest) => collections::rename_collection;
     DropCollection(v1::DropCollectionRequest) => collections::drop_collection;
-    UndropCollection(v1::UndropCollectionRequest) => collections::undrop_collection;
-    TruncateCollection(v1::TruncateCollectionRequest) => collections::truncate_collection;
     CloneCollection(v1::CloneCollectionRequest) => collections::clone_collection;
     MaterializeCollection(v1::MaterializeCollectionRequest) => collections::materialize_collection;
 
@@ -90,10 +88,8 @@ commands! {
     Load(v1::LoadRequest) => changes::load;
     EndLoad(v1::EndLoadRequest) => changes::end_load;
     CancelMerge(v1::CancelMergeRequest) => changes::cancel_merge;
-    LogImport(v1::LogImportRequest) => changes::log_import;
     Merge(v1::MergeRequest) => changes::merge;
-    Reset(v1::ResetRequest) => changes::reset;
-    ResetRange(v1::ResetRangeRequest) => changes::reset_range;
+    Restore(v1::RestoreRequest) => changes::restore;
     Revert(v1::RevertRequest) => changes::revert;
 
     SetRemote(v1::SetRemoteRequest) => replication::set_remote;

@@ -24,7 +24,7 @@ pub(in crate::state) struct Rules {
     /// applier's time. See `work.rs`.
     pub is_metered: bool,
     /// Whether the command may exceed a quota, because its refusal would block the cluster's own
-    /// work forever. Steps that store data check the quotas themselves.
+    /// work, or the freeing of space, forever. Steps that store data check the quotas themselves.
     pub may_overdraw_quota: bool,
     runs_despite_protection: bool,
     pub audit: Option<Audit>,

@@ -52,9 +52,9 @@ fn further_changes() -> Vec<Command> {
         rename("free/c", "b/c"),
         rename("a/c", "free/d"),
         create_with_history("b/new", 0),
-        undrop("b/dropped", None),
+        restore_dropped("b/dropped"),
         Command::drop_namespace(name("b")),
-        Command::reset(collection("a/c"), Revision::Tag(name("t")), 0),
+        Command::restore(&collection("a/c"), Revision::Tag(name("t")), 0),
     ]
 }
 
@@ -110,7 +110,7 @@ fn a_namespace_cannot_be_protected_while_a_change_is_in_flight() {
     let mut replica = Replica::with_records();
     let before = Revision::Index(replica.state.applied());
     replica.edit("c", "a=2 b=2");
-    let began = replica.begin_merge(Command::reset(collection("c"), before, 1));
+    let began = replica.begin_merge(Command::restore(&collection("c"), before, 1));
     assert_refused(replica.run(protect("default", true)), Code::CollectionBusy);
     replica.finish_merge(began).unwrap();
     replica.run(protect("default", true)).unwrap();

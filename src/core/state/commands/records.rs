@@ -2,8 +2,8 @@
 
 use super::{Effect, Plan, Rules};
 use crate::proto::{DecodeError, v1};
-use crate::state::audit::Audit;
-use crate::types::{CollectionName, DeleteRange, Permission, escape};
+use crate::state::audit::{Audit, shown_range};
+use crate::types::{DeleteRange, Permission};
 
 pub fn write(request: v1::BatchRequest) -> Result<Plan, DecodeError> {
     let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();
@@ -20,7 +20,7 @@ pub fn stores_values(request: &v1::BatchRequest) -> bool {
 
 pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError> {
     let range = DeleteRange::try_from(request)?;
-    let object = shown_range(&range.collection, &range.start, &range.end);
+    let object = format!("{} {}", range.collection, shown_range(&range.start, &range.end));
     Ok(Rules::needs(Permission::Own, &range.collection.namespace)
         .metered()
         .audit(Audit::data("delete range", object).within(&range.collection.namespace))
@@ -29,17 +29,4 @@ pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError
 
 pub fn open_session(_: v1::OpenSessionRequest) -> Result<Plan, DecodeError> {
     Ok(Rules::any_client().call(|execution| Ok(execution.open_session())))
-}
-
-/// A range of keys as the audit log names it.
-pub fn shown_range(collection: &CollectionName, start: &[u8], end: &[u8]) -> String {
-    format!("{collection} from {:?} to {:?}", shortened(start), shortened(end))
-}
-
-fn shortened(key: &[u8]) -> String {
-    const SHOWN_BYTES_MAX: usize = 64;
-    match key.len() > SHOWN_BYTES_MAX {
-        true => escape(&key[..SHOWN_BYTES_MAX]) + "...",
-        false => escape(key),
-    }
 }

@@ -136,7 +136,8 @@ impl Execution<'_> {
         let rules = GcRules {
             horizon: for_all_readers(&self.transaction, id, layer, layer.gc_horizon)?,
             retained: retained_commits(&self.transaction, id)?,
-            closed_at: layer.closed_at,
+            // A restore stages rows in the layer of a dropped collection.
+            closed_at: if layer.staging.is_some() { None } else { layer.closed_at },
             copies_to: layer.copies_to(),
             windows: visibility::windows(&self.transaction, id, layer)?,
         };
@@ -566,7 +567,7 @@ fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateErr
     if layer.is_being_removed() {
         return Ok(true);
     }
-    if is_restorable(view, id, layer)? || layer.frozen.is_some() {
+    if is_restorable(view, id, layer)? || layer.frozen.is_some() || layer.staging.is_some() {
         return Ok(false);
     }
     let do_tags_count = do_tags_count(view, id, layer)?;

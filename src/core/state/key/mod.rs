@@ -188,7 +188,7 @@ pub enum Key {
     MergeBase(CollectionId),
     /// The merge base of a cloned namespace, by the name of the clone.
     BranchBase(Name),
-    /// A merge, reset or import in the commit history of a collection. The newest comes first.
+    /// A merge, restore or import in the commit history of a collection. The newest comes first.
     Log {
         collection_id: CollectionId,
         index: Index,

@@ -1,4 +1,4 @@
-//! Cancels a merge, a reset or a load.
+//! Cancels a merge, a restore or a load.
 //!
 //! The Raft log orders a cancellation before or after the entry that publishes. So it either rolls
 //! back everything or comes too late, and its reply says which.
@@ -14,7 +14,7 @@ use crate::state::key::Key;
 use crate::state::rows;
 
 impl Execution<'_> {
-    /// Cancels a merge, a reset or a load. The reply is `Started` if it is being rolled back, and
+    /// Cancels a merge, a restore or a load. The reply is `Started` if it is being rolled back, and
     /// `Done` if none is running.
     pub fn cancel_merge(&mut self, namespace: &Name, which: &Which) -> Result<Reply, RequestError> {
         let Some(mut merge) = self.find_merge(namespace, which)? else {

@@ -7,7 +7,7 @@
 //!
 //! | large write | does |
 //! |---|---|
-//! | merge, update, reset | compares the key again, as if it ran entirely in its last entry |
+//! | merge, update, restore | compares the key again, as if it ran entirely in its last entry |
 //! | load | fails with `merge_conflict` if the load contains the key |
 //!
 //! A load cannot compare again like the others. Its last entry can write only a few keys again, so

@@ -1,5 +1,5 @@
-//! Merges a clone into its source, updates a clone from its source, and resets a collection, or a
-//! range of its keys, to an earlier revision. It also reverts one of these.
+//! Merges a clone into its source, updates a clone from its source, restores an earlier revision,
+//! and reverts an entry of the log.
 //!
 //! All of them write the difference between two contents into the *target*. Every replica computes
 //! that difference itself, so the Raft log contains no records. The sides are named as in git:
@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | merge | the source | the clone | their last common content: see `read/branch.rs` |
 //! | update | the clone | the source | the same |
-//! | reset | the collection | the collection at the earlier revision | none |
+//! | restore | the scope | the scope at the earlier revision, or its copy from a backup | none |
 //! | revert | the scope | the scope before an entry of its commit history | the scope after that entry |
 //!
 //! A merge has one *part* for each collection, and an *addition* for each collection that only their
@@ -17,7 +17,6 @@
 //! | file | does |
 //! |---|---|
 //! | this one | checks a command, and writes a small difference in the entry of that command |
-//! | `reset.rs` | finds the content to which a reset returns |
 //! | `conflicts.rs` | decides about the keys that clients write meanwhile |
 //! | `steps.rs` | stages a larger difference in many entries, concurrently with the writers of the target |
 //! | `load.rs` | a variant in which a client sends the records to stage |
@@ -25,7 +24,7 @@
 //! | `cancel.rs` | aborts any of them |
 //! | `publish.rs` | the last entry of each: it makes all parts visible, and logs them |
 //! | `rearrange.rs` | drops, renames and restores collections in that entry |
-//! | `revert.rs` | begins a revert |
+//! | `undo.rs` | begins a restore or a revert |
 
 mod cancel;
 mod conflicts;
@@ -34,9 +33,8 @@ mod load;
 mod publish;
 mod rearrange;
 mod replace;
-mod reset;
-mod revert;
 mod steps;
+mod undo;
 
 use bytes::Bytes;
 use prost::Message;
@@ -47,7 +45,7 @@ use crate::limits::MERGES_OF_CLIENT_BYTES_MAX;
 use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge::Phase};
 use crate::proto::v1::{self, log_entry::Kind};
 use crate::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, Note, Permission,
+    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, Permission,
     RegisteredClient, Reply, Revision, Scope,
 };
 
@@ -69,7 +67,7 @@ use super::{epochs, namesakes, rows};
 /// applier.
 pub const ROW_COST_BYTES: usize = 1_024;
 
-/// The status of a merge, reset or load that has taken several entries. Its request has named `namespace`.
+/// The status of a merge, restore or load that has taken several entries. Its request has named `namespace`.
 pub fn describe_merge(
     view: &dyn View,
     namespace: &Name,
@@ -148,10 +146,9 @@ impl Merge {
         self.kind() == Kind::Import
     }
 
-    /// The bytes by which the merge may exceed a quota. A reset or a revert rewrites versions that
-    /// the history still has, so these versions count twice for a while.
+    /// The bytes by which the merge may exceed a quota.
     fn overdraft_bytes(&self) -> u64 {
-        if matches!(self.kind(), Kind::Reset | Kind::Revert) { FULL_OVERDRAFT } else { 0 }
+        if self.may_overdraw { FULL_OVERDRAFT } else { 0 }
     }
 
     fn budget(&self) -> ScanBudget {
@@ -297,28 +294,6 @@ impl Execution<'_> {
             self.require_quota(&target.namespace, added_bytes)?;
         }
         self.begin_merge(merge)
-    }
-
-    /// Gives the keys within `bounds` the content that they had at an earlier revision.
-    pub fn reset(
-        &mut self,
-        name: &CollectionName,
-        revision: &Revision,
-        bounds: KeyBounds,
-        note: Note,
-        step_rows: u32,
-    ) -> Result<Reply, RequestError> {
-        let theirs = self.content_to_restore(name, revision)?;
-        let part = MergePart::new(name, self.writable_layer(name)?, name, &theirs);
-        self.retain_side(&theirs)?;
-        let merge = self.new_merge(
-            &name.namespace,
-            &name.into(),
-            theirs.index,
-            self.log_entry(Kind::Reset, note),
-        );
-        let KeyBounds { start: start_key, end: end_key } = bounds;
-        self.begin_merge(Merge { parts: vec![part], start_key, end_key, step_rows, ..merge })
     }
 
     fn new_merge(
@@ -527,7 +502,7 @@ impl Execution<'_> {
         };
         let base = match part.base {
             Some(base) => Some(side(base)?),
-            None if merge.kind() == Kind::Reset => None,
+            None if merge.kind() == Kind::Restore => None,
             None => Some(ReadView { index: 0, time, layers: Vec::new() }),
         };
         let name = part.target.as_ref().map_or("", |target| &target.name);

@@ -84,6 +84,7 @@ impl Execution<'_> {
         let added = layer.staging.map(|staging| staging.records);
         let only_adds =
             merge.is_load() && !layer.counts.inexact && added == Some(part.changed.cast_signed());
+        let was_readable = layer.closed_at.is_none();
         // This entry has not replaced that row yet.
         let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
         let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
@@ -98,7 +99,7 @@ impl Execution<'_> {
             self.append_to_log(
                 layer.collection_id,
                 merge.entry_for(&part.from, part.theirs, changed),
-                (!only_adds).then_some(before),
+                (was_readable && !only_adds).then_some(before),
             )?;
         }
         Ok(changed)
@@ -145,7 +146,7 @@ impl Execution<'_> {
     ) -> Result<(), StateError> {
         let from = self.layer(theirs.layer)?.collection_id;
         let (clone, source_id, since) = match merge.kind() {
-            Kind::Reset | Kind::Revert => return Ok(()),
+            Kind::Restore | Kind::Revert => return Ok(()),
             Kind::Update => (target, from, self.index()),
             _ => (from, target, theirs.index),
         };

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::stored::{Applied, Encoded};
 use crate::proto::collection_from;
-use crate::proto::internal::v1::{BranchBase, LogRow, Merge, Pairing, Partner, Rearrangement};
+use crate::proto::internal::v1::{BranchBase, Merge, Pairing, Partner, Rearrangement};
 use crate::proto::v1::{LogEntry, log_entry::Kind};
 use crate::types::{Code, CollectionId, CollectionName, Dependants, Failure, Index, Name, Scope};
 
@@ -21,9 +21,7 @@ use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::arrangement::{Decision, is_tagged};
-use crate::state::read::branch::{
-    Branch, Direction, Member, Pair, dropped_members, is_changed_since, is_internal,
-};
+use crate::state::read::branch::{Branch, Direction, Member, Pair, is_changed_since, is_internal};
 use crate::state::read::pairing::Arrangement;
 use crate::state::read::read_view::ReadView;
 use crate::state::visibility::require_idle;
@@ -37,17 +35,19 @@ impl Decision {
         }
     }
 
-    /// The step that carries out this decision; None if it changes no name. For an addition, the
-    /// collection on their side must be a dropped collection of the target.
-    pub(super) fn rearrangement(&self) -> Option<Rearrangement> {
+    /// The step that carries out this decision in the namespace `target`; None if it changes no name.
+    /// An addition takes a dropped collection of the target, or one of another namespace.
+    pub(super) fn rearrangement(&self, target: &Name) -> Option<Rearrangement> {
         if !self.changes_names() {
             return None;
         }
         let member = self.ours.as_ref().or(self.theirs.as_ref())?;
-        let after = self.name.clone().map(|name| CollectionName { name, ..member.name.clone() });
+        let is_dropped = self.ours.is_none() && member.name.namespace == *target;
+        let after =
+            self.name.clone().map(|name| CollectionName { namespace: target.clone(), name });
         Some(Rearrangement {
             collection_id: member.id,
-            before: self.ours.as_ref().map(|ours| (&ours.name).into()),
+            before: (!is_dropped).then(|| (&member.name).into()),
             after: after.as_ref().map(Into::into),
             must_stay_unchanged: self.must_stay_unchanged,
         })
@@ -99,8 +99,8 @@ impl Execution<'_> {
     /// collections. Its merges can no longer be reverted.
     pub fn forget_merges_of(&mut self, namespace: &Name) -> Result<(), RequestError> {
         self.transaction.delete(&Key::BranchBase(namespace.clone()));
-        for (member, dropped_index) in dropped_members(&self.transaction, &namespace.into())? {
-            self.end_undo(member.id, dropped_index)?;
+        for ((_, id), dropped) in rows::dropped(Some(namespace)).all(&self.transaction)? {
+            self.end_undo(id, dropped.index)?;
         }
         Ok(())
     }
@@ -122,6 +122,7 @@ impl Execution<'_> {
         let arrangement = Arrangement::of(view, clone, direction, from_index, &rules)?;
         self.count_metadata((arrangement.decisions.len() * ROW_COST_BYTES) as u64);
         self.require_base_at_rest(&clone.namespace)?;
+        let target: Scope = merge.status_mut().target.parse()?;
         let mut branch = Branch::default();
         for decision in arrangement.decisions {
             decision.require_resolved()?;
@@ -129,7 +130,7 @@ impl Execution<'_> {
                 branch.additions.extend(decision.theirs);
             } else {
                 branch.pairs.extend(Pair::of(view, &decision, direction)?);
-                merge.rearrangements.extend(decision.rearrangement());
+                merge.rearrangements.extend(decision.rearrangement(&target.namespace));
             }
         }
         merge.next_base = Some(arrangement.next_base);
@@ -186,8 +187,10 @@ impl Execution<'_> {
             if step.must_stay_unchanged && is_changed_since(view, id, merge.began_index())? {
                 return Err(conflict(&name, "was written during the merge").into());
             }
-            let loses_tags = step.after.is_none() && is_tagged(view, id)?;
-            if loses_tags && (step.must_stay_unchanged || self.is_protected(&name.namespace)?) {
+            let is_protected = self.is_protected(&name.namespace)?;
+            let since = if is_protected { 0 } else { merge.common_entry().reverted_index() };
+            let loses_tags = step.after.is_none() && is_tagged(view, id, since)?;
+            if loses_tags && (step.must_stay_unchanged || is_protected) {
                 return Err(conflict(&name, "was tagged during the merge").into());
             }
         }
@@ -199,27 +202,49 @@ impl Execution<'_> {
     pub(super) fn rearrange(&mut self, merge: &Merge) -> Result<u64, RequestError> {
         let mut changed = 0;
         let mut renames = Vec::new();
-        let mut restored = Vec::new();
+        let mut arrivals = Vec::new();
         for Rearrangement { collection_id: id, before, after, .. } in merge.rearrangements.clone() {
             match (before, after) {
                 (before, None) => {
                     changed += self.drop_by_merge(merge, &collection_from(before)?)?
                 }
-                (None, after) => restored.push(Member { name: collection_from(after)?, id }),
-                (before, after) => {
-                    renames.push([collection_from(before)?, collection_from(after)?])
+                (Some(before), Some(after)) if before.namespace == after.namespace => {
+                    renames.push([collection_from(Some(before))?, collection_from(Some(after))?])
                 }
+                (_, after) => arrivals.push(Member { name: collection_from(after)?, id }),
             }
         }
+
         self.rename_by_merge(merge, renames)?;
-        for Member { name, id } in restored {
-            self.undrop_collection(&name, Some(id))?;
-            let records = self.layer(self.collection(&name)?.layer)?.published_counts().records;
-            self.append_to_log(id, LogEntry { changed: records, ..merge.common_entry() }, None)?;
-            self.log_as_added(id, &name)?;
-            changed += records;
+        for arrival in arrivals {
+            changed += self.bring_in(merge, &arrival)?;
         }
         Ok(changed)
+    }
+
+    /// Gives a name in the target to a collection that is dropped, or in another namespace. Returns the
+    /// number of its records.
+    fn bring_in(
+        &mut self,
+        merge: &Merge,
+        Member { name, id }: &Member,
+    ) -> Result<u64, RequestError> {
+        // A namespace without collections can be dropped meanwhile, and its name given to another tenant.
+        if !namesakes::existed_at(&self.transaction, &name.namespace, merge.began_index())? {
+            return Err(conflict(name, "has lost its namespace meanwhile").into());
+        }
+        match catalog::current_name(&self.transaction, *id)? {
+            Some(elsewhere) => drop(self.rename_collection(&elsewhere, name)?),
+            None => self.undrop(*id, name)?,
+        }
+
+        let records = self.layer(self.collection(name)?.layer)?.published_counts().records;
+        if self.log_row(*id)?.is_none() {
+            self.append_to_log(*id, merge.common_entry(), None)?;
+        }
+        self.amend_log(*id, |row| row.entry.get_or_insert_default().changed = records)?;
+        self.log_as_added(*id, name)?;
+        Ok(records)
     }
 
     /// Completes the entries of the commit history, and stores the next base. Call it after all
@@ -244,7 +269,8 @@ impl Execution<'_> {
                 *partner = Partner { collection_id, shared_to: self.index() };
             }
         }
-        self.count_siblings(merge, added.into_values().collect())?;
+        let logged = self.logged_by(merge, added.into_values().collect())?;
+        self.count_siblings(&logged)?;
         // The clone may have been dropped during the merge, and its name reused.
         let clone = Name::parse("namespace", &merge.namespace)?;
         if let Some(base) = &merge.next_base
@@ -328,14 +354,12 @@ impl Execution<'_> {
         })
     }
 
-    /// Stores in each collection's entry of the commit history how many other collections the merge
-    /// has changed. A commit history is deleted with its collection, so a revert needs this count
-    /// to notice that a part of the merge is missing.
-    fn count_siblings(
-        &mut self,
+    /// The collections in whose logs the merge has an entry.
+    fn logged_by(
+        &self,
         merge: &Merge,
         added: BTreeSet<CollectionId>,
-    ) -> Result<(), StateError> {
+    ) -> Result<Vec<CollectionId>, StateError> {
         let mut logged = added;
         logged.extend(merge.rearrangements.iter().map(|step| step.collection_id));
         for part in &merge.parts {
@@ -344,27 +368,6 @@ impl Execution<'_> {
                 logged.insert(id);
             }
         }
-        for id in &logged {
-            self.amend_log(*id, |row| row.siblings = logged.len() as u64 - 1)?;
-        }
-        Ok(())
-    }
-
-    /// What this entry has added to the commit history of a collection.
-    fn log_row(&self, collection_id: CollectionId) -> Result<Option<LogRow>, StateError> {
-        rows::message(&self.transaction, &Key::Log { collection_id, index: self.index() })
-    }
-
-    fn amend_log(
-        &mut self,
-        collection_id: CollectionId,
-        amend: impl FnOnce(&mut LogRow),
-    ) -> Result<(), StateError> {
-        let mut row = self
-            .log_row(collection_id)?
-            .ok_or_else(|| StateError::corrupt("a merge is not logged"))?;
-        amend(&mut row);
-        self.transaction.put_message(&Key::Log { collection_id, index: self.index() }, &row);
-        Ok(())
+        Ok(logged.into_iter().collect())
     }
 }

@@ -1,9 +1,9 @@
 //! The *metadata* of a collection: the rows other than its versions of which its owner can add any
 //! number.
 //!
-//! These are its descriptors (one for each creation, rename, truncation and undrop), its tags, the
-//! entries of its commit history, and its range deletions. The descriptor of a drop is free, so
-//! that a drop is never refused.
+//! These are its descriptors (one for each creation, rename, truncation and restore), its tags, the
+//! entries of its commit history, and its range deletions. The descriptor of a drop is free, and a
+//! drop is never refused.
 //!
 //! The replication that receives a push is metadata of its namespace, because the sender decides
 //! what it stores.

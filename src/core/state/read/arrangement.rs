@@ -21,14 +21,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::CollectionEntry;
+use crate::codec::stored::{CollectionEntry, Namespace};
 use crate::kv::View;
-use crate::types::{CollectionId, CollectionName, MergeRules, Name, OnConflict};
+use crate::types::{CollectionId, CollectionName, Index, MergeRules, Name, OnConflict};
 
 use super::branch::Member;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::{catalog, rows};
+use crate::state::rows;
 
 /// One collection on the three sides of a merge. None: that side does not have it.
 pub struct Sides {
@@ -95,19 +95,23 @@ impl Decision {
 }
 
 /// Returns one decision for each of `collections`, in the same order. Collections of the target
-/// that are not in that list stay as they are.
+/// that are not in that list stay as they are. Tags on revisions before `tags_since` do not prevent a
+/// drop: a revert drops a collection with the tags that it has arrived with.
 pub fn decide(
     view: &dyn View,
     target: &Name,
     collections: &[Sides],
     rules: &MergeRules,
+    tags_since: Index,
 ) -> Result<Vec<Decision>, RequestError> {
+    let namespace = rows::find::<Namespace>(view, &Key::Namespace(target.clone()))?;
     let of_collections = rules.resolutions.iter().filter(|resolution| resolution.key.is_empty());
     let theirs = collections.iter().filter_map(|sides| sides.theirs.as_ref());
     let arranger = Arranger {
         view,
         target,
-        is_protected: catalog::require_namespace(view, target)?.is_protected(),
+        is_protected: namespace.is_some_and(|namespace| namespace.is_protected()),
+        tags_since,
         on_conflict: rules.on_conflict(),
         choices: of_collections.map(|rule| (rule.collection.as_str(), rule.take())).collect(),
         their_names: theirs.map(|side| side.name().as_str()).collect(),
@@ -120,8 +124,14 @@ pub fn decide(
     Ok(decisions)
 }
 
-pub fn is_tagged(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
-    Ok(rows::tags(id).first(view)?.is_some())
+/// Whether a collection has a tag on the revision `since`, or on a later one.
+pub fn is_tagged(view: &dyn View, id: CollectionId, since: Index) -> Result<bool, StateError> {
+    for row in rows::tags(id).rows(view) {
+        if row?.1.at.index >= since {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Which side decides about a collection, before the rules are applied.
@@ -139,6 +149,7 @@ struct Arranger<'a> {
     view: &'a dyn View,
     target: &'a Name,
     is_protected: bool,
+    tags_since: Index,
     on_conflict: OnConflict,
     choices: BTreeMap<&'a str, OnConflict>,
     their_names: BTreeSet<&'a str>,
@@ -188,12 +199,12 @@ impl Arranger<'_> {
 
     fn verdict_on_drop(&self, base: &str, ours: &Side) -> Result<Verdict, StateError> {
         let target = self.target;
-        let has_tags = is_tagged(self.view, ours.member.id)?;
-        Ok(if has_tags && self.is_protected {
+        let id = ours.member.id;
+        Ok(if self.is_protected && is_tagged(self.view, id, 0)? {
             Verdict::Forbidden(format!("would be dropped, but has tags, and {target} is protected"))
         } else if ours.is_changed_from(base) {
             Verdict::Conflict(format!("would be dropped, but {target} has changed it"))
-        } else if has_tags {
+        } else if is_tagged(self.view, id, self.tags_since)? {
             Verdict::Conflict("would be dropped, but has tags".to_owned())
         } else {
             Verdict::TheirsWhileUnchanged
@@ -248,10 +259,11 @@ impl Arranger<'_> {
             .collect();
         for decision in decisions.iter_mut().filter(|decision| decision.changes_names()) {
             let Some(name) = &decision.name else { continue };
-            if self.holder_of(name)?.is_some_and(|holder| !leaving.contains(&holder)) {
-                let target = self.target;
+            if let Some(holder) = self.holder_of(name)?.filter(|holder| !leaving.contains(holder)) {
+                let taken = format!("{}/{name}", self.target);
+                let free = format!("{}/{:.40}.{holder}", self.target, name.as_str());
                 decision.conflict = Some(format!(
-                    "needs the name of {target}/{name}; rename or drop one of the two"
+                    "needs a name that is in use; first run `ratoon collection rename {taken} {free}`"
                 ));
             }
         }

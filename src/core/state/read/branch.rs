@@ -13,7 +13,7 @@ use super::read_view::{ReadView, read_view_at};
 use crate::state::error::{RequestError, StateError};
 use crate::state::files::UPLOADS_COLLECTION;
 use crate::state::key::Key;
-use crate::state::{catalog, rows, visibility};
+use crate::state::{catalog, namesakes, rows, visibility};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
@@ -55,6 +55,34 @@ impl Direction {
 pub struct Member {
     pub name: CollectionName,
     pub id: CollectionId,
+}
+
+/// A collection that a scope has, or had.
+#[derive(Clone)]
+pub struct Known {
+    /// With its last name.
+    pub member: Member,
+    pub dropped_index: Option<Index>,
+}
+
+impl Known {
+    /// The name that the collection had at an index; None if it had none.
+    pub fn name_at(
+        &self,
+        view: &dyn View,
+        index: Index,
+    ) -> Result<Option<CollectionName>, StateError> {
+        let id = self.member.id;
+        match catalog::descriptor_at(view, id, index)? {
+            Some(then) if then.dropped => Ok(None),
+            Some(then) => catalog::name_in(&then).map(Some),
+            // If it existed, that part of its history is gone, which a read of it will report.
+            None => {
+                let has_existed = catalog::newest_descriptor(view, id)?.created.index <= index;
+                Ok(has_existed.then(|| self.member.name.clone()))
+            }
+        }
+    }
 }
 
 pub struct Pair {
@@ -155,25 +183,27 @@ pub fn members(
     Ok(members)
 }
 
-/// The dropped collections of a scope that garbage collection has not removed, each with the index
-/// of its drop. The collections of an earlier namespace with the same name do not belong to the
-/// scope.
-pub fn dropped_members(
-    view: &dyn View,
-    scope: &Scope,
-) -> Result<Vec<(Member, Index)>, RequestError> {
-    if scope.name.is_some() {
-        return Ok(Vec::new());
-    }
-    let created_index = catalog::require_namespace(view, &scope.namespace)?.created_index;
-    let mut found = Vec::new();
-    for row in rows::dropped(Some(&scope.namespace)).rows(view) {
-        let ((name, id), dropped) = row?;
-        if dropped.index > created_index && !is_internal(&name) {
-            found.push((Member { name, id }, dropped.index));
+/// The collections of a scope, followed by its dropped ones, as far as the reader may reach them: see
+/// `namesakes.rs`. Fails only if there are none, and the scope does not exist.
+pub fn known_members(view: &dyn View, scope: &Scope) -> Result<Vec<Known>, RequestError> {
+    let mut dropped = Vec::new();
+    for row in rows::dropped_in(scope).rows(view) {
+        let ((name, id), at) = row?;
+        let is_content = scope.name.is_some() || !is_internal(&name);
+        if is_content && namesakes::reaches(view, view.reader(), &scope.namespace, at.index)? {
+            dropped.push(Known { member: Member { name, id }, dropped_index: Some(at.index) });
         }
     }
-    Ok(found)
+
+    let present = match members(view, scope, Index::MAX) {
+        Err(RequestError::Refused(Failure {
+            code: Code::NamespaceNotFound | Code::CollectionNotFound,
+            ..
+        })) if !dropped.is_empty() => Vec::new(),
+        present => present?,
+    };
+    let present = present.into_iter().map(|(member, _)| Known { member, dropped_index: None });
+    Ok(present.chain(dropped).collect())
 }
 
 /// The collections that a scope had at an index. In a namespace, they have the names that they had
@@ -183,24 +213,13 @@ pub fn members_as_of(
     scope: &Scope,
     index: Index,
 ) -> Result<Vec<Member>, RequestError> {
-    let present = members(view, scope, index)?.into_iter().map(|(member, _)| member);
     if scope.name.is_some() {
-        return Ok(present.collect());
+        return Ok(members(view, scope, index)?.into_iter().map(|(member, _)| member).collect());
     }
-    let dropped_since =
-        dropped_members(view, scope)?.into_iter().filter(|(_, dropped)| *dropped > index);
     let mut found = Vec::new();
-    for member in present.chain(dropped_since.map(|(member, _)| member)) {
-        match catalog::descriptor_at(view, member.id, index)? {
-            Some(then) if !then.dropped && then.namespace == scope.namespace.as_str() => {
-                found.push(Member { name: catalog::name_in(&then)?, ..member });
-            }
-            // That part of its history is gone, which a read of it will report.
-            None if catalog::newest_descriptor(view, member.id)?.created.index <= index => {
-                found.push(member)
-            }
-            Some(_) | None => {}
-        }
+    for known in known_members(view, scope)? {
+        let name = known.name_at(view, index)?.filter(|name| name.namespace == scope.namespace);
+        found.extend(name.map(|name| Member { name, id: known.member.id }));
     }
     Ok(found)
 }

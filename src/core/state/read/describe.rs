@@ -1,4 +1,4 @@
-//! Metadata of collections: settings, lineage, retention, and dropped collections. The functions
+//! Metadata of collections: settings, lineage and retention. The functions
 //! return API messages, whose field `index` the caller sets.
 
 use std::collections::BTreeMap;
@@ -13,18 +13,15 @@ use crate::limits::{
 };
 use crate::proto::v1;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Permission,
-    RegisteredClient, Scope, SettingsChange,
+    Code, CollectionId, CollectionName, Failure, LayerId, Name, Scope, SettingsChange,
 };
 
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read_view::ReadView;
 use super::{expires_unix_ms, time};
 use crate::state::catalog::{self, current_name};
-use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
-use crate::state::namesakes;
 use crate::state::quotas::collection_bytes;
 use crate::state::rows::{self, Table};
 
@@ -165,57 +162,6 @@ pub fn details(
         holds: holds.iter().filter(|(_, hold)| hold.collection_id == id).count() as u64,
         clones: catalog::clones_of(view, id)?.keys().map(Into::into).collect(),
     })
-}
-
-/// One page of the dropped collections that can be restored, in one namespace or in all. Sorted by
-/// name. With a client, the page has only the collections that the client may read.
-pub fn list_dropped(
-    view: &dyn View,
-    namespace: Option<&Name>,
-    cursor: &Bytes,
-    client: Option<&RegisteredClient>,
-) -> Result<v1::ListDroppedResponse, RequestError> {
-    namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
-    let mut page = v1::ListDroppedResponse::default();
-    let mut last = Bytes::new();
-    for row in after(rows::dropped(namespace), cursor)?.rows(view) {
-        if page.dropped.len() >= COLLECTIONS_PAGE_MAX {
-            page.cursor = last;
-            break;
-        }
-        let ((name, collection_id), at) = row?;
-        let may_read = client.is_none_or(|client| client.has(&name.namespace, Permission::Read));
-        if !may_read || !namesakes::reaches(view, client, &name.namespace, at.index)? {
-            continue;
-        }
-        page.dropped.extend(dropped(view, &name, collection_id, at.index)?);
-        last = Key::Dropped { name, collection_id }.encode().into();
-    }
-    Ok(page)
-}
-
-fn dropped(
-    view: &dyn View,
-    name: &CollectionName,
-    collection_id: CollectionId,
-    dropped_index: Index,
-) -> Result<Option<v1::DroppedCollection>, StateError> {
-    let layer_id = catalog::newest_descriptor(view, collection_id)?.layer;
-    let layer = catalog::layer(view, layer_id)?;
-    if !catalog::is_restorable(view, layer_id, &layer)? {
-        return Ok(None);
-    }
-    let Counts { records, bytes, inexact } = layer.published_counts();
-    Ok(Some(v1::DroppedCollection {
-        name: Some(name.into()),
-        collection_id,
-        dropped_index,
-        dropped_unix_ms: known_time_of(view, dropped_index)?.map(|time| time.unix_ms),
-        records,
-        bytes,
-        inexact,
-        charged_bytes: Some(collection_bytes(view, collection_id)?),
-    }))
 }
 
 pub fn has_tags(view: &dyn View, name: &CollectionName) -> Result<bool, RequestError> {

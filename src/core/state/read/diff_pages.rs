@@ -20,8 +20,10 @@ use super::merge_iterator::ScanBudget;
 use super::page_cursor::{PageCursor, invalid};
 use super::pairing::Arrangement;
 use super::read_view::{BEFORE_EXPIRY, ReadView, index_of, read_view_at, require_applied, resolve};
-use super::reversal::{Contents, Reversal, candidates, reversals};
+use super::restore::Restore;
+use super::reversal::{Contents, Reversal, reversals};
 use crate::state::error::RequestError;
+use crate::state::rows;
 
 /// What `DiffOptions::to` is compared with.
 #[derive(Clone, Debug)]
@@ -33,6 +35,8 @@ pub enum Against {
     /// The scope itself without the entry of its commit history at this index: the diff shows what
     /// a revert would write.
     Revert(Index, MergeRules),
+    /// The scope itself at the revision of `to`, or its copy: the diff shows what a restore would write.
+    Restore { source: Option<Scope> },
 }
 
 #[derive(Clone, Debug)]
@@ -44,13 +48,19 @@ pub struct DiffOptions {
     pub keys_only: bool,
 }
 
+impl DiffOptions {
+    fn restore(&self, source: &Option<Scope>, revision: Revision) -> Result<Restore, Failure> {
+        Restore::new(self.to.0.clone(), revision, source.clone(), self.bounds.clone())
+    }
+}
+
 /// A collection on the sides ours and theirs. It exists on at least one side.
 #[derive(Default)]
 struct Compared {
     sides: [Option<Member>; 2],
     /// The clone and its source, in the diff of a merge.
     pair: Option<Pair>,
-    /// The contents before and after the reverted entry, in the diff of a revert.
+    /// In the diff of a revert or a restore.
     contents: Option<Contents>,
     new_name: Option<String>,
     conflict: Option<String>,
@@ -83,7 +93,7 @@ impl Compared {
     }
 
     fn of_reversal(Reversal { decision, contents }: Reversal) -> Option<Compared> {
-        let omits_records = contents.is_none() && !decision.is_drop();
+        let omits_records = contents.is_none() && !decision.is_drop() && !decision.is_addition();
         Some(Compared { contents, omits_records, ..Compared::of(decision)? })
     }
 
@@ -97,7 +107,9 @@ impl Compared {
         indexes: [Index; 2],
         against: &Against,
     ) -> Result<Comparison, RequestError> {
-        let empty = || ReadView { index: 0, time: BEFORE_EXPIRY, layers: Vec::new() };
+        if matches!(against, Against::Revert(..) | Against::Restore { .. }) {
+            return self.comparison_of_reversal(view, indexes[0], against);
+        }
         let [ours, theirs] = [0, 1].map(|side| match &self.sides[side] {
             Some(Member { name, id }) if !self.omits_records => {
                 read_view_at(view, name, *id, indexes[side])
@@ -106,17 +118,6 @@ impl Compared {
         });
         let ours = ours?;
         let theirs = theirs?;
-        if let (Against::Revert(_, rules), Some(contents), [Some(target), _]) =
-            (against, &self.contents, &self.sides)
-        {
-            // A revert does not bring back what has expired since.
-            return Ok(Comparison {
-                theirs: ReadView { time: ours.time, ..theirs },
-                base: Some(ReadView { time: ours.time, ..contents.after.clone() }),
-                ours,
-                resolver: Resolver::new(rules, target.name.name.as_str()),
-            });
-        }
         let (Against::Source(direction, rules), Some(pair)) = (against, &self.pair) else {
             return Ok(Comparison { ours, theirs, base: None, resolver: Resolver::default() });
         };
@@ -132,6 +133,42 @@ impl Compared {
             resolver: Resolver::new(rules, target.name.name.as_str()),
         })
     }
+
+    fn comparison_of_reversal(
+        &self,
+        view: &dyn View,
+        index: Index,
+        against: &Against,
+    ) -> Result<Comparison, RequestError> {
+        let last_content = |side: &Option<Member>| match side {
+            Some(Member { name, id }) if !self.omits_records => {
+                let newest = rows::descriptors(*id).first(view)?;
+                let drop = newest.filter(|(_, descriptor)| descriptor.dropped);
+                read_view_at(view, name, *id, drop.map_or(index, |(dropped, _)| dropped - 1))
+            }
+            _ => Ok(empty()),
+        };
+        let (theirs, base) = match &self.contents {
+            Some(Contents { theirs, base }) => (theirs.clone(), base.clone()),
+            None => (last_content(&self.sides[1])?, None),
+        };
+        let resolver = match (against, &self.sides[0]) {
+            (Against::Revert(_, rules), Some(ours)) => {
+                Resolver::new(rules, ours.name.name.as_str())
+            }
+            _ => Resolver::default(),
+        };
+
+        // What has expired since does not return.
+        let time = super::time(view)?;
+        let now = |side: ReadView| ReadView { time, ..side };
+        let ours = now(last_content(&self.sides[0])?);
+        Ok(Comparison { ours, theirs: now(theirs), base: base.map(now), resolver })
+    }
+}
+
+fn empty() -> ReadView {
+    ReadView { index: 0, time: BEFORE_EXPIRY, layers: Vec::new() }
 }
 
 impl Position {
@@ -163,13 +200,17 @@ fn first_indexes(view: &dyn View, options: &DiffOptions) -> Result<[Index; 2], R
             .and_then(|index| require_applied(view, index).map(|_| index)),
     };
     let (scope, revision) = &options.to;
-    let named = index(scope, revision)?;
     Ok(match &options.against {
-        Against::Other(other, revision) => [index(other, revision)?, named],
-        Against::Revert(reverted, _) => [named, reverted.saturating_sub(1)],
-        Against::Source(direction, _) => {
-            direction.sides(named, index(&source_of(view, scope)?, &Revision::Now)?)
+        Against::Other(other, other_revision) => {
+            [index(other, other_revision)?, index(scope, revision)?]
         }
+        Against::Revert(reverted, _) => [super::applied(view)?, reverted.saturating_sub(1)],
+        Against::Restore { source } => {
+            let restore = options.restore(source, revision.clone())?;
+            [super::applied(view)?, restore.reversals(view)?.0]
+        }
+        Against::Source(direction, _) => direction
+            .sides(index(scope, revision)?, index(&source_of(view, scope)?, &Revision::Now)?),
     })
 }
 
@@ -179,7 +220,7 @@ fn collections(
     options: &DiffOptions,
     indexes: [Index; 2],
 ) -> Result<Vec<Compared>, RequestError> {
-    let (scope, _) = &options.to;
+    let (scope, revision) = &options.to;
     match &options.against {
         Against::Other(other, _) if other.name.is_some() != scope.name.is_some() => {
             let message = "a collection can only be compared with a collection, and a namespace with a namespace";
@@ -199,7 +240,14 @@ fn collections(
                 .collect())
         }
         Against::Revert(index, rules) => {
-            let all = reversals(view, scope, candidates(view, scope)?, *index, rules)?;
+            let all = reversals(view, scope, *index, rules)?;
+            Ok(all.into_iter().filter_map(Compared::of_reversal).collect())
+        }
+        Against::Restore { source } => {
+            // A time ago must mean the same index on all pages.
+            let is_relative = matches!(revision, Revision::Time(_) | Revision::Ago(_));
+            let revision = if is_relative { Revision::Index(indexes[1]) } else { revision.clone() };
+            let (_, all) = options.restore(source, revision)?.reversals(view)?;
             Ok(all.into_iter().filter_map(Compared::of_reversal).collect())
         }
         Against::Source(direction, rules) => {

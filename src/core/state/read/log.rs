@@ -1,14 +1,16 @@
-//! Reads the commit history of a collection or a namespace: its entries and its tags, the newest
-//! first.
+//! Reads the log of a collection or a namespace, with its tags, and the audit log of the cluster.
+//! The newest entries come first.
 //!
 //! The cursor is an index, so a page has all entries of an index or none. Any number of tags can name one
 //! index. If they alone exceed a page, the request fails instead of omitting some.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::branch::{Member, dropped_members};
+use super::branch::{Known, Member, known_members};
+use crate::codec::stored::AuditEntry;
 use crate::kv::View;
 use crate::limits::{LOG_PAGE_ENTRIES, NOTES_ANSWER_BYTES_MAX};
 use crate::proto::internal::v1::LogRow;
@@ -17,23 +19,20 @@ use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
 use super::expires_unix_ms;
 use crate::state::error::{RequestError, StateError};
-use crate::state::key::{Expiring, Key};
+use crate::state::key::{AuditPart, Expiring, Key};
 use crate::state::{catalog, rows};
 
 /// One page of the entries below an index. The caller sets the field `index`.
 pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse, RequestError> {
     let mut page = Page::default();
-    for (name, found) in catalog::collections_in(view, scope)? {
+    for Known { member: Member { name, id }, dropped_index } in known_members(view, scope)? {
         // In this order, a tag is above the entry whose revision it names.
-        add_tags(&mut page, view, &name, found.collection_id, before)?;
-        add_entries(&mut page, view, &name, found.collection_id, before)?;
-    }
-    for (Member { name, id }, index) in dropped_members(view, scope)? {
-        let entry_of_drop = rows::message::<LogRow>(view, &Key::Log { collection_id: id, index })?;
-        if entry_of_drop.is_some() {
-            add_entries(&mut page, view, &name, id, before)?;
+        if dropped_index.is_none() {
+            add_tags(&mut page, view, &name, id, before)?;
         }
+        add_entries(&mut page, view, &name, id, before)?;
     }
+
     let oldest = page.by_index.keys().next().copied();
     if let (None, Some(index)) = (oldest, page.omitted) {
         let message =
@@ -44,6 +43,35 @@ pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse,
     let may_continue = page.omitted.is_some() || page.count >= LOG_PAGE_ENTRIES;
     let next = if may_continue { oldest.unwrap_or(0) } else { 0 };
     let entries = page.by_index.into_values().rev().flatten().collect();
+    Ok(LogResponse { entries, next, index: 0 })
+}
+
+/// One page of the audit log below an index. The caller sets the field `index`.
+pub fn audit(view: &dyn View, before: Index) -> Result<LogResponse, StateError> {
+    let mut entries = Vec::new();
+    for part in AuditPart::ALL {
+        let older = rows::audit(part).before(&Key::Audit(part, before));
+        for (index, row) in older.last_rows(view, LOG_PAGE_ENTRIES)? {
+            let AuditEntry { unix_ms, client, action, object } = row;
+            let kind = Kind::Audit.into();
+            let of_clone = part == AuditPart::Clones;
+            let rest = LogEntry::default();
+            entries.push(LogEntry {
+                kind,
+                index,
+                unix_ms,
+                client,
+                action,
+                object,
+                of_clone,
+                ..rest
+            });
+        }
+    }
+
+    entries.sort_by_key(|entry| Reverse(entry.index));
+    entries.truncate(LOG_PAGE_ENTRIES);
+    let next = entries.get(LOG_PAGE_ENTRIES - 1).map_or(0, |oldest| oldest.index);
     Ok(LogResponse { entries, next, index: 0 })
 }
 
@@ -119,11 +147,15 @@ fn add_entries(
     collection_id: CollectionId,
     before: Index,
 ) -> Result<(), StateError> {
+    let layer = catalog::layer(view, catalog::newest_descriptor(view, collection_id)?.layer)?;
+    let now_unix_ms = super::time(view)?.unix_ms;
     let newest = Key::Log { collection_id, index: before.saturating_sub(1) };
     for row in rows::log(collection_id).starting_at(&newest).rows(view).take(LOG_PAGE_ENTRIES) {
         let (index, row) = row?;
         let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
-        let undo_unix_ms = expires_unix_ms(view, Expiring::Undo(collection_id, index))?;
+        let retained_until = expires_unix_ms(view, Expiring::Undo(collection_id, index))?;
+        let history_end = entry.unix_ms.saturating_add(layer.settings.history_ms);
+        let undo_unix_ms = retained_until.max((history_end > now_unix_ms).then_some(history_end));
         // A rename shows the name that it has given, even if the collection has another one now.
         let renamed = match entry.renamed_from {
             Some(_) => catalog::descriptor_at(view, collection_id, index)?,

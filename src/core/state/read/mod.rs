@@ -19,6 +19,7 @@ pub(super) mod page_cursor;
 pub(super) mod pairing;
 pub(super) mod range_deletions;
 pub(super) mod read_view;
+pub(super) mod restore;
 pub(super) mod reversal;
 mod scan;
 mod sources;
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use crate::codec::keys::decode_keyring;
 use crate::codec::stored::{self, Applied};
 use crate::kv::{Family, View};
-use crate::limits::{AUDIT_PAGE_MAX, GRANTS_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use crate::limits::{GRANTS_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use crate::proto::v1;
 use crate::types::{
     ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Grants, Index, Keyring, Name,
@@ -41,7 +42,7 @@ use crate::types::{
 
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
-use super::key::{AuditPart, Expiring, Key};
+use super::key::{Expiring, Key};
 use super::tokens::usable_tokens;
 use super::{catalog, guests, rows};
 use crate::types::validate_key;
@@ -59,16 +60,17 @@ pub use super::slots::list_slots;
 pub use super::tokens::check_token;
 pub use branch::{Direction, source_of};
 pub use describe::{
-    collection_of, describe, details, has_tags, list_collections, list_dropped, list_holds,
-    list_tags, list_tags_up_to, recount,
+    collection_of, describe, details, has_tags, list_collections, list_holds, list_tags,
+    list_tags_up_to, recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{open_watch, start_watch, watch};
 pub use history::history;
-pub use log::log;
+pub use log::{audit, log};
 pub use merge_iterator::ScanBudget;
 pub use modified::{modified_unix_ms, published_unix_ms};
 pub use range_deletions::ROW_COST_BYTES;
+pub use restore::Restore;
 pub use scan::scan;
 pub use sources::view_for;
 pub use space::space;
@@ -133,22 +135,6 @@ pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
         client: token.client,
     });
     Ok(tokens.collect())
-}
-
-/// One page of the audit log, with the entries after an index.
-pub fn audit(view: &dyn View, after: Index) -> Result<Vec<v1::AuditEntry>, StateError> {
-    let mut entries = Vec::new();
-    for part in AuditPart::ALL {
-        let table = rows::audit(part).starting_at(&Key::Audit(part, after.saturating_add(1)));
-        for row in table.rows(view).take(AUDIT_PAGE_MAX) {
-            let (index, stored::AuditEntry { unix_ms, client, action, object }) = row?;
-            let of_clone = part == AuditPart::Clones;
-            entries.push(v1::AuditEntry { index, unix_ms, client, action, object, of_clone });
-        }
-    }
-    entries.sort_by_key(|entry| entry.index);
-    entries.truncate(AUDIT_PAGE_MAX);
-    Ok(entries)
 }
 
 /// The registered clients, by name.

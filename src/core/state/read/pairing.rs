@@ -73,7 +73,7 @@ impl Arrangement {
             collections.push(sides);
         }
         let [target, _] = direction.sides(clone, &source);
-        let decisions = decide(view, &target.namespace, &collections, rules)?;
+        let decisions = decide(view, &target.namespace, &collections, rules, 0)?;
         Ok(Arrangement { decisions, next_base })
     }
 }

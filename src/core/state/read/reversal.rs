@@ -1,9 +1,9 @@
-//! Works out what the revert of an entry of the commit history has to change.
+//! Works out what the revert of an entry of the log has to change.
 //!
 //! As in git, a revert is a merge: its base is the scope just after the entry, and theirs is the
 //! scope just before it. So later changes stay, and later changes of the same records are
-//! conflicts. The commit history retains both contents, and also the collections that the entry has
-//! dropped.
+//! conflicts. Entries belong to collections and not to their names, so a revert never touches a
+//! collection that has taken over a name since.
 
 use crate::kv::View;
 use crate::proto::internal::v1::LogRow;
@@ -11,47 +11,33 @@ use crate::proto::v1::{LogEntry, log_entry::Kind};
 use crate::types::{Code, CollectionName, Failure, Index, MergeRules, OnConflict, Scope};
 
 use super::arrangement::{Decision, Side, Sides, decide};
-use super::branch::{Member, dropped_members, is_changed_since, members};
+use super::branch::{Known, Member, is_changed_since, known_members};
 use super::read_view::{ReadView, read_view_at};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
-use crate::state::{catalog, rows, visibility};
+use crate::state::{catalog, rows};
 
-/// The revert of one collection.
+/// What a revert or a restore does to one collection.
 pub struct Reversal {
     pub decision: Decision,
-    /// The contents to compare; None if the revert writes no records in this collection.
+    /// The contents to compare; None if it writes no records in this collection.
     pub contents: Option<Contents>,
 }
 
-/// A collection before and after the entry.
 pub struct Contents {
-    pub before: ReadView,
-    pub after: ReadView,
+    /// The content to return to.
+    pub theirs: ReadView,
+    /// The content just after the entry that is reverted. A restore has none.
+    pub base: Option<ReadView>,
 }
 
-/// A collection in whose commit history the entry may be.
-pub struct Candidate {
-    member: Member,
-    dropped_index: Option<Index>,
-}
-
-/// The entry in the commit history of one collection.
+/// The entry in the log of one collection.
 struct Logged {
     member: Member,
     dropped_index: Option<Index>,
     entry: LogEntry,
     given_name: String,
-}
-
-pub fn candidates(view: &dyn View, scope: &Scope) -> Result<Vec<Candidate>, RequestError> {
-    let present = members(view, scope, Index::MAX)?
-        .into_iter()
-        .map(|(member, _)| Candidate { member, dropped_index: None });
-    let dropped = dropped_members(view, scope)?
-        .into_iter()
-        .map(|(member, index)| Candidate { member, dropped_index: Some(index) });
-    Ok(present.chain(dropped).collect())
+    siblings: u64,
 }
 
 /// Returns the revert of each collection. Fails unless the whole entry can be undone, apart from
@@ -59,35 +45,47 @@ pub fn candidates(view: &dyn View, scope: &Scope) -> Result<Vec<Candidate>, Requ
 pub fn reversals(
     view: &dyn View,
     scope: &Scope,
-    candidates: Vec<Candidate>,
     index: Index,
     rules: &MergeRules,
 ) -> Result<Vec<Reversal>, RequestError> {
-    let mut found = Vec::new();
-    let mut siblings = 0;
-    for Candidate { member, dropped_index } in candidates {
-        let key = Key::Log { collection_id: member.id, index };
-        let Some(row) = rows::message::<LogRow>(view, &key)? else { continue };
-        let entry = row.entry.unwrap_or_default();
-        siblings = row.siblings;
-        found.push(Logged { member, dropped_index, entry, given_name: row.given_name });
-    }
-    if found.is_empty() {
+    let found = entries_at(view, scope, index)?;
+    let Some(Logged { siblings, .. }) = found.first() else {
         let message = format!("the log of {scope} has no change at index {index}");
-        let hint = "`ratoon log` shows the index of each merge, import and reset";
+        let hint = "`ratoon log` shows the changes that can be reverted; `ratoon restore` undoes any other";
         return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
-    }
-    let is_incomplete = scope.name.is_none() && found.len() as u64 <= siblings;
+    };
+    let is_incomplete = scope.name.is_none() && found.len() as u64 <= *siblings;
     if is_incomplete && rules.on_conflict() != OnConflict::Ours {
         let message =
             format!("index {index} has also changed a collection that {scope} no longer has");
         let hint = "--ours reverts the others; or revert them one by one";
         return Err(Failure::new(Code::MergeConflict, message).hint(hint).into());
     }
+
     let sides: Vec<Sides> =
         found.iter().map(|logged| logged.sides(view)).collect::<Result<_, _>>()?;
-    let decisions = decide(view, &scope.namespace, &sides, rules)?;
+    let decisions = decide(view, &scope.namespace, &sides, rules, index)?;
     found.iter().zip(decisions).map(|(logged, decision)| logged.reversal(view, decision)).collect()
+}
+
+/// The entries with an index in the collections of a scope. The name of a collection also stands for
+/// one that had this name at the index.
+fn entries_at(view: &dyn View, scope: &Scope, index: Index) -> Result<Vec<Logged>, RequestError> {
+    let name = scope.collection();
+    let mut found = Vec::new();
+    for known in known_members(view, &(&scope.namespace).into())? {
+        let key = Key::Log { collection_id: known.member.id, index };
+        let Some(row) = rows::message::<LogRow>(view, &key)? else { continue };
+        let is_in_scope = name.as_ref().is_none_or(|name| *name == known.member.name)
+            || known.name_at(view, index)? == name;
+        if is_in_scope {
+            let Known { member, dropped_index } = known;
+            let LogRow { entry, given_name, siblings, .. } = row;
+            let entry = entry.unwrap_or_default();
+            found.push(Logged { member, dropped_index, entry, given_name, siblings });
+        }
+    }
+    Ok(found)
 }
 
 impl Logged {
@@ -109,51 +107,39 @@ impl Logged {
             let name = CollectionName::parse(member.name.namespace.as_str(), name)?;
             sides.theirs = Some(Side {
                 member: Member { name, id: member.id },
-                is_written: entry.changed > 0 || entry.dropped,
+                is_written: self.has_written() || entry.dropped,
             });
         }
         Ok(sides)
     }
 
+    /// A range deletion does not count its records.
+    fn has_written(&self) -> bool {
+        self.entry.changed > 0 || self.entry.kind() == Kind::Delete
+    }
+
     fn reversal(&self, view: &dyn View, mut decision: Decision) -> Result<Reversal, RequestError> {
-        let entry = &self.entry;
-        if decision.is_addition() && !entry.dropped {
-            decision.conflict = Some("was dropped later; restore it first".to_owned());
+        let Logged { member, entry, .. } = self;
+        let index = entry.index;
+        if let Some(dropped_index) = self.dropped_index {
+            let is_blocked =
+                decision.conflict.is_some() || (decision.is_addition() && !entry.dropped);
+            if dropped_index > index && is_blocked {
+                let drop = format!("{}@{dropped_index}", member.name);
+                decision.conflict =
+                    Some(format!("was dropped later; first run `ratoon revert {drop}`"));
+            } else if decision.is_addition() {
+                catalog::require_restorable(view, member.id, &member.name)?;
+            }
+            return Ok(Reversal { decision, contents: None });
         }
-        let has_written = entry.changed > 0 && !entry.added && !entry.dropped;
-        let contents = if has_written && self.dropped_index.is_none() {
-            Some(self.contents(view)?)
-        } else {
-            None
-        };
+
+        let mut contents = None;
+        if self.has_written() && !entry.added && !entry.dropped {
+            let base = Some(self.content_at(view, index)?);
+            contents = Some(Contents { theirs: self.content_at(view, index - 1)?, base });
+        }
         Ok(Reversal { decision, contents })
-    }
-
-    fn contents(&self, view: &dyn View) -> Result<Contents, RequestError> {
-        let index = self.entry.index;
-        let after = self.content_at(view, index)?;
-        if !self.is_atomic(view, &after)? {
-            let message = format!(
-                "the import at index {index} was written in batches, between the writes of other clients"
-            );
-            let hint = "`ratoon collection reset` returns to a revision before it";
-            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
-        }
-        Ok(Contents { before: self.content_at(view, index - 1)?, after })
-    }
-
-    /// Whether the logged change was atomic. An import in batches is not: it is logged after its
-    /// writes, by an entry that writes no record.
-    fn is_atomic(&self, view: &dyn View, after: &ReadView) -> Result<bool, RequestError> {
-        let index = self.entry.index;
-        if self.entry.kind() != Kind::Import {
-            return Ok(true);
-        }
-        if let Some(undo_index) = self.entry.undo_index {
-            return Ok(undo_index == index - 1);
-        }
-        let id = after.top().layer;
-        Ok(visibility::next_change(view, id, &catalog::layer(view, id)?, index)? == Some(index))
     }
 
     fn content_at(&self, view: &dyn View, index: Index) -> Result<ReadView, RequestError> {

@@ -257,7 +257,7 @@ fn a_materialization_that_reaches_the_quota_is_cancelled() {
 }
 
 #[test]
-fn a_reset_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
+fn a_restore_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
     for step_rows in [0, 1] {
         let mut replica = two_namespaces("default", SIZE + 500);
         replica.run(set_history("c", DAY_MS)).unwrap();
@@ -265,7 +265,7 @@ fn a_reset_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
         let before = Revision::Index(replica.state.applied());
         let mut delete_and_reset = || {
             replica.edit("c", "a- b- f-");
-            if replica.run(Command::reset(collection("c"), before.clone(), step_rows))?
+            if replica.run(Command::restore(&collection("c"), before.clone(), step_rows))?
                 == Reply::Started
             {
                 replica.finish_merge(replica.state.applied())?;
@@ -305,7 +305,4 @@ fn the_lists_of_collections_show_what_the_quota_counts() {
     let lab = name("lab");
     let page = read::list_collections(&replica.view(), Some(&lab), &Bytes::new(), |_| true);
     assert_eq!(page.unwrap().collections[0].charged_bytes, Some(charged(&replica)));
-    replica.run(drop_with("lab/c", Dependants::Refuse)).unwrap();
-    let page = read::list_dropped(&replica.view(), Some(&lab), &Bytes::new(), None);
-    assert_eq!(page.unwrap().dropped[0].charged_bytes, Some(charged(&replica)));
 }

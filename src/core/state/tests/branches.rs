@@ -147,7 +147,7 @@ fn a_collection_that_gets_its_name_after_the_review_is_not_merged() {
     for command in [
         rename("other/x", "lab/x"),
         Command::drop_collection(collection("lab/c")),
-        undrop("lab/e", None),
+        restore_dropped("lab/e"),
     ] {
         let mut replica = replica.fork();
         replica.run(command).unwrap();

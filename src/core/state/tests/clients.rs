@@ -205,8 +205,8 @@ fn the_audit_names_the_client_of_each_administrative_change() {
     run_as(&mut replica, "app", Command::drop_collection(collection("none"))).unwrap_err();
     run_as(&mut replica, "admin", update("app", Some(&["default=read"]), Some(true))).unwrap();
     replica.enrol("two");
-    let entries = read::audit(&replica.view(), 0).unwrap();
-    let shown = |entry: &crate::proto::v1::AuditEntry| {
+    let entries = audit_log(&replica);
+    let shown = |entry: &crate::proto::v1::LogEntry| {
         format!("{} {} {}", entry.client, entry.action, entry.object)
     };
     let shown: Vec<String> = entries.iter().map(shown).collect();
@@ -220,7 +220,8 @@ fn the_audit_names_the_client_of_each_administrative_change() {
         ]
     );
     assert!(shown[5].starts_with(" join node 2 with token "), "{}", shown[5]);
-    assert_eq!(read::audit(&replica.view(), entries[2].index).unwrap(), entries[3..]);
+    let older = read::audit(&replica.view(), entries[2].index).unwrap().entries;
+    assert!(older.iter().rev().eq(&entries[..2]));
 }
 
 #[test]
@@ -249,7 +250,7 @@ fn the_owner_of_a_namespace_can_neither_bloat_the_audit_nor_displace_changes_of_
     for _ in 0..3 {
         run_as(&mut replica, "app", delete_range("c", "a".repeat(4096).leak(), "b")).unwrap();
     }
-    let [created, deleted] = &read::audit(&replica.view(), 0).unwrap()[..] else { panic!() };
+    let [created, deleted] = &audit_log(&replica)[..] else { panic!() };
     assert!(created.action == "create client" && deleted.object.len() < 200);
 }
 
@@ -318,7 +319,7 @@ fn a_client_that_floods_the_audit_displaces_only_its_own_entries() {
         replica.run_as(&flooder, Command::create_access_token(&token, 1, Vec::new())).unwrap();
         indexes.push(replica.state.applied());
     }
-    let audit = read::audit(&replica.view(), 0).unwrap();
+    let audit = audit_log(&replica);
     let of = |client| audit.iter().filter(move |entry| entry.client == client);
     assert_eq!(of("owner").count(), 1);
     assert_eq!(Vec::from_iter(of("flooder").map(|entry| entry.index)), indexes[7..]);

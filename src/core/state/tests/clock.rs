@@ -66,7 +66,7 @@ fn a_clock_that_is_ahead_for_30_seconds_loses_nothing() {
     replica.pass(1_000);
     assert!(replica.has("month"));
     assert_eq!(replica.value_at("k", Revision::Index(old)), Ok(Some("one".into())));
-    replica.run(undrop("dropped", None)).unwrap();
+    replica.run(restore_dropped("dropped")).unwrap();
     replica.assert_shows("dropped", "a=b");
     replica.pass(5_000);
     replica.put("k", "three");

@@ -219,10 +219,9 @@ fn a_dropped_collection_can_be_restored() {
     let mut replica = Replica::with_records();
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.run(Command::create_collection(collection("c"))).unwrap();
-    assert_refused(replica.run(undrop("c", None)), Code::AlreadyExists);
+    assert_refused(replica.run(restore_dropped("c")), Code::AlreadyExists);
     replica.run(rename("c", "other")).unwrap();
-    assert_refused(replica.run(undrop("c", Some(99))), Code::CollectionNotFound);
-    replica.run(undrop("c", None)).unwrap();
+    replica.run(restore_dropped("c")).unwrap();
     replica.assert_shows("c", "a=1 b=1 c=1");
     replica.run(put_to("c", "d", "2")).unwrap();
     replica.assert_shows("c", "a=1 b=1 c=1 d=2");

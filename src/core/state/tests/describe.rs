@@ -108,36 +108,6 @@ fn the_error_for_reading_truncated_and_collected_content_names_the_gc_horizon() 
 }
 
 #[test]
-fn dropped_collections_are_listed_until_they_are_collected() {
-    let mut replica = Replica::with_records();
-    for _ in 0..2 {
-        replica.clock_ms += 10;
-        replica.run(Command::drop_collection(collection("c"))).unwrap();
-        replica.run(Command::create_collection(collection("c"))).unwrap();
-    }
-    let list = |replica: &mut Replica| {
-        let page = read::list_dropped(&replica.view(), None, &Bytes::new(), None).unwrap();
-        assert!(page.cursor.is_empty());
-        page.dropped
-    };
-    let dropped = list(&mut replica);
-    let listed = dropped.iter().map(|it| (it.records, it.bytes, it.dropped_unix_ms));
-    let expected = [(3, 6, Some(FOUNDED_MS + 10)), (0, 0, Some(FOUNDED_MS + 20))];
-    assert_eq!(listed.collect::<Vec<_>>(), expected);
-    let undrop = || undrop("c", Some(dropped[0].collection_id));
-    assert_refused(replica.run(undrop()), Code::AlreadyExists);
-    replica.run(rename("c", "other")).unwrap();
-    replica.run(undrop()).unwrap();
-    assert_eq!(list(&mut replica).len(), 1);
-    replica.clock_ms += 3_600_001;
-    replica.run(put_to("c", "tick", "")).unwrap();
-    replica.collect(dropped[1].collection_id);
-    assert!(list(&mut replica).is_empty());
-    let refused = read::list_dropped(&replica.view(), Some(&name("none")), &Bytes::new(), None);
-    assert_refused(refused, Code::NamespaceNotFound);
-}
-
-#[test]
 fn long_lists_of_collections_have_pages() {
     let mut replica = Replica::new();
     replica.run(Command::create_namespace(name("lab"))).unwrap();
@@ -156,17 +126,6 @@ fn long_lists_of_collections_have_pages() {
     let listed: Vec<_> = listed.map(|collection| collection.name.unwrap()).collect();
     assert_eq!(listed, names.iter().map(Into::into).collect::<Vec<_>>());
     assert_refused(list(&Bytes::from_static(b"x")), Code::CursorInvalid);
-
-    for name in names {
-        replica.run(Command::drop_collection(name)).unwrap();
-    }
-    let first = read::list_dropped(&replica.view(), None, &Bytes::new(), None).unwrap();
-    assert_eq!(first.dropped.len(), COLLECTIONS_PAGE_MAX);
-    let second = read::list_dropped(&replica.view(), None, &first.cursor, None).unwrap();
-    assert_eq!((second.dropped.len(), second.cursor.len()), (1, 0));
-    assert!(first.dropped.iter().all(|one| one.name != second.dropped[0].name));
-    let refused = read::list_dropped(&replica.view(), None, &Bytes::from_static(b"x"), None);
-    assert_refused(refused, Code::CursorInvalid);
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn a_purged_collection_cannot_be_restored_but_its_clones_keep_their_records() {
     let mut replica = Replica::with_records();
     replica.run(clone_now("c", "d")).unwrap();
     replica.run(Command::purge_collection(collection("c"))).unwrap();
-    assert_refused(replica.run(undrop("c", None)), Code::CollectionNotFound);
+    assert_refused(replica.run(restore_dropped("c")), Code::CollectionNotFound);
     replica.run_steps_after(10_000);
     replica.assert_shows("d", "a=1 b=1 c=1");
     replica.run(Command::purge_collection(collection("d"))).unwrap();
@@ -60,7 +60,7 @@ fn a_recursive_drop_without_a_purge_can_be_undone() {
         v1::DropNamespaceRequest { name: "default".into(), recursive: true, ..Default::default() };
     replica.run(drop).unwrap();
     replica.run(Command::create_namespace(name("default"))).unwrap();
-    replica.run(undrop("c", None)).unwrap();
+    replica.run(restore_dropped("c")).unwrap();
     replica.assert_shows("c", "a=1 b=1 c=1");
 }
 
@@ -91,7 +91,7 @@ fn dropped_clones_never_use_up_the_clones_of_their_source() {
         replica.write_batch();
     }
     replica.run(create_tag("c", "release", Revision::Now)).unwrap();
-    replica.run(undrop("d", None)).unwrap();
+    replica.run(restore_dropped("d")).unwrap();
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn disposable_clones_have_their_own_part_of_the_audit() {
     run(&mut replica, Command::purge_namespace(name("old")));
     let data = rows::audit(AuditPart::Data).all(&replica.view()).unwrap();
     assert_eq!(data.iter().map(|(_, entry)| &*entry.object).collect::<Vec<_>>(), ["old"]);
-    let all = read::audit(&replica.view(), 0).unwrap();
+    let all = audit_log(&replica);
     assert_eq!((all.len(), all.iter().filter(|entry| !entry.of_clone).count()), (5, data.len()));
 }
 

@@ -42,8 +42,8 @@ const OF_METADATA: [(&str, Flood); 5] = [
             ..Default::default()
         })
     }),
-    ("entries of the log", |replica, _| {
-        replica.run(v1::LogImportRequest { collection: c(), note: note(), ..Default::default() })
+    ("entries of the log", |replica, round| {
+        replica.import("k", round, note().unwrap()).map(|_| Reply::Done)
     }),
     ("truncations", |replica, _| replica.run(truncate("c"))),
     ("collections", create_in_many_namespaces),

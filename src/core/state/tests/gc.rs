@@ -72,11 +72,11 @@ fn tags_of_a_truncated_layer_count_until_the_dropped_collection_cannot_be_restor
     let last = replica.layer_of("c");
     replica.run(drop_with("c", Dependants::Refuse)).unwrap();
     assert_eq!(replica.collect(old), 0);
-    replica.run(undrop("c", None)).unwrap();
+    replica.run(restore_dropped("c")).unwrap();
     assert_eq!(replica.value_at("a", Revision::Tag(name("t"))), Ok(Some("tagged".into())));
     replica.run(drop_with("c", Dependants::Refuse)).unwrap();
     assert_eq!(replica.collect(last), 1);
-    assert_refused(replica.run(undrop("c", None)), Code::CollectionNotFound);
+    assert_refused(replica.run(restore_dropped("c")), Code::CollectionNotFound);
     assert_eq!(replica.collect(old), 1);
     assert_eq!(replica.count(Family::Records), 0);
 }
@@ -393,6 +393,6 @@ fn a_dropped_collection_is_restored_although_an_earlier_layer_was_removed() {
     replica.put("a", "kept");
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.collect(layer);
-    replica.run(undrop("c", None)).unwrap();
+    replica.run(restore_dropped("c")).unwrap();
     assert_eq!(replica.value_at("a", Revision::Now), Ok(Some("kept".into())));
 }

@@ -79,7 +79,7 @@ fn no_command_on_its_collection_frees_a_lock() {
     let fence = acquire(&mut replica, &cron()).unwrap();
     let create = || Command::create_collection(collection("c"));
     for commands in [
-        vec![Command::reset(collection("c"), before, 0)],
+        vec![Command::restore(&collection("c"), before, 0)],
         vec![delete_from("c", "cron"), delete_range("c", "", "")],
         vec![truncate("c")],
         vec![rename("c", "old"), create()],

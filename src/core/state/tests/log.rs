@@ -6,12 +6,6 @@ use crate::proto::v1::{self, log_entry::Kind};
 use crate::state::testing::*;
 use crate::state::{key, read};
 
-fn import(undo_index: Index, message: &str) -> v1::LogImportRequest {
-    let note = Some(Note { message: message.into(), author: "ada".into() });
-    let collection = Some((&collection("c")).into());
-    v1::LogImportRequest { collection, note, undo_index, changed: 1, session: None }
-}
-
 fn tag_namespace(tag: &str, revision: Revision) -> v1::CreateTagRequest {
     let namespace = "default".into();
     let tag = tag.into();
@@ -26,9 +20,9 @@ fn log(replica: &Replica, scope: &str, before: Index) -> v1::LogResponse {
 /// A collection without a history, in which an import has replaced `k=old`. Returns the index before it.
 fn imported() -> (Replica, Index) {
     let mut replica = Replica::with_history(0);
-    let before = replica.put("k", "old");
-    replica.put("k", "new");
-    replica.run(import(before, "why")).unwrap();
+    replica.put("k", "old");
+    let note = Note { message: "why".into(), author: "ada".into() };
+    let before = replica.import("k", "new", note).unwrap() - 1;
     replica.put("k", "later");
     (replica, before)
 }
@@ -71,7 +65,7 @@ fn a_log_does_not_keep_a_dropped_collection() {
 fn pages_of_a_log_have_each_entry_and_tag_once_and_the_newest_first() {
     let mut replica = Replica::with_collection();
     for _ in 0..LOG_PAGE_ENTRIES + 5 {
-        replica.run(import(0, "")).unwrap();
+        replica.run(delete_range("c", "a", "b")).unwrap();
     }
     replica.run(create_tag("c", "last", Revision::Index(replica.state.applied()))).unwrap();
     let first = log(&replica, "default", Index::MAX);
@@ -119,11 +113,41 @@ fn imports_do_not_displace_the_entries_of_owners() {
     let mut replica = Replica::with_history(60_000);
     let before = replica.put("k", "old");
     replica.put("k", "new");
-    replica.run(Command::reset(collection("c"), Revision::Index(before), 0)).unwrap();
-    let first_import = replica.state.applied() + 1;
-    for _ in 0..crate::limits::LOG_ENTRIES_MAX {
-        replica.run(import(0, "")).unwrap();
+    replica.run(Command::restore(&collection("c"), Revision::Index(before), 0)).unwrap();
+    let first_import = replica.import("first", "", Note::default()).unwrap();
+    for key in 1..crate::limits::LOG_ENTRIES_MAX {
+        replica.import(&key.to_string(), "", Note::default()).unwrap();
+        replica.write_batch();
     }
     let oldest = log(&replica, "default/c", first_import + 1).entries;
-    assert_eq!(oldest.iter().map(v1::LogEntry::kind).collect::<Vec<_>>(), [Kind::Reset]);
+    assert_eq!(oldest.iter().map(v1::LogEntry::kind).collect::<Vec<_>>(), [Kind::Restore]);
+}
+
+#[test]
+fn routine_deletions_leave_the_log_with_the_history() {
+    let mut replica = Replica::with_history(60_000);
+    replica.import("k", "1", Note::default()).unwrap();
+    for _ in 0..20 {
+        replica.run(delete_range("c", "a", "b")).unwrap();
+        replica.clock_ms += 25_000;
+    }
+    let kinds = Vec::from_iter(
+        log(&replica, "default/c", Index::MAX).entries.iter().map(v1::LogEntry::kind),
+    );
+    assert_eq!(kinds, [Kind::Delete, Kind::Delete, Kind::Delete, Kind::Import]);
+}
+
+#[test]
+fn a_drop_is_in_the_log_of_its_name_until_it_is_collected() {
+    let mut replica = Replica::with_history(60_000);
+    replica.edit("c", "a=1 b=1");
+    replica.run(Command::drop_collection(collection("c"))).unwrap();
+    replica.run(Command::create_collection(collection("c"))).unwrap();
+    for scope in ["default", "default/c"] {
+        let [entry] = &log(&replica, scope, Index::MAX).entries[..] else { panic!("{scope}") };
+        let shown = (entry.kind(), entry.changed, entry.undo_unix_ms);
+        assert_eq!(shown, (Kind::Drop, 2, Some(FOUNDED_MS + 60_000)));
+    }
+    replica.run_steps_after(70_000);
+    assert_eq!(log(&replica, "default", Index::MAX).entries, []);
 }

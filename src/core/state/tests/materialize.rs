@@ -174,7 +174,7 @@ fn truncating_or_dropping_a_clone_interrupts_its_materialization() {
         if truncates {
             replica.assert_shows("d", "");
         } else {
-            replica.run(undrop("d", None)).unwrap();
+            replica.run(restore_dropped("d")).unwrap();
             replica.run_steps();
             assert!(layer(&replica, "d").copies.complete);
             replica.assert_shows("d", &expected);

@@ -1,4 +1,4 @@
-//! Merges and resets: conflicts, steps, and the rollback of what was staged.
+//! Merges and restores: conflicts, steps, and the rollback of what was staged.
 
 use crate::kv::Family;
 use crate::proto::v1;
@@ -78,27 +78,27 @@ fn only_a_clone_can_be_merged() {
 }
 
 #[test]
-fn a_reset_restores_a_revision_at_once_or_in_steps() {
+fn a_restore_returns_to_a_revision_at_once_or_in_steps() {
     for step_rows in [0, 1] {
         let mut replica = Replica::with_history(60_000);
         replica.edit("c", "a=1 b=1");
         let revision = Revision::Index(replica.state.applied());
         replica.edit("c", "a=2 b- c=1");
-        replica.run(Command::reset(collection("c"), revision, step_rows)).unwrap();
+        replica.run(Command::restore(&collection("c"), revision, step_rows)).unwrap();
         replica.advance_merge(replica.state.applied(), 10);
         replica.assert_shows("c", "a=1 b=1");
     }
 }
 
-fn reset_range(revision: &Revision, bounds: KeyBounds, step_rows: u32) -> v1::ResetRangeRequest {
-    let collection = Some((&collection("c")).into());
+fn restore_range(revision: &Revision, bounds: KeyBounds, step_rows: u32) -> v1::RestoreRequest {
+    let scope = "default/c".into();
     let revision = revision.into();
     let KeyBounds { start, end } = bounds;
-    v1::ResetRangeRequest { collection, revision, start, end, step_rows, ..Default::default() }
+    v1::RestoreRequest { scope, revision, start, end, step_rows, ..Default::default() }
 }
 
 #[test]
-fn a_reset_of_a_range_leaves_all_other_keys_as_they_are() {
+fn a_restore_of_a_range_leaves_all_other_keys_as_they_are() {
     let mut replica = Replica::with_history(60_000);
     replica.edit("c", "a=1 b=1 b1=1 b2=1 c=1 d=1");
     let revision = Revision::Index(replica.state.applied());
@@ -114,7 +114,7 @@ fn a_reset_of_a_range_leaves_all_other_keys_as_they_are() {
     ] {
         for step_rows in [0, 1] {
             let mut replica = replica.fork();
-            replica.run(reset_range(&revision, bounds.clone(), step_rows)).unwrap();
+            replica.run(restore_range(&revision, bounds.clone(), step_rows)).unwrap();
             replica.advance_merge(replica.state.applied(), 20);
             replica.assert_shows("c", expected);
         }
@@ -122,8 +122,8 @@ fn a_reset_of_a_range_leaves_all_other_keys_as_they_are() {
 }
 
 #[test]
-fn a_reset_of_a_reversed_range_is_refused() {
+fn a_restore_of_a_reversed_range_is_refused() {
     let bounds = KeyBounds { start: "b".into(), end: "a".into() };
-    let reset = reset_range(&Revision::Now, bounds, 0);
-    assert_refused(Replica::with_collection().run(reset), Code::InvalidArgument);
+    let restore = restore_range(&Revision::Now, bounds, 0);
+    assert_refused(Replica::with_collection().run(restore), Code::InvalidArgument);
 }

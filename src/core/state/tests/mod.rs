@@ -43,6 +43,7 @@ mod rearrangements;
 mod records;
 mod replacements;
 mod replication;
+mod restores;
 mod reverts;
 mod scans;
 mod serial_order;

@@ -89,13 +89,15 @@ impl Past {
             revision: (&Revision::Index(self.index)).into(),
             ..Default::default()
         };
-        let dropped = read::list_dropped(view, None, &Bytes::new(), Some(client)).unwrap().dropped;
+        let as_client =
+            read::view_for(client.clone().into(), std::sync::Arc::new(self.replica.view()));
+        let log = read::log(&*as_client, &pr(), Index::MAX).unwrap_or_default();
         let usage = read::usage(view, &UsageOptions { client, namespace: None }).unwrap();
         let slots = read::list_slots(view, self.replica.state.time(), |_| true).unwrap();
         let ways = [
-            ("undrop", runs(undrop("pr/dropped", None))),
+            ("restore", runs(restore_dropped("pr/dropped"))),
             ("clone", runs(clone.into())),
-            ("list", !dropped.is_empty()),
+            ("log", !log.entries.is_empty()),
             ("usage", !usage.collections.is_empty()),
             ("chunk", files::require_chunks(view, Some(client), &[chunk().reference]).is_ok()),
             ("merge", read::describe_merge_for(view, client, &name("pr"), self.load).is_ok()),
@@ -111,13 +113,13 @@ impl Past {
 #[test]
 fn only_an_administrator_reaches_what_a_dropped_namespace_has_left() {
     let mut past = Past::new();
-    assert_eq!(past.open_ways(&past.owner), "undrop clone list usage chunk merge watch slot hold");
+    assert_eq!(past.open_ways(&past.owner), "restore clone log usage chunk merge watch slot hold");
     past.drop_namespace();
     assert_eq!(past.open_ways(&past.owner), "");
     past.replica.run(Command::create_namespace(name("pr"))).unwrap();
     assert_eq!(past.open_ways(&past.owner), "");
     let administrator = RegisteredClient::first([0; 32]);
-    assert_eq!(past.open_ways(&administrator), "undrop clone list usage chunk merge");
+    assert_eq!(past.open_ways(&administrator), "restore clone log usage chunk merge");
 }
 
 #[test]

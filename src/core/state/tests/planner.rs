@@ -300,7 +300,7 @@ fn a_dropped_collection_is_removed_completely_after_its_history() {
         replica.rows(Family::Meta).into_keys().partition(|it| it[0] == key::EVENT);
     assert_eq!(events.len(), 2);
     assert!(others.iter().eq(meta.keys()));
-    assert_refused(replica.run(undrop("c", None)), Code::CollectionNotFound);
+    assert_refused(replica.run(restore_dropped("c")), Code::CollectionNotFound);
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn arrivals(replica: &mut Replica, new: &str, key: &str) -> Vec<Command> {
     vec![
         clone_now(&in_branch, new),
         rename(&in_branch, new),
-        undrop(new, None),
+        restore_dropped(new),
         merge("lab", OnConflict::Refuse),
     ]
 }
@@ -161,7 +161,7 @@ fn no_command_gives_the_root_objects_that_a_collection_would_hide() {
     let before = Revision::Index(replica.state.applied());
     replica.edit("s3.root", "q/a- q/b- q/c-");
     replica.run(create("q")).unwrap();
-    let reset = |step_rows| Command::reset(collection("s3.root"), before.clone(), step_rows);
+    let reset = |step_rows| Command::restore(&collection("s3.root"), before.clone(), step_rows);
     assert_refused(replica.run(reset(0)), Code::InvalidName);
     let in_steps = replica.begin_merge(reset(1));
     assert_refused(replica.finish_merge(in_steps), Code::InvalidName);

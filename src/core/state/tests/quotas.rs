@@ -127,7 +127,7 @@ fn a_pattern_limits_the_sum_of_its_namespaces_including_dropped_ones() {
 fn a_full_namespace_can_restore_a_dropped_collection() {
     let mut replica = full();
     replica.run(drop_with("c", Dependants::Refuse)).unwrap();
-    replica.run(undrop("c", None)).unwrap();
+    replica.run(restore_dropped("c")).unwrap();
     assert_eq!(used(&replica, "default"), 200);
 }
 

@@ -26,7 +26,7 @@ pub fn change(replica: &mut Replica, namespace: &str, steps: &str) {
         let command = match step.splitn(3, ' ').collect::<Vec<_>>()[..] {
             ["create", name] => create_with_history(&full(name), 60_000),
             ["drop", name] => drop_with(&full(name), Dependants::Detach),
-            ["undrop", name] => undrop(&full(name), None),
+            ["restore", name] => restore_dropped(&full(name)),
             ["truncate", name] => truncate(&full(name)),
             ["tag", name] => create_tag(&full(name), "v1", Revision::Now),
             ["rename", from, to] => rename(&full(from), &full(to)),
@@ -143,7 +143,7 @@ fn drops_and_renames_on_either_side_are_merged() {
         ("", "drop a, put b x=1 y=1", "delete a", "b(k=b x=1 y=1)"),
         ("drop a", "", "", "b(k=b)"),
         ("drop a", "drop a", "", "b(k=b)"),
-        ("", "drop a, undrop a", "", START),
+        ("", "drop a, restore a", "", START),
         ("put a x=1", "rename a c, put c y=1 z=1", "rename a", "b(k=b) c(k=a x=1 y=1 z=1)"),
         ("rename a c", "put a k=2", "", "b(k=b) c(k=2)"),
         ("rename a c", "rename a c", "", "b(k=b) c(k=a)"),

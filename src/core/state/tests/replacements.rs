@@ -217,14 +217,7 @@ fn a_large_write_that_is_cancelled_after_any_step_changes_nothing_or_was_publish
             replica.begin_merge(Command::merge_clone(collection("d"), OnConflict::Refuse, 1))
         },
         |replica, empty| {
-            let revision = (&Revision::Index(empty)).into();
-            let collection = Some((&collection("c")).into());
-            replica.begin_merge(v1::ResetRequest {
-                collection,
-                revision,
-                step_rows: 1,
-                ..Default::default()
-            })
+            replica.begin_merge(Command::restore(&collection("c"), Revision::Index(empty), 1))
         },
     ];
     for begin in beginnings {

@@ -1,4 +1,4 @@
-//! Reverts of merges, resets and imports.
+//! Reverts of merges, deletions, drops and restores.
 
 use super::rearrangements::{
     DAY_MS, START, branched, change, complete, content, diff, finish, merge,
@@ -7,7 +7,7 @@ use crate::proto::v1;
 use crate::state::read::{self, Against};
 use crate::state::testing::*;
 
-fn revert(scope: &str, index: Index, side: OnConflict, step_rows: u32) -> Command {
+pub fn revert(scope: &str, index: Index, side: OnConflict, step_rows: u32) -> Command {
     let rules = Some(MergeOptions::from(side).rules);
     v1::RevertRequest { scope: scope.into(), index, rules, step_rows, ..Default::default() }.into()
 }
@@ -64,7 +64,7 @@ fn what_was_changed_again_later_is_a_conflict_of_the_revert() {
         ("rename a c", "rename c d", "conflict d", Some("b(k=b) d(k=a)"), Some(START)),
         ("put a k=2, put b k=2", "drop a", "conflict a", Some("b(k=b)"), None),
         ("drop a", "create a", "conflict a", None, None),
-        ("drop a", "undrop a, put a k=2, drop a", "conflict a", Some("b(k=b)"), Some("a(k=2) b(k=b)")),
+        ("drop a", "restore a, put a k=2, drop a", "conflict a", Some("b(k=b)"), Some("a(k=2) b(k=b)")),
     ];
     for (steps, later, expected_diff, if_ours, if_theirs) in table {
         let (mut replica, index) = merged(steps, 0);
@@ -124,20 +124,20 @@ fn a_collection_that_a_merge_has_dropped_is_kept_as_long_as_the_log_says() {
     wait_days(&mut replica, 29);
     let log = read::log(&replica.view(), &"shop".parse().unwrap(), Index::MAX).unwrap();
     assert!(log.entries[0].dropped && log.entries[0].index == index);
-    replica.fork().run(undrop("shop/a", None)).unwrap();
+    replica.fork().run(restore_dropped("shop/a")).unwrap();
     wait_days(&mut replica, 6);
-    assert_refused(replica.run(undrop("shop/a", None)), Code::CollectionNotFound);
+    assert_refused(replica.run(restore_dropped("shop/a")), Code::CollectionNotFound);
     assert_eq!(replica.count(crate::kv::Family::Records), 1);
 }
 
 #[test]
-fn a_reset_and_the_merge_before_it_can_be_reverted() {
+fn a_restore_and_the_merge_before_it_can_be_reverted() {
     let mut replica = branched(Replica::new());
     let start = Revision::Index(replica.state.applied());
     change(&mut replica, "pr", "put a k=2, create c, put c k=c");
     let merged = complete(&mut replica, "pr", merge(OnConflict::Refuse, 0)).unwrap();
     let reset =
-        complete(&mut replica, "shop", Command::reset(collection("shop/a"), start, 0)).unwrap();
+        complete(&mut replica, "shop", Command::restore(&collection("shop/a"), start, 0)).unwrap();
     let undo = |index| revert("shop", index, OnConflict::Refuse, 0);
     replica.run(undo(reset)).unwrap();
     replica.assert_shows("shop/a", "k=2");
@@ -146,18 +146,46 @@ fn a_reset_and_the_merge_before_it_can_be_reverted() {
 }
 
 #[test]
-fn a_revert_does_not_take_the_writes_of_others_for_part_of_an_import() {
-    let mut replica = Replica::with_records();
-    let before = replica.state.applied();
-    replica.edit("c", "a=imported b=foreign");
-    for undo_index in [before, 0] {
-        let collection = Some((&collection("c")).into());
-        replica
-            .run(v1::LogImportRequest { collection, changed: 1, undo_index, ..Default::default() })
-            .unwrap();
-        let command = revert("default/c", replica.state.applied(), OnConflict::Refuse, 0);
-        assert_refused(replica.run(command), Code::ConditionFailed);
+fn a_deletion_or_a_drop_is_reverted_in_its_own_collection_whatever_has_the_name_now() {
+    let table = [
+        (delete_range("shop/a", "j", "l"), "put a later=1", "a(k=a later=1) b(k=b)"),
+        (truncate("shop/a"), "put a later=1", "a(k=a later=1) b(k=b)"),
+        (truncate("shop/a"), "rename a c, rename b a", "a(k=b) c(k=a)"),
+        (drop_with("shop/a", Dependants::Detach), "create a, drop a", START),
+        (drop_with("shop/a", Dependants::Detach), "create a, rename a c", "a(k=a) b(k=b) c()"),
+    ];
+    for (command, later, expected) in table {
+        for step_rows in [0, 1] {
+            let mut replica = branched(Replica::new());
+            replica.run(command.clone()).unwrap();
+            let index = replica.state.applied();
+            change(&mut replica, "shop", later);
+            complete(&mut replica, "shop", revert("shop/a", index, OnConflict::Refuse, step_rows))
+                .unwrap();
+            assert_eq!(content(&replica, "shop"), expected, "{later}");
+        }
     }
+}
+
+#[test]
+fn only_an_administrator_reverts_the_drop_of_a_namespace_and_only_as_a_whole() {
+    let mut replica = branched(Replica::new());
+    replica.run(Command::purge_namespace(name("pr"))).unwrap();
+    let owner = replica.create_client("owner", &["shop=own"]);
+    replica.run(set_history("shop/b", DAY_MS)).unwrap();
+    let drop =
+        v1::DropNamespaceRequest { name: "shop".into(), recursive: true, ..Default::default() };
+    replica.run_as(&owner, drop).unwrap();
+    let undo = revert("shop", replica.state.applied(), OnConflict::Refuse, 0);
+    let administrator = RegisteredClient::first([0; 32]);
+    assert_refused(replica.run_as(&owner, undo.clone()), Code::NamespaceNotFound);
+
+    let mut too_late = replica.fork();
+    too_late.run_steps_after(70_000);
+    assert_refused(too_late.run_as(&administrator, undo.clone()), Code::MergeConflict);
+
+    replica.run_as(&administrator, undo).unwrap();
+    assert_eq!(content(&replica, "shop"), START);
 }
 
 #[test]

@@ -92,11 +92,7 @@ impl Clones {
             replica.run_steps();
             format!("{reply:?} {:?}", replica.shown_at(target, Revision::Now))
         };
-        let reset = v1::ResetRequest {
-            collection: Some(name.into()),
-            revision: then.into(),
-            ..Default::default()
-        };
+        let reset = Command::restore(name, then.clone(), 0);
         let tagged = {
             let mut replica = self.replica.fork();
             let reply = replica.run_as(client, create_tag(clone, "t", then.clone()));
@@ -115,7 +111,7 @@ impl Clones {
             ("watch", format!("{:?} {:?}", watch(false), watch(true))),
             ("pages", self.pages(view, scope, collection_id)),
             ("clone", after(clone_at(clone, "pr/new", then.clone()), "pr/new")),
-            ("reset", after(reset.into(), clone)),
+            ("reset", after(reset, clone)),
             ("tag", tagged),
         ];
         let open = ways.into_iter().filter(|(_, shown)| shown.contains("secret"));

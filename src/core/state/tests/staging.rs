@@ -88,7 +88,7 @@ fn a_write_during_a_reset_comes_before_it_and_the_log_can_bring_it_back() {
     let mut replica = changed_clone(60_000);
     let before = Revision::Index(replica.state.applied());
     replica.edit("c", MERGED);
-    let began = half_merge(&mut replica, Command::reset(collection("c"), before, 1));
+    let began = half_merge(&mut replica, Command::restore(&collection("c"), before, 1));
     replica.edit("c", "a=3 d=3 x=3");
     replica.finish_merge(began).unwrap();
     replica.assert_shows("c", "a=1 b=1 c=1 d=1");

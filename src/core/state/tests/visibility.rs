@@ -38,9 +38,9 @@ const WAYS: [(&str, Way); 13] = [
         replica.run(rename("c", "t")).unwrap();
         "t"
     }),
-    ("undrop", |replica| {
+    ("restore", |replica| {
         replica.run(Command::drop_collection(collection("c"))).unwrap();
-        replica.run(undrop("c", None)).unwrap();
+        replica.run(restore_dropped("c")).unwrap();
         "c"
     }),
     ("added by a merge", add_by_merge),
@@ -93,7 +93,7 @@ fn merge(replica: &mut Replica, step_rows: u32) -> &'static str {
 fn reset(replica: &mut Replica, step_rows: u32) -> &'static str {
     let before = Revision::Index(replica.state.applied());
     put_files(replica, "c", "other");
-    run_slowly(replica, Command::reset(collection("c"), before, step_rows));
+    run_slowly(replica, Command::restore(&collection("c"), before, step_rows));
     "c"
 }
 
@@ -193,7 +193,7 @@ fn every_version_shown_works_in_reads_conditions_and_resets() {
         let mistake = write("a", Condition::Version(record.version), put_action("mistake"));
         replica.run(write_to(name, mistake)).expect(way);
         replica
-            .run(Command::reset(collection(name), Revision::Index(record.version), 0))
+            .run(Command::restore(&collection(name), Revision::Index(record.version), 0))
             .expect(way);
         assert_eq!(current(&replica, name).value, record.value, "{way}");
     }

@@ -9,7 +9,7 @@
 //! ```text
 //! index           10       11       12       13
 //!
-//! window          begin    stage    stage    publish     merges, resets, loads
+//! window          begin    stage    stage    publish     merges, restores, loads
 //!   stored as              10       10                   readers skip version 10
 //!
 //! watermark       freeze   stage    stage    publish     mirrors, fetches, pushes

@@ -3,8 +3,8 @@
 //!
 //! It is the latest of three times:
 //!
-//! 1. The publication of the row. So old content that a merge, a reset or a mirror writes is new.
-//! 2. The *arrival* of its collection under its name, by a clone, a rename or an undrop. Another collection
+//! 1. The publication of the row. So old content that a merge, a restore or a mirror writes is new.
+//! 2. The *arrival* of its collection under its name, by a clone, a rename or a restore. Another collection
 //!    may have had that name before.
 //! 3. The time of the row that it has replaced, in case the clock was set back.
 //!

@@ -138,7 +138,7 @@ pub fn require_thawed(name: &CollectionName, layer: &Layer) -> Result<(), Failur
 /// writes of single keys.
 pub fn require_idle(name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
     if layer.staging.is_some() {
-        let message = format!("{name} is the target of a running merge, reset or load");
+        let message = format!("{name} is the target of a running merge, restore or load");
         return Err(Failure::new(Code::CollectionBusy, message));
     }
     require_thawed(name, layer)

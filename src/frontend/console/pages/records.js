@@ -51,7 +51,7 @@ export async function recordPage({ parameters }) {
     const key = decodeKey(parameters.key ?? "");
     const head = heading(h("span.data", keyText(key)), ["A record of ", collectionLink(name), at && `, at ${at}`]);
     if ([".", ".."].includes(format.utf8(key))) {
-        const text = "It removes `.` and `..` from every URL. Use `ratoon get` and `ratoon history`.";
+        const text = "It removes `.` and `..` from every URL. Use `ratoon get` and `ratoon log`.";
         return [head, note("notice", "A browser cannot request this key", text)];
     }
     const path = `${collectionPath(name)}/${encodeKey(key)}`;

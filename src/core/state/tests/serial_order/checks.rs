@@ -99,7 +99,7 @@ impl Run<'_> {
             return;
         }
         for version in versions {
-            replica.run(Command::reset(collection("c"), Revision::Index(version), 0)).unwrap();
+            replica.run(Command::restore(&collection("c"), Revision::Index(version), 0)).unwrap();
             let restored = content(&replica, "c", Revision::Now);
             assert_eq!(values_of(&restored), values_of(&self.timeline[&version]));
         }

@@ -166,8 +166,8 @@ fn merge(setup: &Setup, clone: &str, options: MergeOptions) -> Vec<Command> {
 }
 
 fn reset(setup: &Setup, start: Key, end: Key) -> Vec<Command> {
-    let request = v1::ResetRangeRequest {
-        collection: Some((&collection("c")).into()),
+    let request = v1::RestoreRequest {
+        scope: "default/c".into(),
         revision: (&Revision::Index(setup.base_index)).into(),
         start: start.into(),
         end: end.into(),
@@ -181,7 +181,7 @@ fn reset(setup: &Setup, start: Key, end: Key) -> Vec<Command> {
 fn revert(replica: &mut Replica, setup: &Setup, on_conflict: OnConflict) -> Vec<Command> {
     let ours = values_of(&content(replica, "c", Revision::Now));
     fill(replica, "c", &setup.theirs);
-    replica.run(Command::reset(collection("c"), Revision::Index(setup.base_index), 0)).unwrap();
+    replica.run(Command::restore(&collection("c"), Revision::Index(setup.base_index), 0)).unwrap();
     let request = v1::RevertRequest {
         scope: "default/c".into(),
         index: replica.state.applied(),

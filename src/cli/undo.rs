@@ -1,0 +1,130 @@
+//! The way back that every destructive command prints: a command that undoes it.
+//!
+//! People paste these commands, perhaps much later. So each names its cluster and a log index, and
+//! never relies on what a name refers to by then.
+
+use std::ffi::OsStr;
+
+use data_encoding::HEXLOWER;
+use ratoon_api::types::{Index, Scope};
+use serde_json::Value;
+
+use super::address;
+use super::context::Context;
+use super::failure::CliError;
+use super::text;
+
+#[must_use]
+pub struct Undo {
+    command: String,
+    /// How long the command works, if that is only as long as the history.
+    history_ms: Option<u64>,
+    needs_admin: bool,
+}
+
+impl Undo {
+    /// Undoes the entry with this index in the log of a scope. `cluster` is the prefix of its address.
+    pub fn revert(context: &Context, cluster: Option<&str>, scope: &Scope, index: Index) -> Undo {
+        Undo::of(context, format!("revert {}", address_of(cluster, scope, index)))
+    }
+
+    /// Returns a scope, or one key in it, to what it was at an index.
+    pub fn restore(
+        context: &Context,
+        cluster: Option<&str>,
+        scope: &Scope,
+        index: Index,
+        key: Option<&[u8]>,
+    ) -> Undo {
+        let key = key.map(key_arguments).unwrap_or_default();
+        Undo::of(context, format!("restore {}{key}", address_of(cluster, scope, index)))
+    }
+
+    fn of(context: &Context, arguments: String) -> Undo {
+        let global = &context.global;
+        let mut command = format!("ratoon {arguments}");
+        if global.profile != variable("RATOON_PROFILE").unwrap_or("default".to_owned()) {
+            command += &format!(" --profile {}", quoted(&global.profile));
+        }
+        if let Some(directory) = global.config_dir.as_ref().map(|path| path.display().to_string())
+            && Some(&directory) != variable("RATOON_CONFIG_DIR").as_ref()
+        {
+            command += &format!(" --config-dir {}", quoted(&directory));
+        }
+        Undo { command, history_ms: None, needs_admin: false }
+    }
+
+    pub fn within(self, history_ms: u64) -> Undo {
+        Undo { history_ms: Some(history_ms), ..self }
+    }
+
+    pub fn by_admin(self) -> Undo {
+        Undo { needs_admin: true, ..self }
+    }
+}
+
+/// Prints the result of a command, and on stderr how to undo it. In JSON, the commands are the field `undo`.
+pub fn report(
+    context: &Context,
+    mut document: Value,
+    text: &str,
+    steps: impl IntoIterator<Item = Undo>,
+) -> Result<(), CliError> {
+    let steps = Vec::from_iter(steps.into_iter().filter(|step| step.history_ms != Some(0)));
+    let commands = Vec::from_iter(steps.iter().map(|step| step.command.as_str())).join(" && ");
+    document["undo"] = (!steps.is_empty()).then_some(commands.as_str()).into();
+    context.output.result(document, text)?;
+
+    if !steps.is_empty() {
+        let history_ms = steps.iter().filter_map(|step| step.history_ms).min();
+        let limit = history_ms.map(|ms| format!(" within {}", text::duration(ms)));
+        let who =
+            if steps.iter().any(|step| step.needs_admin) { ", as an administrator" } else { "" };
+        context.output.note(&format!("to undo it{}{who}: {commands}", limit.unwrap_or_default()));
+    }
+    Ok(())
+}
+
+fn address_of(cluster: Option<&str>, scope: &Scope, index: Index) -> String {
+    let cluster = cluster.map(|name| format!("{name}:")).unwrap_or_default();
+    format!("{cluster}{}@{index}", address::shown(scope))
+}
+
+fn variable(name: impl AsRef<OsStr>) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Whether a shell and the command line both take a word as it is.
+fn is_plain(word: &[u8]) -> bool {
+    let is_safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-./:=+,@%".contains(byte);
+    word.iter().all(is_safe) && !word.starts_with(b"-")
+}
+
+fn quoted(word: &str) -> String {
+    if is_plain(word.as_bytes()) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+fn key_arguments(key: &[u8]) -> String {
+    if is_plain(key) {
+        format!(" {}", text::escape(key))
+    } else {
+        format!(" {} --key-hex", HEXLOWER.encode(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_cannot_misread_a_key_or_a_path() {
+        assert_eq!(key_arguments(b"eu/alice"), " eu/alice");
+        assert_eq!(key_arguments(b"$(x)"), " 24287829 --key-hex");
+        assert_eq!(key_arguments(b"-n"), " 2d6e --key-hex");
+        assert_eq!(quoted("/it's here"), r"'/it'\''s here'");
+    }
+}

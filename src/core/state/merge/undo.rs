@@ -1,0 +1,102 @@
+//! Begins a restore or a revert. `read/restore.rs` and `read/reversal.rs` find their sides, and from
+//! then on each is a merge like any other.
+
+use crate::proto::internal::v1::{Merge, MergePart};
+use crate::proto::v1::{LogEntry, log_entry::Kind};
+use crate::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Reply, Scope};
+
+use super::ROW_COST_BYTES;
+use crate::state::apply::Execution;
+use crate::state::error::RequestError;
+use crate::state::namesakes;
+use crate::state::read::arrangement::Decision;
+use crate::state::read::read_view::ReadView;
+use crate::state::read::restore::Restore;
+use crate::state::read::reversal::{Contents, Reversal, reversals};
+
+impl Execution<'_> {
+    pub fn restore(
+        &mut self,
+        restore: Restore,
+        note: Note,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let restore = Restore { revision: self.earlier(&restore.revision)?, ..restore };
+        let (from_index, reversals) = restore.reversals(&self.transaction)?;
+
+        let Restore { scope, source, bounds: KeyBounds { start, end }, .. } = restore;
+        let entry = self.log_entry(Kind::Restore, note);
+        let merge = Merge {
+            start_key: start,
+            end_key: end,
+            step_rows,
+            may_overdraw: source.is_none(),
+            ..self.new_merge(&scope.namespace, &scope, from_index, entry)
+        };
+        self.begin_reversals(merge, &scope, reversals)
+    }
+
+    /// Undoes the entry at `index` in the log of a scope.
+    pub fn revert(
+        &mut self,
+        scope: &Scope,
+        index: Index,
+        rules: MergeRules,
+        note: Note,
+        step_rows: u32,
+    ) -> Result<Reply, RequestError> {
+        let reversals = reversals(&self.transaction, scope, index, &rules)?;
+
+        let entry = LogEntry { reverted_index: Some(index), ..self.log_entry(Kind::Revert, note) };
+        let merge = Merge {
+            rules: Some(rules),
+            step_rows,
+            may_overdraw: true,
+            ..self.new_merge(&scope.namespace, scope, index - 1, entry)
+        };
+        self.begin_reversals(merge, scope, reversals)
+    }
+
+    fn begin_reversals(
+        &mut self,
+        mut merge: Merge,
+        scope: &Scope,
+        reversals: Vec<Reversal>,
+    ) -> Result<Reply, RequestError> {
+        self.count_metadata((reversals.len() * ROW_COST_BYTES) as u64);
+        if namesakes::created_index(&self.transaction, &scope.namespace)?.is_none() {
+            self.create_namespace(&scope.namespace)?;
+        }
+
+        for Reversal { decision, contents } in reversals {
+            decision.require_resolved()?;
+            merge.rearrangements.extend(decision.rearrangement(&scope.namespace));
+            if let Some(contents) = contents {
+                merge.parts.extend(self.part_of_reversal(decision, contents)?);
+            }
+        }
+        self.begin_merge(merge)
+    }
+
+    /// The part that writes the records of one collection. If that is dropped, the part is staged in
+    /// its last layer, so that it returns with the right content.
+    fn part_of_reversal(
+        &mut self,
+        decision: Decision,
+        Contents { theirs, base }: Contents,
+    ) -> Result<Option<MergePart>, RequestError> {
+        let (target, layer): (&CollectionName, _) = match (&decision.ours, &decision.theirs) {
+            (Some(ours), _) => (&ours.name, self.writable_layer(&ours.name)?),
+            (None, Some(dropped)) => {
+                (&dropped.name, self.restorable_layer(dropped.id, &dropped.name)?)
+            }
+            (None, None) => return Ok(None),
+        };
+        for side in [&theirs].into_iter().chain(&base) {
+            self.retain_side(side)?;
+        }
+
+        let part = MergePart::new(target, layer, target, &theirs);
+        Ok(Some(MergePart { base: base.as_ref().map(ReadView::top), ..part }))
+    }
+}
