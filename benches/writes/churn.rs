@@ -1,12 +1,12 @@
-//! Measures how fast garbage collection frees disk space, in two cases: without a retention hold,
-//! and with the hold of a crashed client. In each case, the benchmark overwrites a collection
+//! Measures how fast garbage collection frees disk space, in two cases: without a tag,
+//! and with the temporary tag of a crashed client. In each case, the benchmark overwrites a collection
 //! without history twenty times. Then it waits until the state of every node is at most 1.5 times
 //! as large as the live data, and checks that all nodes have equal content.
 
 use std::time::{Duration, Instant};
 
 use ratoon_core::limits::MIB;
-use ratoon_core::types::{OpenHold, Revision, SettingsChange};
+use ratoon_core::types::{Name, Note, Revision, SettingsChange};
 use ratoon_harness::files::directory_bytes;
 
 use super::support::cluster::{Cluster, collection, fill};
@@ -16,8 +16,8 @@ use super::support::{Failed, report};
 const ROUNDS: u64 = 20;
 /// Timeout until the disk space is free.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Lifetime of the retention hold of the crashed client, ms.
-const HOLD_MS: u64 = 120_000;
+/// TTL of the tag of the crashed client.
+const TAG_TTL: Duration = Duration::from_secs(120);
 
 pub const COLUMNS: &[&str] =
     &["what", "MiB live", "MiB after the writes", "MiB after GC", "seconds until 1.5x"];
@@ -31,20 +31,21 @@ pub async fn run(
     let new_bytes = churn_bytes / ROUNDS;
     let records = (new_bytes / value_bytes as u64).max(1);
     let mut rows = Vec::new();
-    for with_hold in [false, true] {
-        let name = if with_hold { "held" } else { "free" };
+    for with_tag in [false, true] {
+        let name = if with_tag { "held" } else { "free" };
         let collection = collection(name);
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
         cluster.client().create_collection_with(&collection, &settings).await?;
         let live_before = live_bytes(cluster).await?;
         for round in 0..=ROUNDS {
             fill(cluster, &collection, records, value_bytes, round).await?;
-            if round == 0 && with_hold {
-                let bytes_max = 100 * churn_bytes;
-                let revision = Revision::Now;
-                let collection = collection.clone();
-                let hold = OpenHold { collection, revision, ttl_ms: HOLD_MS, bytes_max };
-                cluster.client().open_hold(&hold).await?;
+            if round == 0 && with_tag {
+                let tag = Name::temporary_tag(0);
+                let ttl = Some(TAG_TTL);
+                cluster
+                    .client()
+                    .create_tag_with(&collection, &tag, &Revision::Now, Note::default(), ttl)
+                    .await?;
             }
         }
         let written = state_bytes(cluster);
@@ -54,7 +55,7 @@ pub async fn run(
         check_equal(cluster).await?;
         let mib = |bytes: u64| format!("{:.0}", bytes as f64 / MIB as f64);
         rows.push(vec![
-            if with_hold { "hold of a crashed client" } else { "no hold" }.to_owned(),
+            if with_tag { "tag of a crashed client" } else { "no tag" }.to_owned(),
             mib(live),
             mib(written),
             mib(collected),

@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 47] = [
+const JSON: [(&str, &[(&str, &str)]); 46] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -31,9 +31,10 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
     ("Integrity", &[]),
     ("Job", &[("state", r#"serialize_with = "crate::proto::json::job_state""#)]),
     ("LayerSpace", &[]),
-    ("Hold", &[("id", r#"rename = "hold""#)]),
     ("Replication", &[("state", r#"serialize_with = "crate::proto::json::replication_state""#)]),
     ("LogEntry", &[("kind", r#"serialize_with = "crate::proto::json::log_kind""#)]),
+    ("MirrorProgress", &[]),
+    ("NamedWatch", &[("name", r#"rename = "watch""#)]),
     ("Namespace", &[("name", r#"rename = "namespace""#)]),
     ("NamespaceUsage", &[("used", "flatten")]),
     ("Node", &[("role", r#"serialize_with = "crate::proto::json::role""#)]),
@@ -73,8 +74,6 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
     ("RequestSample", &[]),
     ("Scrub", &[]),
     ("ScrubStatus", &[]),
-    ("Slot", &[("name", r#"rename = "slot""#)]),
-    ("SlotMirror", &[]),
     ("Snapshot", &[]),
     ("Tag", &[("name", r#"rename = "tag""#)]),
     ("Token", &[("id", r#"rename = "token""#)]),

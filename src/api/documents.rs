@@ -1,7 +1,5 @@
 //! Parts of the JSON documents that both `ratoon --json` and the HTTP API return.
 
-use std::cmp::Reverse;
-
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 
@@ -48,15 +46,6 @@ pub fn pins_of(status: &v1::StatusResponse) -> &[v1::Pin] {
 /// the pins and the clock.
 fn newest(status: &v1::StatusResponse) -> Option<&v1::NodeStatus> {
     status.nodes.iter().max_by_key(|node| node.applied_index)
-}
-
-/// The slots of mirrors in other clusters, most lagging first.
-pub fn remote_mirrors(mut slots: Vec<v1::Slot>) -> Vec<v1::Slot> {
-    slots.retain(|slot| slot.mirror.is_some());
-    slots.sort_by_key(|slot| {
-        Reverse(slot.mirror.and_then(|mirror| mirror.lag_ms).unwrap_or(u64::MAX))
-    });
-    slots
 }
 
 /// Sets `field`, or `field_hex` if the key is not plain text.

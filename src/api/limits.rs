@@ -71,11 +71,11 @@ pub const RANGE_BOUNDS_BYTES_MAX: usize = 256 * KIB;
 /// Size of the range tombstones that a reader of many collections caches, in addition to the
 /// tombstones of its current collection.
 pub const RANGE_CACHE_BYTES_MAX: u64 = 4 * MIB as u64;
-/// Retention references of one layer: clones, tags and retention holds.
+/// Retention references of one layer: clones and tags, except temporary tags.
 pub const RETENTIONS_PER_LAYER_MAX: u64 = 10_000;
-pub const HOLDS_OPEN_MAX: u64 = 1_000;
-/// Retention holds of one client, so that a single client cannot use up the cluster's limit.
-pub const HOLDS_OF_CLIENT_MAX: u64 = HOLDS_OPEN_MAX / 2;
+/// Each long read of a client needs one.
+pub const TEMPORARY_TAGS_OF_CLIENT_MAX: usize = 500;
+pub const TEMPORARY_TAG_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 /// Loads (atomic imports) of one client that are still receiving records.
 pub const LOADS_OF_CLIENT_MAX: usize = 16;
 /// The longest idle timeout of a load. While a load waits for its next run of records, its
@@ -84,7 +84,6 @@ pub const LOAD_IDLE_MS_MAX: u64 = 600_000;
 /// The retention period of a temporary clone. It is long enough for a scan, and short enough to
 /// free the space soon after a drop.
 pub const TEMPORARY_HISTORY_MS: u64 = 60_000;
-pub const HOLD_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 /// Shortest time to live of a lock, ms.
 pub const LOCK_TTL_MS_MIN: u64 = 1_000;
 /// Longest time to live of a lock, ms.
@@ -141,14 +140,13 @@ pub const TIME_STEP_MS_MIN: u64 = 3_000;
 
 /// The newest events of collections that are kept for change feeds.
 pub const EVENTS_MAX: u64 = 100_000;
-pub const SLOTS_MAX: usize = 2_000;
 /// A replication advances its slot at its source, and so reports its progress, at this interval.
 pub const SLOT_INTERVAL_MS: u64 = 20_000;
 /// A cluster with slots keeps its commit times at least this long, to validate the cursors of
 /// replications. Otherwise a slow replication from a source without history would restart its
 /// comparison with each request.
 pub const CURSOR_PROOF_MS: u64 = HISTORY_MS_DEFAULT;
-pub const SLOTS_OF_CLIENT_MAX: usize = SLOTS_MAX / 4;
+pub const SLOTS_OF_CLIENT_MAX: usize = 500;
 /// Default size of the changes that a slot retains for one collection: about 25 million changes of
 /// short keys.
 pub const SLOT_BYTES_DEFAULT: u64 = GIB as u64;
@@ -163,7 +161,6 @@ pub const DIFF_CHANGES_MAX: usize = 40_000;
 pub const REMOTES_MAX: usize = 1_000;
 pub const REMOTE_BYTES_MAX: usize = 16 * KIB;
 pub const REPLICATIONS_MAX: usize = 1_000;
-pub const REPLICATIONS_OF_NAMESPACE_MAX: usize = REPLICATIONS_MAX / 4;
 /// Collections in a namespace that is copied or mirrored.
 pub const REPLICATION_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
 /// Size of the stored state of a replication.
@@ -211,9 +208,7 @@ pub const TOKENS_MAX: usize = 1_000;
 pub const TOKENS_REMEMBERED_MAX: usize = 4 * TOKENS_MAX;
 pub const TOKEN_TTL_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 pub const TOKEN_TTL_MS_DEFAULT: u64 = 3600 * 1000;
-/// Access tokens of one client, and of all clients together.
 pub const ACCESS_TOKENS_OF_CLIENT_MAX: usize = 100;
-pub const ACCESS_TOKENS_MAX: usize = 2 * CLIENTS_MAX;
 pub const ACCESS_TOKEN_TTL_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
 /// A disk is slow if writes to the Raft log usually take this long.
 pub const SLOW_SYNC_MS: u64 = 100;

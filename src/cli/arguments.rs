@@ -11,9 +11,8 @@ use super::node_commands::{
 };
 use super::{
     access_token, audit, backup, ca, client, clock, clone, collection, completions, console,
-    delete, diff, du, export, fetch, file, get, history, hold, import, increment, log, mirror,
-    namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
-    upgrade, watch,
+    delete, diff, du, export, fetch, file, get, history, import, increment, log, mirror, namespace,
+    node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer, upgrade, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -174,12 +173,6 @@ pub enum Verb {
     /// Manage tags, which name revisions and keep them readable.
     #[command(subcommand)]
     Tag(tag::Verb),
-    /// Manage retention holds, which keep a revision readable for a while.
-    #[command(subcommand)]
-    Hold(hold::Verb),
-    /// Manage slots, which retain unread changes for a watch or mirror.
-    #[command(subcommand)]
-    Slot(watch::SlotVerb),
     /// Register other clusters for fetch, push and mirrors.
     #[command(subcommand)]
     Remote(fetch::RemoteVerb),
@@ -208,11 +201,9 @@ impl Verb {
             }
             Verb::Watch(_) | Verb::Diff(_) | Verb::Log(_) | Verb::Du(_) => true,
             Verb::File(verb) => verb.reads(),
-            Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
             Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
             Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
             Verb::Tag(verb) => matches!(verb, tag::Verb::List { .. }),
-            Verb::Hold(verb) => matches!(verb, hold::Verb::List),
             Verb::Namespace(verb) => matches!(verb, namespace::Verb::List),
             Verb::Collection(verb) => {
                 matches!(verb, collection::Verb::List(_) | collection::Verb::Describe(_))
@@ -261,8 +252,6 @@ impl Verb {
             Verb::Namespace(_)
             | Verb::Collection(_)
             | Verb::Tag(_)
-            | Verb::Hold(_)
-            | Verb::Slot(_)
             | Verb::File(_)
             | Verb::Remote(_)
             | Verb::Mirror(_) => !self.reads(),

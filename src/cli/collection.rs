@@ -22,7 +22,7 @@ pub enum Verb {
     Set(SetArguments),
     /// List collections with their record counts and sizes.
     List(ListArguments),
-    /// Show one collection: its settings, lineage, tags, retention holds and clones.
+    /// Show one collection: its settings, lineage, tags, clones and named watches.
     Describe(DescribeArguments),
     /// Rename a collection, in the same namespace or into another.
     Rename(RenameArguments),

@@ -1,4 +1,4 @@
-//! Text and JSON output for collections: settings, lineage, tags and retention holds, space.
+//! Text and JSON output for collections: settings, lineage, tags, watches, space.
 
 use serde_json::{Value, json};
 
@@ -97,7 +97,7 @@ pub fn details_document(
     whole["index"] = found.index.into();
     whole["lineage"] = json!(found.lineage);
     whole["tags"] = found.tags.into();
-    whole["holds"] = found.holds.into();
+    whole["watches"] = json!(found.watches);
     whole["clones"] = json!(found.clones);
     if let Some(space) = space {
         whole["space"] = json!({
@@ -110,6 +110,21 @@ pub fn details_document(
         });
     }
     whole
+}
+
+fn watch_text(watch: &v1::NamedWatch) -> String {
+    let v1::NamedWatch { name, scope, index, client, .. } = watch;
+    let mut line = format!("{name} of {scope}: index {index}, set {}", text::time(watch.unix_ms));
+    if !client.is_empty() {
+        line += &format!(" by {client}");
+    }
+    if watch.lag_ms_max > 0 {
+        line += &format!(", max lag {}", text::duration(watch.lag_ms_max));
+    }
+    if watch.lost {
+        line += ", lost";
+    }
+    line
 }
 
 /// One collection as lines of name and value.
@@ -146,8 +161,8 @@ pub fn details_text(
         ("content type", settings.content_type.unwrap_or_default()),
         ("readable from", revision(collection.gc_horizon_index, collection.gc_horizon_unix_ms)),
         ("tags", found.tags.to_string()),
-        ("holds", found.holds.to_string()),
     ];
+    lines.extend(found.watches.iter().map(|watch| ("watch", watch_text(watch))));
     lines.extend(found.lineage.iter().map(|from| {
         let revision = revision(from.index, from.unix_ms);
         ("cloned from", format!("{} as of {revision}", source_name(from)))

@@ -205,7 +205,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::CollectionNotFound
         | Code::RecordNotFound
         | Code::TagNotFound
-        | Code::SlotNotFound
+        | Code::WatchNotFound
         | Code::RemoteNotFound
         | Code::ReplicationNotFound
         | Code::BackupNotFound
@@ -238,7 +238,7 @@ fn exit_code(failure: &Failure) -> u8 {
         | Code::Diverged
         | Code::ReadOnly
         | Code::ChunkMissing
-        | Code::HoldExpired
+        | Code::ImportAborted
         | Code::LimitReached
         | Code::Incompatible
         | Code::QuotaExceeded

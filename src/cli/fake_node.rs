@@ -277,9 +277,7 @@ impl Changes for FakeNode {
     type WatchStream = futures::stream::Empty<Result<v1::WatchResponse, Status>>;
 
     unimplemented_methods! {
-        set_slot: SetSlotRequest => SetSlotResponse;
-        drop_slot: DropSlotRequest => DropSlotResponse;
-        list_slots: ListSlotsRequest => ListSlotsResponse;
+        set_watch: SetWatchRequest => SetWatchResponse;
         log: LogRequest => LogResponse;
         diff: DiffRequest => DiffResponse;
         cancel_merge: CancelMergeRequest => CancelMergeResponse;
@@ -406,16 +404,6 @@ impl Collections for FakeNode {
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         list_tags: ListTagsRequest => ListTagsResponse;
-        open_hold: OpenHoldRequest => OpenHoldResponse;
-        renew_hold: RenewHoldRequest => RenewHoldResponse;
-        list_holds: ListHoldsRequest => ListHoldsResponse;
-    }
-
-    async fn close_hold(
-        &self,
-        _: Request<v1::CloseHoldRequest>,
-    ) -> Result<Response<v1::CloseHoldResponse>, Status> {
-        Err(refusal(Code::HoldExpired))
     }
 
     async fn create_namespace(

@@ -22,8 +22,7 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Rarely used commands, which the help lists by name only.
-pub const ADVANCED: [&str; 8] =
-    ["clock", "completions", "digest", "expire", "hold", "join", "slot", "snapshot"];
+pub const ADVANCED: [&str; 6] = ["clock", "completions", "digest", "expire", "join", "snapshot"];
 
 pub(crate) fn with_groups(grammar: Command) -> Command {
     let heading = *grammar.get_styles().get_header();

@@ -45,7 +45,6 @@ mod global_flags;
 mod health;
 pub mod help;
 mod history;
-mod hold;
 mod import;
 mod increment;
 mod interruption;
@@ -277,7 +276,7 @@ fn run_verb(context: &Context, verb: Verb, clusters: &BTreeSet<String>) -> Resul
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
             "--stale only works with get, scan, history, export, watch, diff, du, reads of files, `collection \
-             describe`, and the lists of namespaces, collections, tags, holds, slots and mirrors",
+             describe`, and the lists of namespaces, collections, tags and mirrors",
             "run the command without it",
         ));
     }
@@ -363,7 +362,6 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Push(arguments) => fetch::run_push(context, arguments).boxed_local(),
         Verb::Mirror(verb) => mirror::run(context, verb).boxed_local(),
         Verb::Remote(verb) => fetch::run_remote(context, verb).boxed_local(),
-        Verb::Slot(verb) => watch::run_slot(context, verb).boxed_local(),
         Verb::File(verb) => file::run(context, verb).boxed_local(),
         Verb::Backup(verb) => backup::run(context, verb).boxed_local(),
         Verb::Scrub(arguments) => scrub::run(context, arguments).boxed_local(),
@@ -378,7 +376,6 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Namespace(verb) => namespace::run(context, verb).boxed_local(),
         Verb::Collection(verb) => collection::run(context, verb).boxed_local(),
         Verb::Tag(verb) => tag::run(context, verb).boxed_local(),
-        Verb::Hold(verb) => hold::run(context, verb).boxed_local(),
         Verb::Snapshot(verb) => snapshot::run(context, verb).boxed_local(),
         Verb::Transfer(verb) => transfer::run(context, verb).boxed_local(),
         Verb::Profile(verb) => async move { profile::run(context, &verb).await }.boxed_local(),

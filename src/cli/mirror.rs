@@ -9,7 +9,6 @@ use super::address::{self, Scoped};
 use super::context::Context;
 use super::failure::CliError;
 use super::{fetch, parse, text};
-use ratoon_api::documents::remote_mirrors;
 use ratoon_api::types::ReplicationAction;
 use ratoon_api::v1::{self, ReplicationState};
 
@@ -270,9 +269,11 @@ async fn create(
 
 async fn list(context: &Context) -> Result<(), CliError> {
     let client = context.default_client()?;
-    let (mut replications, pushes, slots) =
-        futures::try_join!(client.list_replications(), client.list_pushes(), client.list_slots())?;
-    let remote_mirrors = remote_mirrors(slots);
+    let (mut replications, pushes, remote_mirrors) = futures::try_join!(
+        client.list_replications(),
+        client.list_pushes(),
+        client.list_remote_mirrors()
+    )?;
     let document =
         json!({"replications": replications, "pushes": pushes, "remote_mirrors": remote_mirrors});
     // A push is shown like the replication at its receiver, with the receiver's name before the scope.
@@ -296,20 +297,21 @@ async fn list(context: &Context) -> Result<(), CliError> {
         .await
 }
 
-fn remote_mirrors_table(remote_mirrors: &[v1::Slot]) -> String {
+fn remote_mirrors_table(remote_mirrors: &[v1::NamedWatch]) -> String {
     let ago = |ms| format!("{} ago", text::seconds(ms));
-    let rows = remote_mirrors.iter().map(|slot| {
-        let mirror = slot.mirror.unwrap_or_default();
+    let rows = remote_mirrors.iter().map(|watch| {
+        let mirror = watch.mirror.unwrap_or_default();
         let lag = mirror.lag_ms.map_or("no content yet".to_owned(), lag_text);
         vec![
-            slot.client.clone(),
-            slot.scope.clone(),
+            watch.client.clone(),
+            watch.scope.clone(),
             lag,
             ago(mirror.progress_age_ms),
             ago(mirror.report_age_ms),
+            watch.name.clone(),
         ]
     });
-    let header = ["MIRROR OF CLIENT", "FOLLOWS", "LAG", "LAST PROGRESS", "LAST REPORT"];
+    let header = ["MIRROR OF CLIENT", "FOLLOWS", "LAG", "LAST PROGRESS", "LAST REPORT", "WATCH"];
     text::table(&header, &[2, 3, 4], rows.collect())
 }
 

@@ -50,7 +50,7 @@ pub fn store_url(text: &str) -> Result<String, String> {
     ratoon_api::types::validate_store_url(&url).map(|()| url).map_err(|failure| failure.hint)
 }
 
-/// The name of a slot or a remote.
+/// The name of a watch or a remote.
 pub fn name(text: &str) -> Result<Name, String> {
     Name::parse("the", text).map_err(|failure| failure.message)
 }

@@ -1,5 +1,7 @@
 //! `tag create|list|drop`: tags, which name revisions of a collection and keep them readable.
 
+use std::time::Duration;
+
 use clap::Subcommand;
 use serde_json::json;
 
@@ -7,20 +9,25 @@ use super::address::{self, Location};
 use super::context::Context;
 use super::failure::CliError;
 use super::log::NoteFlags;
-use super::{describe, text};
+use super::{describe, parse, text};
 use ratoon_api::types::{Name, Note, Scope};
 use ratoon_client::Client;
 
 const CREATE_EXAMPLES: &str = "\
+Tags need the grant `own`, except temporary tags, whose names begin with tmp-. These need only `read`
+and a TTL of at most a day, and expire early if a quota needs their space.
+
 Examples:
   ratoon tag create prod/users before-import
   ratoon get prod/users@before-import alice
   ratoon tag create prod/users@-10m good        a tag for an earlier revision
-  ratoon tag create prod/ v1 -m 'First release' all collections, at one index";
+  ratoon tag create prod/ v1 -m 'First release' all collections, at one index
+  ratoon tag create prod/users tmp-report --ttl 1h
+  ratoon tag create prod/users@tmp-report tmp-report --ttl 1h    renew it";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Create a tag, which keeps a revision of a collection readable until the tag is dropped.
+    /// Create a tag, which keeps a revision of a collection readable until it is dropped or expires.
     #[command(after_help = CREATE_EXAMPLES)]
     Create {
         /// The collection or a whole namespace (NS/), at its current or an earlier revision.
@@ -29,6 +36,9 @@ pub enum Verb {
         /// Name of the tag, unique in its collection.
         #[arg(value_parser = address::tag)]
         tag: Name,
+        /// The tag expires after this time, unless it is created again at the same revision.
+        #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+        ttl: Option<Duration>,
         #[command(flatten)]
         note: NoteFlags,
     },
@@ -53,10 +63,11 @@ pub enum Verb {
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let output = context.output;
     match verb {
-        Verb::Create { target: Location { profile, what, revision }, tag, note } => {
+        Verb::Create { target: Location { profile, what, revision }, tag, ttl, note } => {
             let client = context.client_of(profile.as_deref())?;
             let note = note.note()?;
-            let made = client.create_tag_with(what.scope(), &tag, &revision, note.clone()).await?;
+            let made =
+                client.create_tag_with(what.scope(), &tag, &revision, note.clone(), ttl).await?;
             require_note(&client, what.scope(), &tag, &note).await?;
             let shown =
                 format!("tagged {what}@{tag}: {}", describe::revision(made.index, made.unix_ms));
@@ -70,9 +81,19 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let rows = tags.iter().map(|tag| {
                 let subject =
                     text::printable(tag.message.lines().next().unwrap_or_default().as_bytes());
-                vec![tag.name.clone(), tag.index.to_string(), text::time(tag.unix_ms), subject]
+                let expires = tag.expires_unix_ms.map(text::time).unwrap_or_default();
+                let time = text::time(tag.unix_ms);
+                vec![
+                    tag.name.clone(),
+                    tag.index.to_string(),
+                    time,
+                    tag.client.clone(),
+                    expires,
+                    subject,
+                ]
             });
-            let table = text::table(&["TAG", "INDEX", "TIME", "MESSAGE"], &[1], rows.collect());
+            let header = ["TAG", "INDEX", "TIME", "CLIENT", "EXPIRES", "MESSAGE"];
+            let table = text::table(&header, &[1], rows.collect());
             output.result(json!({"tags": tags}), &table)
         }
         Verb::Drop { target: Location { profile, what, .. }, tag } => {

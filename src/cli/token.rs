@@ -43,7 +43,8 @@ pub struct CreateArguments {
     /// Lifetime of the join token; at most 7 days.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse::duration)]
     ttl: Duration,
-    /// The node remains a learner until `ratoon node promote`.
+    /// The node remains a learner until `ratoon node promote`. A learner is trusted like every node:
+    /// whoever controls it controls the cluster. Outside a locked room, run a mirror instead.
     #[arg(long)]
     learner: bool,
     /// Only a node that advertises this host can join with the token.

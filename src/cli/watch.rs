@@ -1,24 +1,24 @@
-//! `watch` streams the changes of a collection or namespace. `slot` manages slots, which retain the
-//! changes that a watcher has not read yet.
+//! `watch` streams the changes of a collection or namespace. With a name, the cluster stores its
+//! position, and retains the changes that it has not printed yet.
 
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use serde_json::json;
 
-use super::address::{self, Address, Scoped};
+use super::address::{self, Scoped};
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, record_json, text};
 use ratoon_api::documents::set_key;
-use ratoon_api::types::{Name, Retry, Revision, Scope, parse_watch_cursor, watch_cursor_text};
+use ratoon_api::types::{Name, Retry, Revision, parse_watch_cursor, watch_cursor_text};
 use ratoon_api::v1::{self, event::Kind};
 use ratoon_client::{Client, WatchOptions};
 
-/// A slot is advanced this long after an event, and otherwise only to keep it alive.
-const SLOT_INTERVAL: Duration = Duration::from_secs(1);
-const IDLE_SLOT_INTERVAL: Duration = Duration::from_secs(600);
+/// A named watch is advanced this long after an event, and otherwise only to keep it alive.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_ADVANCE_INTERVAL: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
 Prints one line for each change, in commit order: index, operation, collection, key
@@ -37,7 +37,8 @@ Examples:
   ratoon watch prod --from -10m --json        a whole namespace
   ratoon watch prod/users --prefix a          only keys that begin with a
   ratoon watch prod/users --content           all records, then their changes
-  ratoon watch prod --slot search --no-follow what has changed since the last run";
+  ratoon watch prod --name search --no-follow what has changed since the last run
+  ratoon watch prod --name search --drop      forget that position";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -49,24 +50,30 @@ pub struct Arguments {
     #[arg(long, value_name = "REVISION", allow_hyphen_values = true, value_parser = address::bare_revision)]
     from: Option<Revision>,
     /// Resume after the line that had this cursor. It overrides --from.
-    #[arg(long, conflicts_with = "slot")]
+    #[arg(long, conflicts_with = "name")]
     cursor: Option<String>,
     /// Print each changed key with its newest value, instead of every version.
     #[arg(long)]
     latest: bool,
-    /// Resume from this slot, even beyond the retained history, and advance it after printing. The
-    /// slot is created if necessary. Implies --latest.
-    #[arg(long, value_name = "NAME", conflicts_with = "from", value_parser = parse::name)]
-    slot: Option<Name>,
-    /// Start with all existing records, as puts. With --slot, each run starts with them until one
-    /// run has printed them all, and again if the slot is lost.
+    /// Store the position under this name, and resume there, even beyond the retained history. A new
+    /// name starts now. Implies --latest. `ratoon collection describe` lists the names.
+    #[arg(long, conflicts_with = "from", value_parser = parse::name)]
+    name: Option<Name>,
+    /// The named watch is lost when a collection's changes exceed this size; by default 1GiB.
+    #[arg(long, value_name = "SIZE", requires = "name", value_parser = parse::byte_count)]
+    max_size: Option<u64>,
+    /// Remove the named watch instead of running it.
+    #[arg(long, requires = "name")]
+    drop: bool,
+    /// Start with all existing records, as puts. With --name, each run starts with them until one
+    /// run has printed them all, and again if the watch has lost changes.
     #[arg(long)]
     content: bool,
     /// Only keys with this prefix.
     #[arg(long, value_name = "KEY")]
     prefix: Option<OsString>,
     /// Also print the value that each change replaces.
-    #[arg(long, conflicts_with_all = ["latest", "slot"])]
+    #[arg(long, conflicts_with_all = ["latest", "name"])]
     previous: bool,
     /// Exit when there are no more changes.
     #[arg(long)]
@@ -77,40 +84,27 @@ pub struct Arguments {
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let Arguments {
-        target,
-        from,
-        cursor,
-        latest,
-        slot,
-        content,
-        prefix,
-        previous,
-        no_follow,
-        progress,
-    } = arguments;
+    let Arguments { target, name, no_follow, progress, .. } = &arguments;
     let client = context.client_of(target.prefix.as_deref())?;
     let scope = &target.scope;
-    let mut options = WatchOptions {
-        from: from.unwrap_or_default(),
-        cursor: cursor.as_deref().map(parse_watch_cursor).transpose()?.unwrap_or_default(),
-        latest,
-        with_content: content,
-        prefix: parse::key_bound(&prefix.unwrap_or_default(), false)?,
-        with_previous: previous,
-        ..WatchOptions::default()
-    };
-    let mut placeholder = match &slot {
-        Some(slot) => open_slot(&client, scope, slot, &mut options).await?,
-        None => None,
-    };
+    if arguments.drop
+        && let Some(name) = name
+    {
+        let index = client.drop_watch(&scope.namespace, name).await?;
+        let document = json!({"watch": name.as_str(), "index": index});
+        return context.output.result(document, &format!("dropped watch {name}"));
+    }
+
+    let options = options(&client, &arguments).await?;
+    // An interrupted run must not look complete, so the watch is advanced only after the content.
+    let mut needs_content = options.with_content && !options.has_content;
     let mut watch = client.watch(scope, options);
     let mut has_begun = false;
     let mut moved_at = Instant::now();
-    let mut interval = IDLE_SLOT_INTERVAL;
+    let mut interval = IDLE_ADVANCE_INTERVAL;
     loop {
         let response = match watch.next().await {
-            Err(failure) if has_begun && !no_follow && failure.retry != Retry::Never => {
+            Err(failure) if has_begun && !*no_follow && failure.retry != Retry::Never => {
                 context.output.note(&format!("waiting: {}", failure.message));
                 continue;
             }
@@ -120,9 +114,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let line = |event| event_line(event, &scope.namespace, context.output.json);
         let mut lines: Vec<String> = response.events.iter().map(line).collect();
         if !lines.is_empty() {
-            interval = SLOT_INTERVAL;
+            interval = ADVANCE_INTERVAL;
         }
-        if progress && response.index > 0 {
+        if *progress && response.index > 0 {
             let cursor = watch_cursor_text(&response.cursor);
             lines.push(match context.output.json {
                 true => {
@@ -132,23 +126,20 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             });
         }
         context.output.line(&lines.join("\n"))?;
-        let is_last = no_follow && response.caught_up;
-        let replaced = if response.index > 0 { placeholder.take() } else { None };
-        if let Some((slot, placeholder)) = slot.as_ref().zip(replaced) {
-            client.set_slot(scope, slot, response.index, 0).await?;
-            client.drop_slot(&scope.namespace, &placeholder).await?;
-        }
-        let is_due = response.index > 0 && (is_last || moved_at.elapsed() >= interval);
-        if is_due && let Some(slot) = &slot {
-            match client.set_slot(scope, slot, response.index, 0).await {
-                Ok(_) => {
+        let is_last = *no_follow && response.caught_up;
+        let is_due =
+            response.index > 0 && (is_last || needs_content || moved_at.elapsed() >= interval);
+        if is_due && let Some(name) = name {
+            match client.advance_watch(scope, name, response.index).await {
+                Ok(()) => {
+                    needs_content = false;
                     moved_at = Instant::now();
-                    interval = IDLE_SLOT_INTERVAL;
+                    interval = IDLE_ADVANCE_INTERVAL;
                 }
                 Err(failure) if is_last || failure.retry == Retry::Never => {
                     return Err(failure.into());
                 }
-                // The slot is advanced after the next response instead.
+                // The watch is advanced after the next response instead.
                 Err(_) => {}
             }
         }
@@ -158,29 +149,34 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     }
 }
 
-/// Sets where a watch with a slot starts. If the watch must first print the existing content, this
-/// returns a placeholder slot. The placeholder retains the changes meanwhile, so that an
-/// interrupted run does not look complete.
-async fn open_slot(
-    client: &Client,
-    scope: &Scope,
-    slot: &Name,
-    options: &mut WatchOptions,
-) -> Result<Option<Name>, CliError> {
-    let placeholder = Name::temporary(crc32c::crc32c(slot.as_str().as_bytes()));
-    let slots = client.list_slots().await?;
-    let is_here = |it: &&v1::Slot| it.scope.split('/').next() == Some(scope.namespace.as_str());
-    let find = |name: &Name| slots.iter().filter(is_here).find(|it| it.name == name.as_str());
+/// Where the watch starts, and what it prints. A named watch is created if necessary.
+async fn options(client: &Client, arguments: &Arguments) -> Result<WatchOptions, CliError> {
+    let mut options = WatchOptions {
+        from: arguments.from.clone().unwrap_or_default(),
+        cursor: arguments
+            .cursor
+            .as_deref()
+            .map(parse_watch_cursor)
+            .transpose()?
+            .unwrap_or_default(),
+        latest: arguments.latest,
+        with_content: arguments.content,
+        prefix: parse::key_bound(&arguments.prefix.clone().unwrap_or_default(), false)?,
+        with_previous: arguments.previous,
+        ..WatchOptions::default()
+    };
+    let Some(name) = &arguments.name else { return Ok(options) };
+
     options.latest = true;
-    if find(&placeholder).is_some() || (options.with_content && find(slot).is_none_or(|it| it.lost))
-    {
-        client.set_slot(scope, &placeholder, 0, 0).await?;
-        options.with_content = true;
-        return Ok(Some(placeholder));
+    let scope = &arguments.target.scope;
+    match client.open_watch(scope, name, arguments.content, arguments.max_size).await? {
+        Some(index) => {
+            options.from = Revision::Index(index);
+            options.has_content = true;
+        }
+        None => options.with_content = true,
     }
-    options.from = Revision::Index(client.set_slot(scope, slot, 0, 0).await?);
-    options.has_content = true;
-    Ok(None)
+    Ok(options)
 }
 
 fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
@@ -223,82 +219,4 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     document["collection"] = collection.into();
     document["collection_id"] = event.collection_id.into();
     document.to_string()
-}
-
-#[derive(Debug, Subcommand)]
-pub enum SlotVerb {
-    /// Create a slot, or advance it. It retains the keys that change after its index.
-    Set {
-        /// A namespace or a collection.
-        #[arg(value_name = "NS[/NAME]", value_parser = address::scope)]
-        target: Scoped,
-        /// Name of the slot, unique in the namespace.
-        #[arg(value_parser = parse::name)]
-        slot: Name,
-        /// The slot's index in the Raft log; by default, a new slot starts now.
-        #[arg(long)]
-        index: Option<u64>,
-        /// The slot is lost when a collection's changes exceed this size; by default 1GiB.
-        #[arg(long, value_name = "SIZE", value_parser = parse::byte_count)]
-        max_size: Option<u64>,
-    },
-    /// List the slots of watches, and of mirrors and copies in other clusters.
-    List,
-    /// Remove a slot.
-    Drop {
-        /// The namespace and the name of the slot.
-        #[arg(value_name = "NS/SLOT", value_parser = address::collection)]
-        slot: Address,
-    },
-}
-
-pub async fn run_slot(context: &Context, verb: SlotVerb) -> Result<(), CliError> {
-    let output = context.output;
-    match verb {
-        SlotVerb::Set { target, slot, index, max_size } => {
-            let client = context.client_of(target.prefix.as_deref())?;
-            let index = client
-                .set_slot(&target.scope, &slot, index.unwrap_or(0), max_size.unwrap_or(0))
-                .await?;
-            output.result(
-                json!({"slot": slot.as_str(), "index": index}),
-                &format!("slot {slot} is at index {index}"),
-            )
-        }
-        SlotVerb::List => {
-            let slots = context.default_client()?.list_slots().await?;
-            let rows = slots.iter().cloned().map(|slot| {
-                let note = match (slot.lost, slot.lag_ms_max) {
-                    (true, _) => "lost".to_owned(),
-                    (false, 0) => String::new(),
-                    (false, ms) => format!("max lag {}", text::duration(ms)),
-                };
-                let name =
-                    format!("{}/{}", slot.scope.split('/').next().unwrap_or_default(), slot.name);
-                vec![
-                    name,
-                    slot.scope,
-                    slot.client,
-                    slot.index.to_string(),
-                    text::time(slot.unix_ms),
-                    note,
-                ]
-            });
-            let table = text::table(
-                &["SLOT", "FOR", "CLIENT", "INDEX", "LAST SET", "NOTE"],
-                &[3],
-                rows.collect(),
-            );
-            context.list_result(slots.is_empty(), json!({"slots": slots}), &table).await
-        }
-        SlotVerb::Drop { slot } => {
-            let client = context.client(&slot)?;
-            let slot = slot.collection;
-            let index = client.drop_slot(&slot.namespace, &slot.name).await?;
-            output.result(
-                json!({"slot": slot.name.as_str(), "index": index}),
-                &format!("dropped slot {slot}"),
-            )
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! Change feeds, slots, diffs and merges.
+//! Change feeds, diffs and merges.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tonic::Streaming;
 
 use super::Client;
 use super::call::Kind;
-use super::read_hold::ReadHold;
+use super::read_tag::ReadTag;
 use super::rpc;
 use crate::status::failure_in_status;
 
@@ -30,7 +30,7 @@ pub struct WatchOptions {
     /// `from`: several events can have one index.
     pub cursor: Bytes,
     /// Return each changed key at least once, with its newest value, instead of every version. This also
-    /// works beyond the history, from the index of a slot.
+    /// works beyond the history, from the index of a named watch.
     pub latest: bool,
     /// Return all records as puts: at the beginning, and when a collection with records enters the scope.
     pub with_content: bool,
@@ -92,15 +92,15 @@ pub(super) async fn next_message<T>(stream: &mut Streaming<T>) -> Result<Option<
     Ok(None)
 }
 
-/// A diff in progress, from [`Client::diff`]. If a collection has several pages, it takes retention
-/// holds like a scan. The diff of a namespace or of a revert needs its revisions to stay within the
+/// A diff in progress, from [`Client::diff`]. If a collection has several pages, it takes temporary
+/// tags like a scan. The diff of a namespace or of a revert needs its revisions to stay within the
 /// history.
 pub struct Diff {
     client: Client,
     /// The request for the next page; `None` after the last page.
     request: Option<v1::DiffRequest>,
-    holds: Vec<ReadHold>,
-    /// The last page is kept here while the holds are released, in case that call is cancelled.
+    tags: Vec<ReadTag>,
+    /// The last page is kept here while the tags are dropped, in case that call is cancelled.
     last_page: Option<v1::DiffResponse>,
 }
 
@@ -121,19 +121,19 @@ impl Diff {
         if page.cursor.is_empty() {
             self.request = None;
             self.last_page = Some(page);
-            futures::future::join_all(self.holds.drain(..).map(ReadHold::close)).await;
+            futures::future::join_all(self.tags.drain(..).map(ReadTag::close)).await;
             return Ok(self.last_page.take());
         }
-        if self.holds.is_empty()
+        if self.tags.is_empty()
             && request.revert_index == 0
             && request.to.parse::<Scope>()?.name.is_some()
         {
-            let mut holds = Vec::new();
+            let mut tags = Vec::new();
             for (name, index) in [(&page.from, page.from_index), (&page.to, page.to_index)] {
                 let name = ratoon_api::proto::collection_from(name.clone())?;
-                holds.push(ReadHold::open(&self.client, &name, Revision::Index(index)).await?);
+                tags.push(ReadTag::open(&self.client, &name, Revision::Index(index)).await?);
             }
-            self.holds = holds;
+            self.tags = tags;
         }
         request.cursor = page.cursor.clone();
         Ok(Some(page))
@@ -164,37 +164,40 @@ impl Client {
         Watch { client: self.clone(), request, stream: None }
     }
 
-    /// Creates a slot or moves it forward, and returns its index. A slot retains the keys that have
-    /// changed after its index.
+    /// Opens a named watch, which retains the keys that change after its index, and returns that
+    /// index. A new watch begins now. Read it with [`watch`](Client::watch) and `latest`.
     ///
-    /// With the index 0, a new slot begins now and an existing slot does not move. `bytes_max`
-    /// limits the changes that the slot retains for one collection; 0 keeps the limit of an
-    /// existing slot, and means 1 GiB for a new slot.
-    pub async fn set_slot(
+    /// With `with_content`, a watch that is new or has lost changes returns `None` until it is
+    /// advanced: read the content first. `bytes_max` limits the changes that it retains for one
+    /// collection; a new watch has 1 GiB by default.
+    pub async fn open_watch(
+        &self,
+        scope: &Scope,
+        name: &Name,
+        with_content: bool,
+        bytes_max: Option<u64>,
+    ) -> Result<Option<Index>, Failure> {
+        let bytes_max = bytes_max.unwrap_or(0);
+        let request = v1::SetWatchRequest { with_content, bytes_max, ..named_watch(scope, name) };
+        let index = self.write_in_session(request, rpc::changes::set_watch).await?.watch_index;
+        Ok((index > 0).then_some(index))
+    }
+
+    /// Records that the reader of a named watch has processed all changes up to an index.
+    pub async fn advance_watch(
         &self,
         scope: &Scope,
         name: &Name,
         index: Index,
-        bytes_max: u64,
-    ) -> Result<Index, Failure> {
-        let scope = scope.to_string();
-        let name = name.to_string();
-        let request = v1::SetSlotRequest { scope, name, index, bytes_max };
-        Ok(self.call_in_order(Kind::Session, request, rpc::changes::set_slot).await?.slot_index)
+    ) -> Result<(), Failure> {
+        let request = v1::SetWatchRequest { index, ..named_watch(scope, name) };
+        self.write_in_session(request, rpc::changes::set_watch).await.map(drop)
     }
 
-    /// Removes a slot. Returns the log index.
-    pub async fn drop_slot(&self, namespace: &Name, name: &Name) -> Result<Index, Failure> {
-        let namespace = namespace.to_string();
-        let name = name.to_string();
-        let request = v1::DropSlotRequest { namespace, name, session: None };
-        Ok(self.write_in_session(request, rpc::changes::drop_slot).await?.index)
-    }
-
-    /// The slots of all namespaces that this client may read.
-    pub async fn list_slots(&self) -> Result<Vec<v1::Slot>, Failure> {
-        let request = v1::ListSlotsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::changes::list_slots).await?.slots)
+    /// Removes a named watch. Returns the log index.
+    pub async fn drop_watch(&self, namespace: &Name, name: &Name) -> Result<Index, Failure> {
+        let request = v1::SetWatchRequest { drop: true, ..named_watch(&namespace.into(), name) };
+        Ok(self.write_in_session(request, rpc::changes::set_watch).await?.index)
     }
 
     /// The records that differ between two collections or two namespaces, each at a revision, in
@@ -248,7 +251,7 @@ impl Client {
             consistency,
             ..request
         };
-        Diff { client: self.clone(), request: Some(request), holds: Vec::new(), last_page: None }
+        Diff { client: self.clone(), request: Some(request), tags: Vec::new(), last_page: None }
     }
 
     /// One page of the commit history (tags, merges, resets and imports) of a collection or a
@@ -384,4 +387,8 @@ impl Client {
         }
         status.failure.take().map_or(Ok(status), |failure| Err(failure_from_proto(failure)))
     }
+}
+
+fn named_watch(scope: &Scope, name: &Name) -> v1::SetWatchRequest {
+    v1::SetWatchRequest { scope: scope.to_string(), name: name.to_string(), ..Default::default() }
 }

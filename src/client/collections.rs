@@ -1,4 +1,4 @@
-//! Namespaces and collections: settings, clones, drops, tags, retention holds, disk space.
+//! Namespaces and collections: settings, clones, drops, tags, disk space.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{
     CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Name, NamespacePattern,
-    Note, OpenHold, Revision, Scope, SettingsChange,
+    Note, Revision, Scope, SettingsChange,
 };
 use ratoon_api::v1;
 
@@ -299,8 +299,8 @@ impl Client {
         }
     }
 
-    /// One collection with its settings, counts and lineage, and the tags and retention holds that
-    /// retain its history.
+    /// One collection with its settings, counts and lineage, and the tags, clones and named watches
+    /// that retain its history.
     pub async fn describe_collection(
         &self,
         collection: &CollectionName,
@@ -384,24 +384,35 @@ impl Client {
 
     /// Tags a revision of a collection, which stays readable until the tag is removed.
     pub async fn create_tag(&self, tag: &CreateTag) -> Result<v1::Tag, Failure> {
-        self.create_tag_with(&tag.collection, &tag.tag, &tag.revision, Note::default()).await
+        self.create_tag_with(&tag.collection, &tag.tag, &tag.revision, Note::default(), None).await
     }
 
     /// Like [`create_tag`](Client::create_tag), with a note for the commit history. In a namespace,
     /// it tags all collections at one index, or none.
+    ///
+    /// The tag of a collection may have a TTL, which the same call at the same revision renews. A
+    /// temporary tag, whose name begins with `tmp-`, must have one, and needs only the permission `read`.
     pub async fn create_tag_with(
         &self,
         scope: impl Into<Scope>,
         tag: &Name,
         revision: &Revision,
         note: Note,
+        ttl: Option<Duration>,
     ) -> Result<v1::Tag, Failure> {
         let (collection, namespace) = scope_fields(&scope.into());
         let tag = tag.to_string();
         let revision = revision.into();
         let note = Some(note);
-        let request =
-            v1::CreateTagRequest { collection, namespace, tag, revision, note, session: None };
+        let request = v1::CreateTagRequest {
+            collection,
+            namespace,
+            tag,
+            revision,
+            note,
+            ttl_ms: ttl_ms(ttl),
+            session: None,
+        };
         let answer = self.write_in_session(request, rpc::collections::create_tag).await?;
         answer.tag.ok_or_else(|| missing("tag"))
     }
@@ -423,34 +434,5 @@ impl Client {
             consistency: Some(self.consistency.into()),
         };
         Ok(self.call(Kind::Read, request, rpc::collections::list_tags).await?.tags)
-    }
-
-    /// Creates a retention hold, which keeps a revision of a collection readable until the hold
-    /// expires.
-    pub async fn open_hold(&self, hold: &OpenHold) -> Result<v1::OpenHoldResponse, Failure> {
-        let request = v1::OpenHoldRequest::from(hold);
-        self.write_in_session(request, rpc::collections::open_hold).await
-    }
-
-    /// Renews a retention hold: it expires in `ttl_ms` milliseconds. Returns the log index.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::HoldExpired`](crate::Code::HoldExpired) if it has expired.
-    pub async fn renew_hold(&self, hold: u64, ttl_ms: u64) -> Result<Index, Failure> {
-        let request = v1::RenewHoldRequest { hold, ttl_ms, session: None };
-        Ok(self.write_in_session(request, rpc::collections::renew_hold).await?.index)
-    }
-
-    /// Releases a retention hold. Returns the log index.
-    pub async fn close_hold(&self, hold: u64) -> Result<Index, Failure> {
-        let request = v1::CloseHoldRequest { hold, session: None };
-        Ok(self.write_in_session(request, rpc::collections::close_hold).await?.index)
-    }
-
-    /// All retention holds of the cluster, oldest first.
-    pub async fn list_holds(&self) -> Result<Vec<v1::Hold>, Failure> {
-        let request = v1::ListHoldsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::collections::list_holds).await?.holds)
     }
 }

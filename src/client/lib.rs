@@ -221,7 +221,7 @@ mod multiplexer;
 mod pages;
 mod profile;
 mod put_groups;
-mod read_hold;
+mod read_tag;
 mod records;
 mod remote_pages;
 mod renewal;
@@ -277,7 +277,7 @@ pub use ratoon_api::proto::Run;
 pub use ratoon_api::types::{
     Action, CloneCollection, Code, CollectionName, Condition, Consistency, CreateTag, DeleteRange,
     Dependants, Expiry, Failure, Grants, HistoryOptions, Index, KeyBounds, KeyVersion,
-    MergeOptions, MergeRules, Name, NamespacePattern, NodeId, Note, OnConflict, OpenHold, Record,
+    MergeOptions, MergeRules, Name, NamespacePattern, NodeId, Note, OnConflict, Record,
     ReplicationAction, Resolution, Retry, Revision, ScanOptions, ScanPage, ScanShow, Scope,
     SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };

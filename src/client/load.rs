@@ -107,7 +107,7 @@ impl Load {
     /// # Errors
     ///
     /// The errors of [`Client::write`]. The load goes on without the run.
-    /// [`Code::HoldExpired`](crate::Code::HoldExpired) if the cluster has cancelled the load.
+    /// [`Code::ImportAborted`](crate::Code::ImportAborted) if the cluster has cancelled the load.
     pub async fn write(&self, writes: Vec<(Bytes, Action)>) -> Result<(), Failure> {
         self.send(loaded_to(writes)?).await
     }
@@ -137,7 +137,7 @@ impl Load {
     /// # Errors
     ///
     /// [`Code::ConditionFailed`](crate::Code::ConditionFailed) if the cluster has accepted a run
-    /// whose call has not succeeded. [`Code::HoldExpired`](crate::Code::HoldExpired) if the
+    /// whose call has not succeeded. [`Code::ImportAborted`](crate::Code::ImportAborted) if the
     /// cluster has cancelled the load.
     pub async fn publish(self) -> Result<v1::MergeResponse, Failure> {
         let records = self.records.into_inner();

@@ -5,21 +5,21 @@ use ratoon_api::limits::SCAN_PAGE_RECORDS_MAX;
 use ratoon_api::types::{Code, CollectionName, Failure, Revision, ScanOptions, ScanPage};
 
 use super::Client;
-use super::read_hold::ReadHold;
+use super::read_tag::ReadTag;
 
 /// A scan in progress, from [`Client::scan_pages`].
 ///
-/// If there is more than one page, the scan takes a retention hold, so that garbage collection does
+/// If there is more than one page, the scan takes a temporary tag, so that garbage collection does
 /// not delete what the next pages show.
 pub struct Pages {
     client: Client,
     collection: CollectionName,
     options: ScanOptions,
     last_key: Option<Bytes>,
-    /// The scan's retention hold; `None` while there has been only one page.
-    hold: Option<ReadHold>,
+    /// The scan's temporary tag; `None` while there has been only one page.
+    tag: Option<ReadTag>,
     ended: bool,
-    /// The last page is kept here while the hold is released, in case that call is cancelled.
+    /// The last page is kept here while the tag is dropped, in case that call is cancelled.
     last_page: Option<ScanPage>,
 }
 
@@ -30,7 +30,7 @@ impl Pages {
             collection,
             options,
             last_key: None,
-            hold: None,
+            tag: None,
             ended: false,
             last_page: None,
         }
@@ -53,13 +53,13 @@ impl Pages {
         let page = loop {
             let page = self.client.scan_page(&self.collection, &self.options).await?;
             let is_last = page.cursor.is_empty() || page.records.len() as u64 >= records_max;
-            if is_last || self.hold.is_some() {
+            if is_last || self.tag.is_some() {
                 break page;
             }
             let revision = Revision::Index(page.index);
-            match ReadHold::open(&self.client, &self.collection, revision).await {
-                Ok(hold) => {
-                    self.hold = Some(hold);
+            match ReadTag::open(&self.client, &self.collection, revision).await {
+                Ok(tag) => {
+                    self.tag = Some(tag);
                     break page;
                 }
                 // Nothing was returned yet, so the scan can begin again at the current index.
@@ -92,12 +92,12 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// Releases what the scan holds in the cluster. Call this if the program exits before the scan
+    /// Releases the scan's tag. Call this if the program exits before the scan
     /// does; otherwise it happens by itself.
     pub async fn close(&mut self) {
         self.ended = true;
-        if let Some(hold) = self.hold.take() {
-            hold.close().await;
+        if let Some(tag) = self.tag.take() {
+            tag.close().await;
         }
     }
 }

@@ -12,7 +12,7 @@ use ratoon_api::types::{
 use ratoon_api::v1;
 
 use super::call::{Kind, missing};
-use super::read_hold::ReadHold;
+use super::read_tag::ReadTag;
 use super::rpc;
 use super::write_order::Ticket;
 use super::{Client, Pages, Written};
@@ -90,7 +90,7 @@ impl Client {
         let revision = revision.clone();
         let keys = keys.into_iter();
         let page = Vec::new().into_iter();
-        let read = MultiGet { client, collection, keys, revision, digests_only, hold: None, page };
+        let read = MultiGet { client, collection, keys, revision, digests_only, tag: None, page };
         stream::try_unfold(read, |mut read| async move {
             Ok(read.next().await?.map(|record| (record, read)))
         })
@@ -274,8 +274,8 @@ struct MultiGet {
     /// The revision to read. From the second page on, it is the index of the first page.
     revision: Revision,
     digests_only: bool,
-    /// The read's retention hold; `None` while there has been only one page.
-    hold: Option<ReadHold>,
+    /// The read's temporary tag; `None` while there has been only one page.
+    tag: Option<ReadTag>,
     /// The rest of the current page.
     page: std::vec::IntoIter<Record>,
 }
@@ -287,8 +287,8 @@ impl MultiGet {
                 return Ok(Some(record));
             }
             if self.keys.as_slice().is_empty() {
-                if let Some(hold) = self.hold.take() {
-                    hold.close().await;
+                if let Some(tag) = self.tag.take() {
+                    tag.close().await;
                 }
                 return Ok(None);
             }
@@ -316,9 +316,9 @@ impl MultiGet {
             Revision::Now => Revision::Index(answer.index),
             revision => revision.clone(),
         };
-        if answered < left.len() && self.hold.is_none() {
-            match ReadHold::open(&self.client, &self.collection, shown.clone()).await {
-                Ok(hold) => self.hold = Some(hold),
+        if answered < left.len() && self.tag.is_none() {
+            match ReadTag::open(&self.client, &self.collection, shown.clone()).await {
+                Ok(tag) => self.tag = Some(tag),
                 // Nothing was returned yet: read the same keys again, at the current index.
                 Err(_) if self.revision == Revision::Now => return Ok(()),
                 Err(failure) => return Err(failure),

@@ -158,6 +158,16 @@ impl Client {
         Ok(self.call(Kind::Read, request, rpc::replications::list_replications).await?.pushes)
     }
 
+    /// The watches of the mirrors in other clusters that follow this one, the most lagging first.
+    pub async fn list_remote_mirrors(&self) -> Result<Vec<v1::NamedWatch>, Failure> {
+        let request = v1::ListReplicationsRequest {
+            scope: String::new(),
+            consistency: Some(self.consistency.into()),
+        };
+        let listed = self.call(Kind::Read, request, rpc::replications::list_replications).await?;
+        Ok(listed.remote_mirrors)
+    }
+
     /// Sends a collection or namespace of this cluster to a remote, and waits until it is published
     /// there. `progress` gets the receiver's state. The push pauses if the future is dropped, and
     /// the same call resumes it.

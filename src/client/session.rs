@@ -31,10 +31,6 @@ use super::endpoints::Choice;
 use super::rpc::{self, Method, Sending};
 use super::status::SESSION_HEADER;
 
-/// The id of a retention hold that cannot exist. Closing it is the no-op that serves as a fence,
-/// because every client may try that, even on a full disk.
-const NO_HOLD: u64 = u64::MAX;
-
 /// Starts one attempt of a write, with its sequence number.
 type StartWrite<'a> =
     dyn Fn(Choice, Request<()>, SessionSequence) -> Sending<'a, AnyAnswer> + Sync + 'a;
@@ -302,14 +298,10 @@ impl Client {
 
     async fn fence(&self, doubtful: SessionSequence, deadline: Instant) -> Result<(), Failure> {
         let fence = SessionSequence { sequence: doubtful.sequence + 1, ..doubtful };
-        let request = v1::CloseHoldRequest { hold: NO_HOLD, session: Some(fence) };
-        match self.call_before_write(request, rpc::collections::close_hold, deadline).await {
+        let request = v1::OpenSessionRequest { session: Some(fence) };
+        match self.call_before_write(request, rpc::records::open_session, deadline).await {
             // Only these responses come from the session.
-            Ok(_)
-            | Err(Failure {
-                code: Code::HoldExpired | Code::SequenceStale | Code::SessionExpired,
-                ..
-            }) => {
+            Ok(_) | Err(Failure { code: Code::SequenceStale | Code::SessionExpired, .. }) => {
                 self.sessions.note_fenced(doubtful, fence);
                 Ok(())
             }
@@ -319,7 +311,7 @@ impl Client {
 
     /// Opens a session. Retrying this is safe, because the cluster evicts superfluous sessions.
     async fn open_session(&self, deadline: Instant) -> Result<u64, Failure> {
-        let request = v1::OpenSessionRequest {};
+        let request = v1::OpenSessionRequest { session: None };
         Ok(self.call_before_write(request, rpc::records::open_session, deadline).await?.session)
     }
 

@@ -107,7 +107,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         | Code::CollectionNotFound
         | Code::RecordNotFound
         | Code::TagNotFound
-        | Code::SlotNotFound
+        | Code::WatchNotFound
         | Code::RemoteNotFound
         | Code::ReplicationNotFound
         | Code::BackupNotFound
@@ -128,7 +128,7 @@ pub fn grpc_code(code: Code) -> tonic::Code {
         | Code::ReadOnly
         | Code::ChunkMissing
         | Code::MergeConflict
-        | Code::HoldExpired
+        | Code::ImportAborted
         | Code::BelowGcHorizon
         | Code::IndexLost
         | Code::SessionExpired

@@ -16,7 +16,6 @@ use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 use super::*;
-use crate::grpc_server::collections_server::{Collections, CollectionsServer};
 use crate::grpc_server::enrollment_server::{Enrollment, EnrollmentServer};
 use crate::grpc_server::records_server::{Records, RecordsServer};
 use crate::grpc_server::replications_server::{Replications, ReplicationsServer};
@@ -130,9 +129,13 @@ impl Node {
 impl Records for Node {
     async fn open_session(
         &self,
-        _: Request<v1::OpenSessionRequest>,
+        request: Request<v1::OpenSessionRequest>,
     ) -> Result<Response<v1::OpenSessionResponse>, Status> {
         let mut node = self.0.lock().unwrap();
+        if let Some(v1::SessionSequence { session, sequence }) = request.into_inner().session {
+            node.sessions.insert(session, (sequence, 0));
+            return Ok(Response::new(v1::OpenSessionResponse { session }));
+        }
         node.sessions_opened += 1;
         let session = 100 + node.sessions_opened;
         node.sessions.insert(session, (0, 0));
@@ -245,22 +248,9 @@ impl Records for Node {
     }
 }
 
-#[tonic::async_trait]
-impl Collections for Node {
-    async fn close_hold(
-        &self,
-        request: Request<v1::CloseHoldRequest>,
-    ) -> Result<Response<v1::CloseHoldResponse>, Status> {
-        let fence = request.into_inner().session.unwrap();
-        self.0.lock().unwrap().sessions.insert(fence.session, (fence.sequence, 0));
-        Err(refusal(Code::HoldExpired))
-    }
-}
-
 /// The node refuses multiplexed streams, so all requests become calls.
 async fn serve(trust: &Trust, node: &Node) -> SocketAddr {
-    let routes = Routes::new(RecordsServer::new(node.clone()))
-        .add_service(CollectionsServer::new(node.clone()));
+    let routes = Routes::new(RecordsServer::new(node.clone()));
     serve_routes(trust, routes).await
 }
 

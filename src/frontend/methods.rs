@@ -27,7 +27,7 @@ pub(super) enum Access {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
     Nothing,
-    /// Records, locks, retention holds or sessions.
+    /// Records, locks, tags, watches or sessions. The state audits the tags of owners.
     Data,
     /// Anything else. Such requests are logged with their caller.
     Administration,
@@ -78,7 +78,7 @@ impl Method {
     /// Lifts the deadline, for a method that transfers the content of a file. The only limit that
     /// then matters is the time between two pieces.
     pub fn without_deadline(self) -> Method {
-        Method { pace: Pace::Open, limit_ms: limits::HOLD_TTL_MS_MAX, ..self }
+        Method { pace: Pace::Open, limit_ms: 24 * 3600 * 1000, ..self }
     }
 
     /// Looks up a method of the gRPC API, like `Records/Get`.
@@ -105,9 +105,7 @@ const BACKUPS: &[Row] =
 
 const CHANGES: &[Row] = &[
     ("Watch", Client, Nothing),
-    ("SetSlot", Client, Data),
-    ("DropSlot", Client, Administration),
-    ("ListSlots", Client, Nothing),
+    ("SetWatch", Client, Data),
     ("Diff", Client, Nothing),
     ("Log", Client, Nothing),
     ("LogImport", Client, Data),
@@ -174,13 +172,9 @@ const COLLECTIONS: &[Row] = &[
     ("MaterializeCollection", Client, Administration),
     ("MeasureSpace", Client, Nothing),
     ("MeasureUsage", Client, Nothing),
-    ("CreateTag", Client, Administration),
-    ("DropTag", Client, Administration),
+    ("CreateTag", Client, Data),
+    ("DropTag", Client, Data),
     ("ListTags", Client, Nothing),
-    ("OpenHold", Client, Data),
-    ("RenewHold", Client, Data),
-    ("CloseHold", Client, Data),
-    ("ListHolds", Client, Nothing),
 ];
 
 const ENROLLMENT: &[Row] = &[
@@ -366,10 +360,10 @@ mod tests {
         // `tests/data/cancellation/order.rs` tries each.
         let by_header = "ConfirmClock CreateAccessToken CreateClient CreateS3Key CreateToken \
             DropClient RevokeAccessToken RevokeToken RotateAuthority SetBackup SetFileStore \
-            SetPriority SetSlot UpdateClient";
+            SetPriority UpdateClient";
         let not_replicated = "AnnounceTakeOver CancelTransfer CompactLog CreateSnapshot \
             LimitTransfers TransferLeader TrustNode";
-        let undoes_no_later_write = "FinalizeUpgrade Join OpenSession PromoteNode PutChunks \
+        let undoes_no_later_write = "FinalizeUpgrade Join PromoteNode PutChunks \
             RemoveNode RenewLock RepairChunks RequestToken StartScrub";
         let of_replications = "PollPush Push ReadPages WritePages";
         let not_sent_by_our_libraries = "PushCollection PutFile";

@@ -79,7 +79,7 @@ impl Remote for ClientRemote {
     }
 
     async fn drop_slot(&self, namespace: &Name, slot: &Name) -> Result<(), Failure> {
-        self.client.with_outage_timeout(Duration::ZERO).drop_slot(namespace, slot).await.map(drop)
+        self.client.with_outage_timeout(Duration::ZERO).drop_watch(namespace, slot).await.map(drop)
     }
 
     async fn start_replication(&self, options: v1::StartReplicationRequest) -> Result<(), Failure> {

@@ -1,5 +1,5 @@
 //! Collections through the API of real nodes: settings, clones, reads of earlier revisions, tags,
-//! retention holds, history and disk space.
+//! history and disk space.
 //!
 //! Tests with three nodes write through a follower, which forwards to the leader, and read from the
 //! leader.
@@ -12,8 +12,8 @@ use futures::TryStreamExt;
 use ratoon_client::Client;
 use ratoon_core::types::{
     Action, CloneCollection, Code, CollectionName, Condition, CreateTag, DeleteRange, Dependants,
-    Expiry, HistoryOptions, Name, OpenHold, Record, Revision, ScanOptions, ScanShow,
-    SettingsChange, Write, WriteBatch,
+    Expiry, HistoryOptions, Name, Note, Record, Revision, ScanOptions, ScanShow, SettingsChange,
+    Write, WriteBatch,
 };
 
 use crate::support::Cluster;
@@ -182,29 +182,27 @@ fn a_collection_can_be_renamed_truncated_dropped_and_undropped() {
 }
 
 #[test]
-fn holds_can_be_opened_renewed_listed_and_closed() {
+fn tags_can_be_created_renewed_listed_and_dropped() {
     let mut cluster = Cluster::of_three(&[]);
     with_clients(&mut cluster, |follower, leader| async move {
         let c = name("default/c");
         follower.create_collection(&c).await.expect("it is created");
         follower.put(&c, "a", "1").await.expect("it is written");
-        let collection = c.clone();
-        let revision = Revision::Now;
-        let request = OpenHold { collection, revision, ttl_ms: 60_000, bytes_max: 1 << 20 };
-        let hold = follower.open_hold(&request).await.expect("it is opened");
+        let report = tag("tmp-report");
+        let keep = async |revision: Revision, seconds| {
+            let ttl = Some(Duration::from_secs(seconds));
+            follower.create_tag_with(&c, &report, &revision, Note::default(), ttl).await
+        };
+        let created = keep(Revision::Now, 60).await.expect("it is created");
         follower.put(&c, "a", "2").await.expect("it is written");
-        assert_eq!(
-            records(&leader, "default/c", Revision::Index(hold.revision_index)).await,
-            "a=1"
-        );
-        follower.renew_hold(hold.hold, 120_000).await.expect("it is renewed");
-        let listed = leader.list_holds().await.expect("they are listed");
-        assert_eq!(listed.len(), 1);
-        assert_eq!((listed[0].id, listed[0].grown_bytes), (hold.hold, 2));
-        assert!(listed[0].expires_unix_ms > hold.revision_unix_ms + 60_000);
-        follower.close_hold(hold.hold).await.expect("it is closed");
-        let refused = follower.renew_hold(hold.hold, 1_000).await.expect_err("it is closed");
-        assert_eq!(refused.code, Code::HoldExpired);
+        assert_eq!(records(&leader, "default/c", Revision::Index(created.index)).await, "a=1");
+
+        keep(Revision::Tag(report.clone()), 600).await.expect("it is renewed");
+        let listed = leader.list_tags(&c).await.expect("they are listed");
+        assert!(listed[0].expires_unix_ms >= Some(created.unix_ms + 600_000));
+        follower.drop_tag(&c, &report).await.expect("it is dropped");
+        let refused = keep(Revision::Tag(report.clone()), 60).await.expect_err("it was dropped");
+        assert_eq!(refused.code, Code::TagNotFound);
 
         let create = CreateTag { collection: c.clone(), tag: tag("t"), revision: Revision::Now };
         follower.create_tag(&create).await.expect("it is created");
@@ -238,7 +236,7 @@ fn a_scan_keeps_its_revision_while_the_records_are_overwritten_and_collected() {
         let index = page.index;
         let mut records = page.records;
         assert!(records.len() < 8, "the scan has several pages");
-        assert_eq!(client.list_holds().await.expect("they are listed").len(), 2);
+        assert_eq!(client.list_tags(&c).await.expect("they are listed").len(), 2);
 
         let described = async || {
             let described = client.describe_collection(&c).await.expect("it exists");
@@ -261,7 +259,7 @@ fn a_scan_keeps_its_revision_while_the_records_are_overwritten_and_collected() {
             assert_eq!(records.len(), 8);
             assert!(records.iter().all(|record| record.value.iter().all(|byte| *byte == 1)));
         }
-        assert!(client.list_holds().await.expect("they are listed").is_empty());
+        assert!(client.list_tags(&c).await.expect("they are listed").is_empty());
     });
 }
 
@@ -303,10 +301,6 @@ fn refused_requests_about_clones_have_a_hint_and_change_nothing() {
         assert_eq!(refused.code, Code::TagNotFound);
         let nothing = SettingsChange::default();
         let refused = follower.configure_collection(&c, &nothing).await.expect_err("no change");
-        assert_eq!(refused.code, Code::InvalidArgument);
-        let bad =
-            OpenHold { collection: c.clone(), revision: Revision::Now, ttl_ms: 0, bytes_max: 9 };
-        let refused = follower.open_hold(&bad).await.expect_err("the lifetime is 0");
         assert_eq!(refused.code, Code::InvalidArgument);
 
         let listed = leader.list_collections(None).await.expect("they are listed");

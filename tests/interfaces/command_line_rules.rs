@@ -43,8 +43,6 @@ pub const CALLING: &str = "
     collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
     collection materialize a/b, collection cancel a/b, collection drop a/b, collection undrop a/b
     tag create a/b t, tag list a/b, tag drop a/b t
-    hold open a/b, hold renew 7, hold close 7, hold list
-    slot set a s, slot list, slot drop a/s
     remote add far profiles/profiles/test.toml, remote list, remote resume far, remote drop far
     mirror create far:a a, mirror list, mirror promote a, mirror fence a, mirror verify a
     mirror drop a
@@ -102,8 +100,6 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("collection materialize a/c", "would delete history of a/c"),
     ("collection drop a/b --cascade", "would drop collection a/c with 3 records"),
     ("tag drop a/b t", "would drop tag a/b@t"),
-    ("hold close $HOLD", "would drop hold"),
-    ("slot drop a/s", "would drop slot a/s"),
     ("mirror create far:a/b a/copy", "would overwrite collection a/copy"),
     ("mirror create a/b far:a/pushed", "would overwrite collection far:a/pushed"),
     ("mirror promote a/mirror --force", "would drop writes of far:a/b"),
@@ -127,7 +123,7 @@ const HARMLESS: &str = "
     namespace create, namespace list, namespace quota, namespace protect, namespace unprotect
     collection create, collection list, collection describe, collection rename, collection undrop
     collection cancel
-    tag create, tag list, hold open, hold renew, hold list, slot set, slot list
+    tag create, tag list
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
     snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit
     profile create, profile list, profile renew";
@@ -138,8 +134,7 @@ const DRY_RUN_SETUP: &str = r#"
     ratoon namespace create a; ratoon namespace create empty; ratoon collection create a/b
     ratoon put a/b k 1; ratoon tag create a/b t; ratoon put a/b k 2; ratoon put a/b j {}
     ratoon file put a/b d/1 lines; ratoon file put a/b d/2 lines
-    ratoon clone a/b a/c; ratoon delete a/c j; ratoon clone a/b@t a/u; ratoon slot set a s
-    ratoon hold open a/b | cut -d ' ' -f 2 >hold
+    ratoon clone a/b a/c; ratoon delete a/c j; ratoon clone a/b@t a/u
     ratoon collection create a/r; ratoon put a/r k 1; ratoon tag create a/r t; ratoon put a/r k 2
     ratoon collection reset a/r@t --json | grep -o '"index":[0-9]*' | cut -d : -f 2 >reset
     ratoon remote add far profiles/profiles/test.toml
@@ -313,14 +308,13 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
         &cluster,
         &format!("{DRY_RUN_SETUP}; ratoon token create | ratoon join --join-file - {flags}"),
     );
-    // The audit log has all changes except those of records and retention holds. A node changes a
+    // The audit log has all changes except those of records. A node changes a
     // remote by itself when it learns addresses.
-    let everything =
-        "ratoon audit | grep -v 'set remote'; ratoon hold list; ratoon collection list; cat tree/*
+    let everything = "ratoon audit | grep -v 'set remote'; ratoon collection list; cat tree/*
                       for name in b c copy; do ratoon scan a/$name; done";
     let before = script(&cluster, everything);
     for (example, expected) in DESTRUCTIVE {
-        let command = format!("HOLD=$(cat hold) RESET=$(cat reset); ratoon {example} --dry-run");
+        let command = format!("RESET=$(cat reset); ratoon {example} --dry-run");
         let printed = cluster.script(&command);
         assert!(printed.stdout.contains(expected), "{example}: {printed:?}");
         assert_eq!(printed.code, Some(0), "{example}: {printed:?}");

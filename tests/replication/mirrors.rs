@@ -65,14 +65,23 @@ fn a_fetch_keeps_a_tagged_collection_that_its_source_has_dropped() {
 }
 
 #[test]
-fn a_watch_with_a_slot_repeats_its_content_until_all_was_printed() {
-    let runs = "run() { ratoon watch default/c --slot s --content --no-follow; }
+fn a_named_watch_repeats_its_content_until_all_was_printed() {
+    let runs = "run() { ratoon watch default/c --name s --content --no-follow; }
                 run | head -1 | wc -l; run | wc -l; ratoon put default/c k v >/dev/null; run | wc -l";
     let counts = script(
         &Cluster::of_one(&[]),
         &format!("{FUNCTIONS} lines a 1 1 9000 >a; write c a; {runs}"),
     );
     assert_eq!(counts, "1\n9001\n1\n");
+}
+
+#[test]
+fn a_named_watch_is_listed_with_its_collection_until_it_is_dropped() {
+    let commands = "ratoon collection create c >/dev/null
+        listed() { ratoon collection describe c | grep -c 'search of default/c' || true; }
+        ratoon watch default/c --name search --no-follow; listed
+        ratoon watch default/c --name search --drop; listed";
+    assert_eq!(script(&Cluster::of_one(&[]), commands), "1\ndropped watch search\n0\n");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn application(cluster: &Cluster, name: &str) -> Profile {
 pub async fn plain_request(cluster: &Cluster, profile: &Profile) -> Result<(), Code> {
     let api =
         Api::with(cluster, 1, Some((profile.certificate_pem.clone(), profile.key_pem.clone())));
-    match api.records().open_session(v1::OpenSessionRequest {}).await {
+    match api.records().open_session(v1::OpenSessionRequest { session: None }).await {
         Ok(_) => Ok(()),
         refused => Err(failure_of("a request", refused).code),
     }

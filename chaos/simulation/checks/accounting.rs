@@ -205,7 +205,10 @@ impl Count<'_> {
                 if tag == DESCRIPTOR && stored::decode::<Descriptor>(row)?.dropped {
                     return Ok(());
                 }
-                let id = key.first_chunk().context("metadata has no collection")?;
+                let (id, name) = key.split_first_chunk().context("metadata has no collection")?;
+                if tag == TAG && name.starts_with(b"tmp-") {
+                    return Ok(());
+                }
                 let namespace = self.namespace_of(u64::from_be_bytes(*id))?;
                 let namespace = namespace.context("metadata has outlasted its collection")?;
                 self.add(&namespace, (1 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)

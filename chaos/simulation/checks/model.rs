@@ -69,7 +69,7 @@ impl Model {
         }
         let (time, request) = codec::decode_entry(bytes.clone())?;
         if request.is_empty() {
-            self.reference.pass_time(time);
+            self.reference.skip(time);
             return Ok(Some((entry.index, Ok(Reply::Done))));
         }
         let request = match decode_valid(request) {
@@ -144,9 +144,6 @@ fn is_modelled(command: &Command) -> bool {
                 | Command::CloneNamespace(_)
                 | Command::CreateTag(_)
                 | Command::DropTag(_)
-                | Command::OpenHold(_)
-                | Command::RenewHold(_)
-                | Command::CloseHold(_)
                 | Command::CreateClient(_)
                 | Command::UpdateClient(_)
                 | Command::DropClient(_)

@@ -1,5 +1,5 @@
 //! Sends random commands of all kinds: clones, batches across collections, patches, expiring
-//! records, tags, retention holds, drops and undrops.
+//! records, tags, drops and undrops.
 //!
 //! No command waits for the response to another. The model checks all responses after it has
 //! applied the whole log.

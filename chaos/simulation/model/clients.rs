@@ -29,6 +29,12 @@ fn needs(command: &Command) -> Option<Vec<(Name, Permission)>> {
                 (name_of(&clone.target), Permission::Own),
             ]
         }
+        Command::CreateTag(v1::CreateTagRequest { collection, tag, .. })
+        | Command::DropTag(v1::DropTagRequest { collection, tag, .. })
+            if name_of(tag).is_temporary_tag() =>
+        {
+            vec![(of(collection), Permission::Read)]
+        }
         Command::DeleteRange(v1::DeleteRangeRequest { collection, .. })
         | Command::CreateCollection(v1::CreateCollectionRequest { collection, .. })
         | Command::ConfigureCollection(v1::ConfigureCollectionRequest { collection, .. })
@@ -46,8 +52,7 @@ fn needs(command: &Command) -> Option<Vec<(Name, Permission)>> {
         Command::CloneCollection(clone) => {
             vec![(of(&clone.source), Permission::Read), (of(&clone.target), Permission::Own)]
         }
-        Command::OpenHold(hold) => vec![(of(&hold.collection), Permission::Read)],
-        Command::RenewHold(_) | Command::CloseHold(_) | Command::OpenSession(_) => Vec::new(),
+        Command::OpenSession(_) => Vec::new(),
         _ => return None,
     })
 }
@@ -93,11 +98,13 @@ impl Reference {
         })
     }
 
-    /// Whether the retention hold exists, and the client may change it.
-    pub(super) fn owns(&self, client: Option<&Name>, hold: u64) -> bool {
-        let is_admin = client.is_none_or(|client| self.clients[client].grants.admin);
-        let owner = self.holds.get(&hold).map(|hold| hold.client.as_ref());
-        owner.is_some_and(|owner| is_admin || owner == client)
+    /// Whether the running command may change a tag that `creator` has made in a namespace.
+    pub(super) fn may_change(&self, creator: Option<&Name>, namespace: &Name) -> bool {
+        let Some(sender) = &self.sender else { return true };
+        let grants = &self.clients[sender].grants;
+        grants.admin
+            || creator == Some(sender)
+            || grants.namespaces.get(namespace) == Some(&Permission::Own)
     }
 
     pub(super) fn create_access_token(
@@ -108,7 +115,7 @@ impl Reference {
         let id = TokenId(valid(create.secret_hash[..8].try_into()));
         self.access_tokens.insert((client.name.clone(), id));
         let time_unix_ms = self.clock().unix_ms + create.ttl_ms;
-        Ok(Reply::Revision { hold: 0, index: self.index(), time_unix_ms })
+        Ok(Reply::Revision { index: self.index(), time_unix_ms })
     }
 
     pub(super) fn revoke_access_token(
@@ -151,8 +158,13 @@ impl Reference {
         if !changed.values().any(|client| client.grants.admin && !client.disabled) {
             return Err(Code::InvalidArgument);
         }
-        self.holds.retain(|_, hold| hold.client.iter().all(|name| changed.contains_key(name)));
-        self.sessions.retain(|_, it| it.client.iter().all(|name| changed.contains_key(name)));
+        let is_active = |client: &Option<Name>| {
+            client.iter().all(|name| changed.get(name).is_some_and(|client| !client.disabled))
+        };
+        for collection in self.collections.values_mut() {
+            collection.tags.retain(|name, tag| !name.is_temporary_tag() || is_active(&tag.client));
+        }
+        self.sessions.retain(|_, session| is_active(&session.client));
         self.keyed.retain(|(client, _), _| changed.contains_key(client));
         let key_in = |clients: &BTreeMap<Name, RegisteredClient>, name: &Name| {
             clients.get(name).map(|client| client.key)

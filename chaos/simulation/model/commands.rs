@@ -4,25 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ratoon_core::codec;
-use ratoon_core::limits::{CLONE_DEPTH_MAX, HOLD_TTL_MS_MAX, SESSIONS_MAX, TTL_MS_MAX};
+use ratoon_core::limits::{CLONE_DEPTH_MAX, SESSIONS_MAX, TTL_MS_MAX};
 use ratoon_core::types::{
     CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
-    Name, OpenHold, Reply, Request, Revision, SessionSequence, SettingsChange, TokenId,
+    Name, Reply, Request, Revision, SessionSequence, SettingsChange, TokenId,
 };
 
 use super::fields::{collection_in, name_of, revision_in, valid};
-use super::reference::{Answer, Collection, Era, ReadView, Reference, RetentionHold, Session};
+use super::reference::{Answer, Collection, Era, ReadView, Reference, Session, Tag};
 use super::time::{Running, Time, sum};
+
+/// As in the state machine.
+const EXPIRED_PER_ENTRY_MAX: usize = 16;
 
 type Result = std::result::Result<Reply, Code>;
 
 impl Reference {
-    /// Applies an entry without a request, which lets retention holds expire.
-    pub fn pass_time(&mut self, time: u64) {
-        self.skip(time);
-        self.end_holds();
-    }
-
     /// Applies the next entry. The model does not know how many rows garbage collection deletes,
     /// and answers 0.
     pub fn apply(&mut self, time: u64, request: &Request) -> Answer {
@@ -63,7 +60,10 @@ impl Reference {
                 _ => (index, Err(Code::InvalidArgument)),
             };
         }
-        let answer = (index, self.execute(client, &request.command));
+        let answer = match request.command {
+            Command::OpenSession(_) => (index, Ok(Reply::Session(id))),
+            _ => (index, self.execute(client, &request.command)),
+        };
         if let Some(session) = self.sessions.get_mut(&id) {
             session.sequence = sequence;
             session.answer = Some((bytes, answer.clone()));
@@ -126,11 +126,21 @@ impl Reference {
             Command::StepClock(step) => {
                 Ok(Reply::ClockConfirmed(self.step_clock(step.by_ms, step.is_confirmed)))
             }
-            Command::CreateTag(_)
-            | Command::DropTag(_)
-            | Command::OpenHold(_)
-            | Command::RenewHold(_)
-            | Command::CloseHold(_) => self.retention_command(client, command),
+            Command::CreateTag(create) => {
+                let tag = CreateTag {
+                    collection: collection_in(&create.collection),
+                    tag: name_of(&create.tag),
+                    revision: revision_in(&create.revision),
+                };
+                self.create_tag(client, &tag, create.ttl_ms)
+            }
+            Command::DropTag(drop) => {
+                self.drop_tag(&collection_in(&drop.collection), &name_of(&drop.tag))
+            }
+            Command::Expire(_) => {
+                self.expire_tags();
+                Ok(Reply::Done)
+            }
             _ => self.collection_command(client, command),
         }
     }
@@ -170,37 +180,6 @@ impl Reference {
             }
             // Nodes, join tokens and pins are not modelled.
             _ => Ok(Reply::Done),
-        }
-    }
-
-    fn retention_command(&mut self, client: Option<&Name>, command: &Command) -> Result {
-        match command {
-            Command::CreateTag(create) => self.create_tag(&CreateTag {
-                collection: collection_in(&create.collection),
-                tag: name_of(&create.tag),
-                revision: revision_in(&create.revision),
-            }),
-            Command::DropTag(drop) => {
-                self.drop_tag(&collection_in(&drop.collection), &name_of(&drop.tag))
-            }
-            Command::OpenHold(open) => {
-                let hold = OpenHold {
-                    collection: collection_in(&open.collection),
-                    revision: revision_in(&open.revision),
-                    ttl_ms: open.ttl_ms,
-                    bytes_max: open.bytes_max,
-                };
-                self.open_hold(client, &hold)
-            }
-            Command::RenewHold(renew) if self.owns(client, renew.hold) => {
-                self.renew_hold(renew.hold, renew.ttl_ms)
-            }
-            Command::CloseHold(close) if self.owns(client, close.hold) => {
-                self.holds.remove(&close.hold);
-                Ok(Reply::Done)
-            }
-            Command::RenewHold(_) | Command::CloseHold(_) => Err(Code::HoldExpired),
-            other => unreachable!("{other:?} is not about a tag or a hold"),
         }
     }
 
@@ -541,59 +520,53 @@ impl Reference {
         }
     }
 
-    fn create_tag(&mut self, tag: &CreateTag) -> Result {
-        let (collection_id, layer, index) = self.own_revision(&tag.collection, &tag.revision)?;
-        let time_unix_ms = self.clock_of(index).unix_ms;
-        let tags = self.collections.get_mut(&collection_id).map(|collection| &mut collection.tags);
-        let tags = tags.ok_or(Code::CollectionNotFound)?;
-        // A tag may be created again at the same index.
-        if tags.get(&tag.tag).is_some_and(|(known, _)| *known != index) {
-            return Err(Code::AlreadyExists);
+    fn create_tag(&mut self, client: Option<&Name>, create: &CreateTag, ttl_ms: u64) -> Result {
+        let (collection_id, layer, index) =
+            self.own_revision(&create.collection, &create.revision)?;
+        let expires = (ttl_ms > 0).then(|| sum(self.clock().running, [ttl_ms; 2]));
+        let mut tag = Tag { layer, index, expires, client: client.cloned() };
+
+        // A tag may be created again at the same index, which renews its TTL.
+        if let Some(known) = self.collections[&collection_id].tags.get(&create.tag) {
+            if known.index != index || known.expires.is_some() != expires.is_some() {
+                return Err(Code::AlreadyExists);
+            }
+            if !self.may_change(known.client.as_ref(), &create.collection.namespace) {
+                return Err(Code::PermissionDenied);
+            }
+            tag = Tag { expires, ..known.clone() };
         }
-        tags.entry(tag.tag.clone()).or_insert((index, layer));
-        Ok(Reply::Revision { hold: 0, index, time_unix_ms })
+        self.collection(&create.collection)?.tags.insert(create.tag.clone(), tag);
+        Ok(Reply::Revision { index, time_unix_ms: self.clock_of(index).unix_ms })
     }
 
-    fn drop_tag(&mut self, collection: &CollectionName, tag: &Name) -> Result {
-        match self.collection(collection)?.tags.remove(tag) {
-            Some(_) => Ok(Reply::Done),
-            None => Err(Code::TagNotFound),
+    fn drop_tag(&mut self, collection: &CollectionName, name: &Name) -> Result {
+        let tag = self.collection(collection)?.tags.get(name).ok_or(Code::TagNotFound)?.clone();
+        if !self.may_change(tag.client.as_ref(), &collection.namespace) {
+            return Err(Code::PermissionDenied);
         }
+        self.collection(collection)?.tags.remove(name);
+        Ok(Reply::Done)
     }
 
-    fn open_hold(&mut self, client: Option<&Name>, hold: &OpenHold) -> Result {
-        if !(1..=HOLD_TTL_MS_MAX).contains(&hold.ttl_ms) {
-            return Err(Code::InvalidArgument);
-        }
-        let before = self.holds.clone();
-        self.end_holds();
-        let revision = self.own_revision(&hold.collection, &hold.revision);
-        let (_, layer, index) = revision.inspect_err(|_| self.holds = before)?;
-        let id = self.index();
-        let expires = sum(self.clock().running, [hold.ttl_ms; 2]);
-        self.holds.insert(id, RetentionHold { layer, index, expires, client: client.cloned() });
-        Ok(Reply::Revision { hold: id, index, time_unix_ms: self.clock_of(index).unix_ms })
-    }
-
-    fn renew_hold(&mut self, hold: u64, ttl_ms: u64) -> Result {
-        if !(1..=HOLD_TTL_MS_MAX).contains(&ttl_ms) {
-            return Err(Code::InvalidArgument);
-        }
-        let now = self.clock();
-        match self.holds.get(&hold).filter(|row| now.end_of(row.expires).is_some()) {
-            None => Err(Code::HoldExpired),
-            Some(_) => {
-                let row = self.holds.get_mut(&hold).ok_or(Code::HoldExpired)?;
-                row.expires = sum(now.running, [ttl_ms; 2]);
-                Ok(Reply::Done)
+    /// Removes the expired tags among those with the earliest deadlines.
+    fn expire_tags(&mut self) {
+        let mut deadlines = Vec::new();
+        for (id, collection) in &self.collections {
+            for (name, tag) in &collection.tags {
+                deadlines.extend(tag.expires.map(|end| (end, *id, name.clone())));
             }
         }
-    }
+        deadlines.sort_by_key(|([monotonic_ms, _], ..)| *monotonic_ms);
 
-    /// Removes expired retention holds.
-    pub(super) fn end_holds(&mut self) {
         let now = self.clock();
-        self.holds.retain(|_, hold| now.end_of(hold.expires).is_some());
+        for (end, id, name) in deadlines.into_iter().take(EXPIRED_PER_ENTRY_MAX) {
+            if now.end_of(end).is_none()
+                && let Some(collection) = self.collections.get_mut(&id)
+            {
+                collection.tags.remove(&name);
+            }
+        }
     }
 
     fn open_session(&mut self, client: Option<&Name>) -> Reply {

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use ratoon_core::proto::internal::v1::{CreateAccessToken, TrimChanges, TrimTimes};
-use ratoon_core::proto::v1::{RenewHoldRequest, RevokeAccessTokenRequest};
+use ratoon_core::proto::internal::v1::{CreateAccessToken, Expire, TrimChanges, TrimTimes};
+use ratoon_core::proto::v1::RevokeAccessTokenRequest;
 use ratoon_core::types::{
     Action, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag, DeleteRange,
-    Dependants, Expiry, Grants, Index, Name, OpenHold, Permission, Principal, Purge, Revision,
+    Dependants, Expiry, Grants, Index, Name, Permission, Principal, Purge, Revision,
     SettingsChange, TokenId, Write, WriteBatch,
 };
 
@@ -26,7 +26,7 @@ const COLLECTIONS: [&str; 4] = ["a", "b", "c", "d"];
 const CLIENTS: [&str; 4] = ["admin", "app", "ci", "shop"];
 /// The hash of the one access token that each client may have.
 const TOKEN_HASH: [u8; 32] = [2; 32];
-const TAGS: [&str; 3] = ["t0", "t1", "t2"];
+const TAGS: [&str; 4] = ["t0", "t1", "tmp-0", "tmp-1"];
 /// History lengths: none, two that are shorter than a run, and one hour.
 const HISTORIES_MS: [u64; 4] = [0, 40, 3_000, 3_600_000];
 
@@ -48,7 +48,7 @@ impl<'a> Draw<'a> {
             470..510 => Command::delete_range(self.range()),
             510..770 => self.collection_command(),
             770..800 => self.namespace_command(),
-            800..860 => self.retention_command(),
+            800..860 => self.tag_command(),
             860..865 => Command::OPEN_SESSION,
             865..870 => Command::COMPUTE_DIGEST,
             870..885 => self.client_command(),
@@ -114,24 +114,18 @@ impl<'a> Draw<'a> {
         }
     }
 
-    fn retention_command(&mut self) -> Command {
+    fn tag_command(&mut self) -> Command {
         match self.random.below(6) {
-            0..2 => {
+            0..4 => {
                 let collection = self.name();
                 let tag = self.tag();
-                Command::create_tag(CreateTag { collection, tag, revision: self.revision() })
+                let has_ttl = tag.is_temporary_tag() || self.random.chance(200);
+                let ttl_ms = if has_ttl { self.random.magnitude(1, 10_000) } else { 0 };
+                let create = CreateTag { collection, tag, revision: self.revision() };
+                Command::create_tag_with_ttl(create, ttl_ms)
             }
-            2 => Command::drop_tag(self.name(), self.tag()),
-            3 | 4 => {
-                let collection = self.name();
-                let revision = self.revision();
-                let ttl_ms = self.random.magnitude(1, 10_000) - 1;
-                Command::open_hold(OpenHold { collection, revision, ttl_ms, bytes_max: u64::MAX })
-            }
-            _ if self.random.chance(500) => {
-                RenewHoldRequest { hold: self.hold(), ttl_ms: 100, session: None }.into()
-            }
-            _ => Command::close_hold(self.hold()),
+            4 => Command::drop_tag(self.name(), self.tag()),
+            _ => Command::Expire(Expire {}),
         }
     }
 
@@ -242,8 +236,8 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// The latest or an earlier revision. Revisions close to a creation, a tag, a retention hold or
-    /// a GC horizon are frequent, because bugs are likely there.
+    /// The latest or an earlier revision. Revisions close to a creation, a tag or a GC
+    /// horizon are frequent, because bugs are likely there.
     pub fn revision(&mut self) -> Revision {
         let last = self.model.index();
         match self.random.below(100) {
@@ -263,11 +257,11 @@ impl<'a> Draw<'a> {
 
     fn index(&mut self) -> Index {
         let last = self.model.index();
-        let mut near: Vec<Index> = self.model.holds.values().map(|hold| hold.index).collect();
+        let mut near: Vec<Index> = Vec::new();
         for collection in self.model.collections.values() {
             near.push(collection.created.0);
             near.extend(collection.origin.map(|(_, index, _)| index));
-            near.extend(collection.tags.values().map(|(index, _)| *index));
+            near.extend(collection.tags.values().map(|tag| tag.index));
             near.extend(collection.eras.iter().flat_map(|era| [era.since, era.gc_horizon]));
         }
         match self.random.below(10) {
@@ -403,14 +397,6 @@ impl<'a> Draw<'a> {
                 let collection_id = self.random.chance(500).then_some(collection_id);
                 Command::undrop_collection(name, collection_id)
             }
-        }
-    }
-
-    fn hold(&mut self) -> u64 {
-        let holds: Vec<u64> = self.model.holds.keys().copied().collect();
-        match holds.is_empty() || self.random.chance(100) {
-            true => self.random.between(1, self.model.index()),
-            false => *self.random.pick(&holds),
         }
     }
 

@@ -141,15 +141,13 @@ impl Reference {
         };
         let collection = &self.collections[&collection_id];
         let is_cloned = self.eras().any(|(_, era)| era.through.contains_key(&layer));
-        let is_held = self.holds.values().any(|hold| hold.layer == layer);
-        let is_tagged = collection.tags.values().any(|(_, tagged)| *tagged == layer);
+        let is_tagged = collection.tags.values().any(|tag| tag.layer == layer);
         let takes_everything = |era: &Era| era.pass.as_ref().is_some_and(|pass| pass.everything);
         let last = collection.era();
         let may_come_back = last.layer != layer && !last.removed && !takes_everything(last);
         takes_everything(era)
             || era.closed.is_some_and(|closed| closed <= era.gc_horizon)
                 && !is_cloned
-                && !is_held
                 && !(is_tagged && (collection.name().is_some() || may_come_back))
     }
 
@@ -158,7 +156,6 @@ impl Reference {
         if !purge.to.is_empty() && purge.to < purge.from {
             return Err(Code::InvalidArgument);
         }
-        self.end_holds();
         let Some(era) = self.era_of(purge.layer) else { return reply(false) };
         let everything = match era.pass.clone() {
             Some(pass) if pass.next == purge.from => pass.everything,
@@ -175,7 +172,7 @@ impl Reference {
         if ends && everything {
             era.removed = true;
             for collection in self.collections.values_mut() {
-                collection.tags.retain(|_, (_, layer)| *layer != purge.layer);
+                collection.tags.retain(|_, tag| tag.layer != purge.layer);
             }
         }
         reply(ends)

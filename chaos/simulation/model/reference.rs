@@ -1,4 +1,4 @@
-//! The model: the expected behaviour of namespaces, collections, clones, tags, retention holds and sessions.
+//! The model: the expected behaviour of namespaces, collections, clones, tags, and sessions.
 //!
 //! Each collection keeps every version of every key forever. A clone is a full copy of its source;
 //! truncating a collection starts a new, empty era, which has a layer of its own in the state.
@@ -58,7 +58,7 @@ pub struct Era {
     pub value_bytes_max: u64,
     /// MIME type of values that are written without one.
     pub content_type: String,
-    /// Reads below this index fail, unless a clone, tag or retention hold retains exactly that index.
+    /// Reads below this index fail, unless a clone or a tag retains exactly that index.
     pub gc_horizon: Index,
     pub gc_horizon_ms: u64,
     /// A pass of garbage collection in progress.
@@ -94,20 +94,18 @@ pub struct Collection {
     pub names: Vec<(Index, Option<CollectionName>)>,
     /// The eras of the collection; never empty.
     pub eras: Vec<Era>,
-    /// Index and layer of each tag.
-    pub tags: BTreeMap<Name, (Index, u64)>,
+    pub tags: BTreeMap<Name, Tag>,
 }
 
-/// A retention hold of a client.
 #[derive(Clone, Debug)]
-pub struct RetentionHold {
+pub struct Tag {
     /// The retained layer.
     pub layer: u64,
     /// The retained index.
     pub index: Index,
-    /// Commit time at which it expires.
-    pub expires: Running,
-    /// The client that opened it; None: a node.
+    /// Commit time at which it expires; None: never.
+    pub expires: Option<Running>,
+    /// The client that created it; None: a node.
     pub client: Option<Name>,
 }
 
@@ -155,7 +153,6 @@ pub struct Reference {
     pub collections: BTreeMap<u64, Collection>,
     /// The next id of a collection or an era.
     pub next_id: u64,
-    pub holds: BTreeMap<u64, RetentionHold>,
     pub sessions: BTreeMap<u64, Session>,
     /// Each command with an idempotency key and its response, by client and key.
     pub keyed: BTreeMap<(Name, u64), (Bytes, Answer)>,
@@ -317,7 +314,6 @@ impl Reference {
             namespaces: BTreeMap::from([(default.expect("the constant is a name"), 1)]),
             collections: BTreeMap::new(),
             next_id: 1,
-            holds: BTreeMap::new(),
             sessions: BTreeMap::new(),
             keyed: BTreeMap::new(),
             access_tokens: BTreeSet::new(),
@@ -344,14 +340,13 @@ impl Reference {
         })
     }
 
-    /// Whether a clone, retention hold or tag retains a layer at exactly this index.
+    /// Whether a clone or a tag retains a layer at exactly this index.
     pub fn is_retained(&self, layer: u64, index: Index) -> bool {
         self.eras().any(|(_, era)| era.through.get(&layer) == Some(&index))
-            || self.holds.values().any(|hold| (hold.layer, hold.index) == (layer, index))
             || self
                 .collections
                 .values()
-                .any(|it| it.tags.values().any(|tag| *tag == (index, layer)))
+                .any(|it| it.tags.values().any(|tag| (tag.index, tag.layer) == (index, layer)))
     }
 
     /// What a read of a collection sees at a revision. `last` is the newest index that exists.
@@ -372,7 +367,7 @@ impl Reference {
             Revision::Ago(ms) => self.index_at(self.clock().unix_ms.saturating_sub(*ms), last)?,
             Revision::Tag(tag) => {
                 let tags = &self.collections[&collection_id].tags;
-                tags.get(tag).ok_or(Code::TagNotFound)?.0
+                tags.get(tag).ok_or(Code::TagNotFound)?.index
             }
         };
         self.read_view_at(collection_id, index, last)

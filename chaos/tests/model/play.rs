@@ -183,7 +183,7 @@ impl Stage {
                 }
             },
             None => {
-                self.model.pass_time(step.time);
+                self.model.skip(step.time);
                 (entry.index, Ok(Reply::Done))
             }
         };

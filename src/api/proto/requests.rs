@@ -1,9 +1,7 @@
 //! Builds the requests that change the replicated state.
 
 use super::v1;
-use crate::types::{
-    CloneCollection, CreateTag, Digest, Grants, MergeOptions, OpenHold, Revision, Scope,
-};
+use crate::types::{CloneCollection, CreateTag, Digest, Grants, MergeOptions, Revision, Scope};
 
 /// A request that changes the replicated state. It can be retried safely if it has a session and a
 /// sequence number.
@@ -60,18 +58,6 @@ impl From<&CreateTag> for v1::CreateTagRequest {
             tag: tag.tag.to_string(),
             revision: (&tag.revision).into(),
             ..Default::default()
-        }
-    }
-}
-
-impl From<&OpenHold> for v1::OpenHoldRequest {
-    fn from(hold: &OpenHold) -> Self {
-        v1::OpenHoldRequest {
-            collection: Some((&hold.collection).into()),
-            revision: (&hold.revision).into(),
-            ttl_ms: hold.ttl_ms,
-            bytes_max: hold.bytes_max,
-            session: None,
         }
     }
 }

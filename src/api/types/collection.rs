@@ -23,19 +23,6 @@ pub struct CloneCollection {
     pub settings: SettingsChange,
 }
 
-/// A retention hold: keeps a revision of a collection readable until the hold expires or is released.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OpenHold {
-    /// The collection.
-    pub collection: CollectionName,
-    /// The revision.
-    pub revision: Revision,
-    /// The hold expires after this time unless it is renewed, milliseconds; 1 to a day.
-    pub ttl_ms: u64,
-    /// The hold expires when the collection has grown by this many bytes; at least 1.
-    pub bytes_max: u64,
-}
-
 /// Deletes the keys from `start` up to `end`, exclusive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeleteRange {

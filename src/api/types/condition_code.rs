@@ -169,10 +169,10 @@ conditions! {
         "`ratoon mirror create` makes it follow the new source";
     /// A mirror in another cluster is more than a minute behind this one, or beyond its maximum lag.
     MirrorBehind = "mirror_behind", Warning, after 0 s,
-        "run `ratoon status` in that cluster; if it is permanently gone: `ratoon slot drop`";
-    /// A slot no longer has the changes that its reader needs.
-    SlotLost = "slot_lost", Warning, after 0 s,
-        "its reader must read everything again; if it is gone: `ratoon slot drop`";
+        "run `ratoon status` in that cluster; if it is permanently gone: `ratoon watch --drop`";
+    /// A named watch no longer has the changes that its reader needs.
+    WatchLost = "watch_lost", Warning, after 0 s,
+        "its reader must read everything again; if it is gone: `ratoon watch --drop`";
     /// A namespace uses 95% of its quota or more.
     QuotaReached = "quota_reached", Warning, after 0 s,
         "`ratoon du` shows what it stores; delete data, or raise the quota with `ratoon namespace quota`";

@@ -68,9 +68,8 @@ codes! {
     DepthExceeded = "depth_exceeded", Never;
     /// The collection has clones, which read its records.
     HasDependants = "has_dependants", Never;
-    /// The retention hold has expired, was released or never existed; or the cluster has aborted an
-    /// atomic import, for example after its idle timeout.
-    HoldExpired = "hold_expired", Never;
+    /// The cluster has aborted an atomic import, for example after its idle timeout.
+    ImportAborted = "import_aborted", Never;
     /// The precondition of a write is not met. Nothing was written.
     ConditionFailed = "condition_failed", Never;
     /// A replacing import would remove more records than its limit permits.
@@ -114,8 +113,8 @@ codes! {
     NotCaughtUp = "not_caught_up", Later;
     /// Another membership change is in progress.
     MembershipBusy = "membership_busy", Later;
-    /// No such slot.
-    SlotNotFound = "slot_not_found", Never;
+    /// No watch has this name.
+    WatchNotFound = "watch_not_found", Never;
     /// No such remote.
     RemoteNotFound = "remote_not_found", Never;
     /// The collection or namespace is not part of a mirror, a fetch or a push.
@@ -217,7 +216,7 @@ impl Code {
             Code::HasDependants => {
                 "`ratoon collection drop --detach` keeps the clones, --materialize also copies the records into them in the background, --cascade drops them too"
             }
-            Code::HoldExpired => "open a new hold; the revision may no longer be readable",
+            Code::ImportAborted => "nothing was changed; import again",
             Code::ConditionFailed => "read the record again, and retry with its new version",
             Code::TooManyRemoved => "check that the input is complete, or raise the limit",
             Code::EmptyInput => {
@@ -248,7 +247,7 @@ impl Code {
             Code::MembershipRefused => "`ratoon node list` shows each node's role",
             Code::NotCaughtUp => "wait until `ratoon status` shows the node near the commit index",
             Code::MembershipBusy => "wait a moment and try again",
-            Code::SlotNotFound => "`ratoon slot list` shows the slots",
+            Code::WatchNotFound => "`ratoon collection describe` shows the named watches",
             Code::RemoteNotFound => {
                 "`ratoon remote list` shows the remotes, `ratoon remote add` adds one"
             }

@@ -30,7 +30,7 @@ pub use crate::v1::SessionSequence;
 pub use bearer::BearerToken;
 pub use collection::{
     CloneCollection, CreateTag, DeleteRange, Dependants, KeyBounds, MergeOptions, MergeRules, Note,
-    OnConflict, OpenHold, ReplicationAction, Resolution, SettingsChange,
+    OnConflict, ReplicationAction, Resolution, SettingsChange,
 };
 pub use condition_code::{ConditionCode, Severity};
 pub use escape::{escape, printable, unescape};

@@ -10,6 +10,8 @@ pub const NAME_BYTES_MAX: usize = 63;
 /// The namespace that a new cluster has, and that a collection name without a namespace means.
 pub const DEFAULT_NAMESPACE: &str = "default";
 const TEMPORARY_PREFIX: &str = "ratoon-tmp-";
+/// Readers get names of their own, so that they can neither take nor forge the name of a release.
+const TEMPORARY_TAG_PREFIX: &str = "tmp-";
 
 /// A validated name: `[a-z0-9][a-z0-9._-]{0,62}`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -49,6 +51,16 @@ impl Name {
     /// The name of a temporary clone, which a command needs only while it runs.
     pub fn temporary(number: u32) -> Name {
         Name(format!("{TEMPORARY_PREFIX}{number:08x}").into())
+    }
+
+    /// The name of a temporary tag.
+    pub fn temporary_tag(number: u64) -> Name {
+        Name(format!("{TEMPORARY_TAG_PREFIX}{number:016x}").into())
+    }
+
+    /// Whether a tag with this name is temporary: it has a TTL, and every reader may create it.
+    pub fn is_temporary_tag(&self) -> bool {
+        self.0.starts_with(TEMPORARY_TAG_PREFIX)
     }
 
     /// The name as text.

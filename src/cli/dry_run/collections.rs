@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Loss, Preview, Rehearsed, refusal_of};
+use super::{Loss, Preview, Rehearsed};
 use crate::address::{Address, Location};
 use crate::clone::{ExpireArguments, Lifetime};
 use crate::collection::{DropArguments, SetArguments};
@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::failure::CliError;
 use crate::{describe, materialize, namespace, parse, text};
 use ratoon_api::proto::{collection_from, scope_fields};
-use ratoon_api::types::{Code, Dependants, Name};
+use ratoon_api::types::{Dependants, Name};
 use ratoon_api::v1;
 
 impl Loss {
@@ -49,8 +49,7 @@ pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, 
     let loss = shorter_ms.map(|new_ms| {
         let [old, new] = [history_ms(&found), new_ms].map(text::duration);
         Loss::new("delete", "history", name).note(format!(
-            "versions that were replaced more than {new} ago instead of {old}, unless a tag, a hold \
-             or a clone keeps them"
+            "versions that were replaced more than {new} ago instead of {old}, unless a tag or a clone keeps them"
         ))
     });
     let undo_ms = found.settings.and_then(|settings| settings.undo_ms).unwrap_or_default();
@@ -164,8 +163,10 @@ pub async fn drop_namespace(
             );
         }
     }
-    for slot in client.list_slots().await?.iter().filter(|slot| is_inside(&slot.scope)) {
-        losses.push(slot_loss(name, slot));
+    for watch in client.list_remote_mirrors().await?.iter().filter(|watch| is_inside(&watch.scope))
+    {
+        let note = format!("a mirror of the client {} follows {}", watch.client, watch.scope);
+        losses.push(Loss::new("drop", "watch", format!("{name}/{}", watch.name)).note(note));
     }
     for replication in
         client.list_replications().await?.iter().filter(|replication| is_inside(&replication.scope))
@@ -192,42 +193,4 @@ pub async fn drop_tag(
     let (collection, namespace) = scope_fields(&name.scope());
     let request = v1::DropTagRequest { collection, namespace, tag: tag.to_string(), session: None };
     Preview::of(&client, Rehearsed::DropTag(request), loss.into_iter().collect()).await
-}
-
-pub async fn close_hold(context: &Context, hold: u64) -> Result<Preview, CliError> {
-    let client = context.default_client()?;
-    let request = v1::CloseHoldRequest { hold, session: None };
-    let refusal = refusal_of(&client, Rehearsed::CloseHold(request)).await?;
-    if refusal.as_ref().is_some_and(|refusal| refusal.code == Code::HoldExpired.as_str()) {
-        // `hold close` succeeds in this case.
-        return Ok(Preview::default());
-    }
-    let holds = client.list_holds().await?;
-    let loss = holds.iter().find(|found| found.id == hold).map(|found| {
-        let name = describe::full_name(found.collection.as_ref());
-        let note = format!("it keeps {name} readable at index {}", found.revision_index);
-        Loss::new("drop", "hold", hold).note(note)
-    });
-    Ok(Preview { losses: loss.into_iter().collect(), refusal })
-}
-
-pub async fn drop_slot(context: &Context, slot: &Address) -> Result<Preview, CliError> {
-    let client = context.client(slot)?;
-    let namespace = &slot.collection.namespace;
-    let name = slot.collection.name.to_string();
-    let slots = client.list_slots().await?;
-    let found = slots
-        .iter()
-        .find(|slot| slot.name == name && slot.scope.split('/').next() == Some(namespace.as_str()));
-    let losses = found.map(|slot| slot_loss(namespace, slot)).into_iter().collect();
-    let request = v1::DropSlotRequest { namespace: namespace.to_string(), name, session: None };
-    Preview::of(&client, Rehearsed::DropSlot(request), losses).await
-}
-
-fn slot_loss(namespace: &Name, slot: &v1::Slot) -> Loss {
-    let mut note = format!("it keeps the changes of {} after index {}", slot.scope, slot.index);
-    if slot.mirror.is_some() {
-        note += &format!(" for a mirror of the client {}", slot.client);
-    }
-    Loss::new("drop", "slot", format!("{namespace}/{}", slot.name)).note(note)
 }

@@ -20,7 +20,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::node_commands::NodeCommand;
 use super::text::{self, Listing};
-use super::{backup, collection, file, hold, import, mirror, namespace, node, tag, watch};
+use super::{backup, collection, file, import, mirror, namespace, node, tag};
 use ratoon_api::types::Write;
 use ratoon_api::v1::rehearse_request::Command as Rehearsed;
 use ratoon_client::Client;
@@ -98,8 +98,6 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Tag(tag::Verb::Drop { target, tag }) => {
             collections::drop_tag(context, &target, &tag).await
         }
-        Verb::Hold(hold::Verb::Close { hold }) => collections::close_hold(context, hold).await,
-        Verb::Slot(watch::SlotVerb::Drop { slot }) => collections::drop_slot(context, &slot).await,
         Verb::Fetch(replication) => cluster::receive(context, &replication, false).await,
         Verb::Push(replication) => cluster::push(context, &replication).await,
         Verb::Mirror(mirror::Verb::Create { replication, .. }) if replication.is_outgoing() => {

@@ -308,7 +308,7 @@ fn cancelled() -> Failure {
 /// Adds a hint that names the flag which would avoid the error.
 fn with_hint(error: CliError, arguments: &Arguments) -> CliError {
     let hint = match Code::parse(error.code) {
-        Some(Code::HoldExpired) => {
+        Some(Code::ImportAborted) => {
             "run it again; it survives longer outages with --timeout 10m, and with --non-atomic it can be resumed"
         }
         Some(Code::MergeConflict) => {

@@ -30,8 +30,8 @@ use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
 use crate::types::{
     Action, Addresses, CloneCollection, CollectionName, Command, Condition, ConfState, CopyBelow,
-    CreateTag, DeleteRange, Dependants, Expiry, Grants, Name, NodeId, OpenHold, Purge, Reply,
-    Request, Revision, SessionSequence, SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
+    CreateTag, DeleteRange, Dependants, Expiry, Grants, Name, NodeId, Purge, Reply, Request,
+    Revision, SessionSequence, SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };
 use ratoon_fuzz::{Target, Verdict, bounded, canonical, round_trips};
 
@@ -371,15 +371,12 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
         ("clone-collection", Command::clone_collection(clone)),
         ("clone-namespace", namespaces),
         ("delete-range", Command::delete_range(range)),
-        ("create-tag", create_tag(&name, revision.clone())),
+        ("create-tag", create_tag(&name, revision)),
         ("drop-tag", Command::drop_tag(name.clone(), tag())),
         (
             "set-quota",
             v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 5, session: None }.into(),
         ),
-        ("open-hold", open_hold(name, revision)),
-        ("renew-hold", v1::RenewHoldRequest { hold: 4, ttl_ms: 5, session: None }.into()),
-        ("close-hold", Command::close_hold(4)),
         ("purge", purge()),
         ("trim-changes", wire::TrimChanges { layer: 5, to: 6 }.into()),
         ("materialize-collection", Command::materialize_collection(materialized, true)),
@@ -399,10 +396,6 @@ fn tag() -> Name {
 
 fn create_tag(collection: &CollectionName, revision: Revision) -> Command {
     Command::create_tag(CreateTag { collection: collection.clone(), tag: tag(), revision })
-}
-
-fn open_hold(collection: CollectionName, revision: Revision) -> Command {
-    Command::open_hold(OpenHold { collection, revision, ttl_ms: 5, bytes_max: 6 })
 }
 
 fn purge() -> Command {

@@ -28,9 +28,10 @@ impl From<&Result<Reply, Failure>> for Outcome {
             Ok(Reply::Collections { count, index }) => {
                 Outcome::Collections { count: *count, index: *index }
             }
-            Ok(Reply::Revision { hold, index, time_unix_ms }) => {
-                Outcome::Revision { hold: *hold, index: *index, time_unix_ms: *time_unix_ms }
+            Ok(Reply::Revision { index, time_unix_ms }) => {
+                Outcome::Revision { index: *index, time_unix_ms: *time_unix_ms }
             }
+            Ok(Reply::WatchIndex(index)) => Outcome::WatchIndex(*index),
             Ok(Reply::ClockConfirmed(ahead_ms)) => Outcome::ClockConfirmed(*ahead_ms),
             Ok(Reply::Purged { rows, bytes, done }) => {
                 Outcome::Purged { rows: *rows, bytes: *bytes, done: *done }
@@ -65,9 +66,8 @@ impl Outcome {
                 Reply::CollectionCreated { collection_id, created_unix_ms }
             }
             Outcome::Collections { count, index } => Reply::Collections { count, index },
-            Outcome::Revision { hold, index, time_unix_ms } => {
-                Reply::Revision { hold, index, time_unix_ms }
-            }
+            Outcome::Revision { index, time_unix_ms } => Reply::Revision { index, time_unix_ms },
+            Outcome::WatchIndex(index) => Reply::WatchIndex(index),
             Outcome::ClockConfirmed(ahead_ms) => Reply::ClockConfirmed(ahead_ms),
             Outcome::Purged { rows, bytes, done } => Reply::Purged { rows, bytes, done },
             Outcome::Failed { code, retry, message, hint } => {

@@ -234,19 +234,19 @@ fn replication(replication: &v1::Replication) -> Option<Finding> {
     })
 }
 
-fn slot(slot: &v1::Slot) -> Option<Finding> {
+fn slot(slot: &v1::NamedWatch) -> Option<Finding> {
     let name = format!("{}/{}", slot.scope.split('/').next().unwrap_or_default(), slot.name);
     let behind = slot.mirror.and_then(|mirror| mirror_behind(slot, &name, mirror));
     let lost = || match &*slot.client {
-        "" => format!("the slot {name} has lost changes of {}", slot.scope),
+        "" => format!("the watch {name} has lost changes of {}", slot.scope),
         client => {
-            format!("the slot {name} of the client {client} has lost changes of {}", slot.scope)
+            format!("the watch {name} of the client {client} has lost changes of {}", slot.scope)
         }
     };
-    behind.or_else(|| slot.lost.then(|| Finding::new(Code::SlotLost, &name, lost())))
+    behind.or_else(|| slot.lost.then(|| Finding::new(Code::WatchLost, &name, lost())))
 }
 
-fn mirror_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Option<Finding> {
+fn mirror_behind(slot: &v1::NamedWatch, name: &str, mirror: v1::MirrorProgress) -> Option<Finding> {
     let behind_ms = mirror.lag_ms.unwrap_or(mirror.progress_age_ms);
     let stops_writes = mirror.lag_ms.is_some()
         && (1..behind_ms.max(mirror.report_age_ms)).contains(&slot.lag_ms_max);
@@ -262,7 +262,7 @@ fn mirror_behind(slot: &v1::Slot, name: &str, mirror: v1::SlotMirror) -> Option<
     let scope = &slot.scope;
     let reported = seconds(mirror.report_age_ms);
     let message = format!(
-        "the mirror of {scope} at the client {client} {state}{effect}; it last reported {reported} ago, through the slot {name}"
+        "the mirror of {scope} at the client {client} {state}{effect}; it last reported {reported} ago, through the watch {name}"
     );
     Some(Finding::new(Code::MirrorBehind, name, message).aged(behind_ms.saturating_sub(LAG_MS_MAX)))
 }
@@ -302,8 +302,8 @@ mod tests {
     fn a_mirror_is_behind_after_a_minute_or_beyond_its_maximum_lag() {
         let message = |lag_ms, age_ms, lag_ms_max| {
             let mirror =
-                Some(v1::SlotMirror { lag_ms, progress_age_ms: age_ms, report_age_ms: age_ms });
-            slot(&v1::Slot { mirror, lag_ms_max, ..Default::default() })
+                Some(v1::MirrorProgress { lag_ms, progress_age_ms: age_ms, report_age_ms: age_ms });
+            slot(&v1::NamedWatch { mirror, lag_ms_max, ..Default::default() })
                 .map_or(String::new(), |finding| finding.message)
         };
         assert_eq!(message(Some(500), 19_000, 0), "");

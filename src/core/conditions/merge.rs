@@ -100,12 +100,14 @@ mod tests {
     #[test]
     fn what_several_nodes_report_appears_once_and_the_worst_comes_first() {
         let first =
-            node(1, &[(ConditionCode::SlotLost, "a/s", 5), (ConditionCode::SlotLost, "a/t", 1)]);
-        let second =
-            node(2, &[(ConditionCode::SlotLost, "a/s", 9), (ConditionCode::DiskFull, "node 2", 1)]);
+            node(1, &[(ConditionCode::WatchLost, "a/s", 5), (ConditionCode::WatchLost, "a/t", 1)]);
+        let second = node(
+            2,
+            &[(ConditionCode::WatchLost, "a/s", 9), (ConditionCode::DiskFull, "node 2", 1)],
+        );
         assert_eq!(
             merged(vec![first, second]),
-            ["disk_full node 2 1", "slot_lost a/s 9", "slot_lost a/t 1"]
+            ["disk_full node 2 1", "watch_lost a/s 9", "watch_lost a/t 1"]
         );
     }
 

@@ -128,7 +128,7 @@ fn hidden_by(code: ConditionCode) -> &'static [ConditionCode] {
         CertificateExpiring => &[CertificateExpired],
         StateCorrupt => &[RepairFailing],
         BackupLate => &[BackupFailing],
-        SlotLost => &[MirrorBehind],
+        WatchLost => &[MirrorBehind],
         MirrorDisconnected => &[CopyFailed],
         MirrorEmpty => &[MirrorFailing, MirrorDiverged],
         MirrorFailing => &[MirrorDisconnected, MirrorDiverged, CopyFailed],

@@ -3,7 +3,7 @@
 use crate::proto::v1;
 use crate::types::{
     CloneCollection, CollectionId, CollectionName, Command, CreateTag, DeleteRange, Dependants,
-    MergeOptions, Name, OnConflict, OpenHold, Revision, Scope, SettingsChange,
+    MergeOptions, Name, OnConflict, Revision, Scope, SettingsChange,
 };
 
 impl Command {
@@ -96,12 +96,8 @@ impl Command {
         v1::DropTagRequest { collection, tag, ..Default::default() }.into()
     }
 
-    pub fn open_hold(hold: OpenHold) -> Command {
-        Command::OpenHold((&hold).into())
-    }
-
-    pub fn close_hold(hold: u64) -> Command {
-        v1::CloseHoldRequest { hold, session: None }.into()
+    pub fn create_tag_with_ttl(tag: CreateTag, ttl_ms: u64) -> Command {
+        v1::CreateTagRequest { ttl_ms, ..(&tag).into() }.into()
     }
 
     pub fn merge_clone(clone: CollectionName, on_conflict: OnConflict, step_rows: u32) -> Command {

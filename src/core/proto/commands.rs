@@ -11,8 +11,15 @@ use crate::types::{
     SetSlot, SettingsChange, SnapshotId, TokenId, WriteBatch,
 };
 
+impl From<v1::SetWatchRequest> for Command {
+    fn from(watch: v1::SetWatchRequest) -> Command {
+        Command::SetSlot(internal::SetSlot { watch: Some(watch), ..Default::default() })
+    }
+}
+
 impl Command {
-    pub const OPEN_SESSION: Command = Command::OpenSession(v1::OpenSessionRequest {});
+    pub const OPEN_SESSION: Command =
+        Command::OpenSession(v1::OpenSessionRequest { session: None });
     pub const COMPUTE_DIGEST: Command = Command::ComputeDigest(internal::ComputeDigest {});
 
     pub fn write(batch: WriteBatch) -> Command {
@@ -44,17 +51,27 @@ impl Command {
     }
 
     pub fn set_slot(slot: SetSlot) -> Command {
-        let SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms, is_mirror } = slot;
-        let scope = scope.to_string();
-        let name = name.to_string();
-        let slot = Some(v1::SetSlotRequest { scope, name, index, bytes_max });
-        Command::SetSlot(internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror })
+        let watch = v1::SetWatchRequest {
+            scope: slot.scope.to_string(),
+            name: slot.name.to_string(),
+            index: slot.index,
+            bytes_max: slot.bytes_max,
+            with_content: slot.with_content,
+            ..Default::default()
+        };
+        let SetSlot { lag_ms_max, published_ms, is_mirror, .. } = slot;
+        Command::SetSlot(internal::SetSlot {
+            watch: Some(watch),
+            lag_ms_max,
+            published_ms,
+            is_mirror,
+        })
     }
 
     pub fn drop_slot(namespace: Name, name: Name) -> Command {
-        let namespace = namespace.to_string();
+        let scope = namespace.to_string();
         let name = name.to_string();
-        Command::DropSlot(v1::DropSlotRequest { namespace, name, session: None })
+        v1::SetWatchRequest { scope, name, drop: true, ..Default::default() }.into()
     }
 
     pub fn set_remote(remote: v1::Remote, replace: bool) -> Command {

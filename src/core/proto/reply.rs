@@ -29,11 +29,11 @@ impl From<&Reply> for wire::Reply {
                 let index = *index;
                 wire::reply::Body::CollectionsChanged(wire::CollectionsChanged { count, index })
             }
-            Reply::Revision { hold, index, time_unix_ms } => {
-                let hold = *hold;
+            Reply::WatchIndex(index) => wire::reply::Body::WatchIndex(*index),
+            Reply::Revision { index, time_unix_ms } => {
                 let index = *index;
                 let time_unix_ms = *time_unix_ms;
-                wire::reply::Body::RevisionKept(wire::RevisionKept { hold, index, time_unix_ms })
+                wire::reply::Body::RevisionKept(wire::RevisionKept { index, time_unix_ms })
             }
             Reply::ClockConfirmed(ahead_ms) => wire::reply::Body::ClockConfirmedMs(*ahead_ms),
             Reply::Purged { rows, bytes, done } => {
@@ -70,11 +70,10 @@ impl TryFrom<wire::Reply> for Reply {
             Some(wire::reply::Body::CollectionsChanged(it)) => {
                 Ok(Reply::Collections { count: it.count, index: it.index })
             }
-            Some(wire::reply::Body::RevisionKept(it)) => Ok(Reply::Revision {
-                hold: it.hold,
-                index: it.index,
-                time_unix_ms: it.time_unix_ms,
-            }),
+            Some(wire::reply::Body::RevisionKept(it)) => {
+                Ok(Reply::Revision { index: it.index, time_unix_ms: it.time_unix_ms })
+            }
+            Some(wire::reply::Body::WatchIndex(index)) => Ok(Reply::WatchIndex(index)),
             Some(wire::reply::Body::ClockConfirmedMs(ahead_ms)) => {
                 Ok(Reply::ClockConfirmed(ahead_ms))
             }

@@ -145,18 +145,21 @@ fn settings_above_their_limits_are_refused() {
 }
 
 #[test]
-fn the_limits_of_holds_are_checked() {
-    let hold = |ttl_ms, bytes_max| {
-        let collection = users();
-        let request = v1::OpenHoldRequest { collection, ttl_ms, bytes_max, ..Default::default() };
-        Plan::of(request.into())
+fn the_ttl_of_a_tag_is_checked() {
+    let tag = |tag: &str, ttl_ms| {
+        let tag = tag.to_owned();
+        v1::CreateTagRequest { collection: users(), tag, ttl_ms, ..Default::default() }
     };
-    assert!(hold(limits::HOLD_TTL_MS_MAX, 1).is_ok());
-    for (ttl_ms, bytes_max) in [(0, 1), (limits::HOLD_TTL_MS_MAX + 1, 1), (1, 0)] {
-        assert_eq!(code(hold(ttl_ms, bytes_max)), Code::InvalidArgument);
+    let day_ms = limits::TEMPORARY_TAG_TTL_MS_MAX;
+    for valid in [tag("v1", 0), tag("v1", day_ms + 1), tag("tmp-a", day_ms)] {
+        assert!(Plan::of(valid.into()).is_ok());
     }
-    let close = v1::CloseHoldRequest { hold: 0, session: None };
-    assert_eq!(code(Plan::of(close.into())), Code::InvalidArgument);
+
+    let of_namespace =
+        v1::CreateTagRequest { collection: None, namespace: "a".into(), ..tag("v1", 1) };
+    for invalid in [tag("v1", u64::MAX), tag("tmp-a", 0), tag("tmp-a", day_ms + 1), of_namespace] {
+        assert_eq!(code(Plan::of(invalid.into())), Code::InvalidArgument);
+    }
 }
 
 #[test]

@@ -86,7 +86,7 @@ pub async fn drop_remote_slot(
     replication: &v1::Replication,
 ) -> Result<(), Failure> {
     let source: Scope = replication.source.parse()?;
-    let slot = Name::parse("slot", &replication.slot)?;
+    let slot = Name::parse("watch", &replication.watch)?;
     let remote = Connection::default().remote(host, &replication.remote).await?;
     remote.drop_slot(&source.namespace, &slot).await
 }

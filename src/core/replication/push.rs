@@ -503,7 +503,7 @@ fn storable_replication(mut replication: v1::Replication) -> v1::Replication {
         &mut replication.remote,
         &mut replication.source,
         &mut replication.lost,
-        &mut replication.slot,
+        &mut replication.watch,
     ] {
         *text = storable_text(text);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::codec::stored;
 use crate::kv::View;
-use crate::limits::{ACCESS_TOKENS_MAX, ACCESS_TOKENS_OF_CLIENT_MAX};
+use crate::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use crate::proto::v1;
 use crate::types::{AccessToken, Code, Failure, Grants, Name, Reply, TokenId};
 
@@ -70,13 +70,9 @@ impl Execution<'_> {
         // corrected.
         let is_over = |token: &AccessToken| token.expires.monotonic_ms <= now.monotonic_ms;
         let over = register.access_tokens_of(client).filter(|token| is_over(token)).count();
-        if register.access_tokens_of(client).count() - over >= ACCESS_TOKENS_OF_CLIENT_MAX
-            || register.access_tokens.len() - over >= ACCESS_TOKENS_MAX
-        {
-            let message = format!(
-                "a client has at most {ACCESS_TOKENS_OF_CLIENT_MAX} access tokens, and a cluster \
-                 {ACCESS_TOKENS_MAX}"
-            );
+        if register.access_tokens_of(client).count() - over >= ACCESS_TOKENS_OF_CLIENT_MAX {
+            let message =
+                format!("a client has at most {ACCESS_TOKENS_OF_CLIENT_MAX} access tokens");
             let hint = "revoke some: `ratoon client token list CLIENT` shows them";
             return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
         }
@@ -91,7 +87,7 @@ impl Execution<'_> {
         }
         let token = with_restriction(&self.transaction, client, row)?;
         self.access_tokens_mut().insert((client.clone(), id), token);
-        Ok(Reply::Revision { hold: 0, index: self.index(), time_unix_ms: expires.unix_ms })
+        Ok(Reply::Revision { index: self.index(), time_unix_ms: expires.unix_ms })
     }
 
     pub fn revoke_access_token(

@@ -65,12 +65,8 @@ pub fn apply(
                 execution.charge_work(bytes.len());
                 executed
             }
-            Ok(None) => {
-                // The only purpose of an entry without a request is to expire retention holds and
-                // records.
-                execution.end_holds()?;
-                (committed.index, Ok(Reply::Done))
-            }
+            // The only purpose of an entry without a request is to expire records.
+            Ok(None) => (committed.index, Ok(Reply::Done)),
             Err(failure) => (committed.index, Err(failure)),
         },
         Payload::ConfChange { context, conf_state } => {

@@ -32,11 +32,6 @@ impl Execution<'_> {
         self.client.as_ref().map_or("", |client| client.name.as_str())
     }
 
-    /// Whether the client may change what `owner` has created.
-    pub fn owns(&self, owner: &str) -> bool {
-        self.client.as_ref().is_none_or(|it| it.grants.admin || it.name.as_str() == owner)
-    }
-
     /// Registers a client. Registering an identical client again succeeds, so a retry is safe.
     pub fn create_client(&mut self, client: RegisteredClient) -> Result<Reply, RequestError> {
         let name = &client.name;
@@ -77,7 +72,9 @@ impl Execution<'_> {
             self.revoke_tokens(Some(name))?;
         }
         self.put_client(client)?;
-        if has_new_key || becomes_disabled {
+        if becomes_disabled {
+            self.evict_client(name)?;
+        } else if has_new_key {
             self.revoke_credentials(name);
         }
         Ok(Reply::Done)
@@ -89,21 +86,17 @@ impl Execution<'_> {
         }
         self.require_other_administrator(name)?;
         // A later client with this name inherits nothing.
-        self.end_sessions_of(name);
+        self.evict_client(name)?;
         self.forget_idempotency_keys(name)?;
-        self.end_holds_of(name)?;
-        self.remove_slots(|_, slot| slot.client == name.as_str())?;
         self.revoke_tokens(Some(name))?;
-        self.revoke_credentials(name);
         self.end_invitations_of(name);
-        self.cancel_loads_of(name)?;
         self.transaction.delete(&Key::Client(name.clone()));
         Arc::make_mut(&mut self.state.register).clients.remove(name);
         Ok(Reply::Done)
     }
 
     /// Revokes all credentials of a client except its key.
-    fn revoke_credentials(&mut self, client: &Name) {
+    pub(super) fn revoke_credentials(&mut self, client: &Name) {
         self.remove_access_tokens(client, |_| true);
         self.revoke_s3_key(client);
     }

@@ -1,5 +1,5 @@
-//! Timers of the replicated state. They expire clones with a TTL, what the commit history of a
-//! collection retains, the outcomes of merges, and loads whose client has timed out.
+//! Timers of the replicated state. They expire clones and tags with a TTL, locks, what the commit
+//! history of a collection retains, the outcomes of merges, and loads whose client has timed out.
 //!
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
@@ -67,6 +67,8 @@ impl Execution<'_> {
     }
 
     pub fn expire(&mut self) -> Result<Reply, RequestError> {
+        self.remove_yielding_tags()?;
+
         let mut purged = Vec::new();
         for owner in due(&self.transaction, self.time())? {
             // The purge of a namespace also removes the deadlines of its collections.
@@ -97,6 +99,7 @@ impl Execution<'_> {
                 Ok(Some((&name).into()))
             }
             Expiring::Lock(name) => Ok(self.remove_lock(name).map(|()| None)?),
+            Expiring::Tag(id, name) => Ok(self.remove_tag(*id, name).map(|()| None)?),
             Expiring::Undo(id, index) => Ok(self.end_undo(*id, *index).map(|()| None)?),
             Expiring::Load(index) => Ok(self.expire_load(*index).map(|()| None)?),
             Expiring::MergeOutcome(index) => {

@@ -163,7 +163,7 @@ impl Survey<'_> {
             | Key::PrefixList(_) => return SKIP,
             // These only retain data, so it is harmless if they reappear. `Risk::History` covers
             // the lost ones.
-            Key::Tag { .. } | Key::RetentionHold(_) | Key::Retention { .. } | Key::MergeBase(_)
+            Key::Tag { .. } | Key::Retention { .. } | Key::MergeBase(_)
             | Key::Log { .. } => return SKIP,
             // These belong to their records. `epochs::begin` renews the versions of the tail.
             Key::Publication { .. } | Key::Arrival(_) => return SKIP,
@@ -249,6 +249,7 @@ impl Survey<'_> {
             Expiring::Undo(id, index) => {
                 (Risk::History, format!("the undo of {index} in {}", self.name_of(*id)?))
             }
+            Expiring::Tag(id, tag) => (Risk::History, format!("{}@{tag}", self.name_of(*id)?)),
             // An outcome has no data, and a load is shown as a merge.
             Expiring::MergeOutcome(_) | Expiring::Load(_) | Expiring::Lock(_) => return Ok(()),
         };

@@ -23,6 +23,7 @@
 //! | count the chunks of files, and know where they are | `files/` |
 //! | find the collection of an S3 key | `prefixes.rs` |
 //! | check permissions | `clients.rs`, `access_tokens.rs`, `s3_keys.rs`, `guests.rs`, `namesakes.rs` |
+//! | limit what a reader or writer keeps alive | `isolation.rs` |
 //! | charge what is stored, and limit it | `quotas/` |
 //! | collect garbage | `gc/` |
 //! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
@@ -52,6 +53,7 @@ mod gc;
 mod genesis;
 mod guests;
 mod idempotency;
+mod isolation;
 mod json;
 mod key;
 mod keyring;

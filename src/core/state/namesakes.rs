@@ -4,8 +4,8 @@
 //! `demo` with other guests tomorrow. So a grant covers only what has happened since the current
 //! namespace was created. Anything older is for administrators.
 //!
-//! Slots, replications, guests, the TTL and the file store are deleted with their namespace. Tags,
-//! retention holds and commit histories belong to the id of a collection. These things outlive a
+//! Slots, replications, guests, the TTL and the file store are deleted with their namespace. Tags
+//! and commit histories belong to the id of a collection. These things outlive a
 //! namespace under its name:
 //!
 //! | what | dated by | reached through |

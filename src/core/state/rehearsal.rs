@@ -35,8 +35,6 @@ pub fn rehearse(
         Rehearsed::DropNamespace(request) => request.into(),
         Rehearsed::SetTtl(request) => request.into(),
         Rehearsed::DropTag(request) => request.into(),
-        Rehearsed::CloseHold(request) => request.into(),
-        Rehearsed::DropSlot(request) => request.into(),
         Rehearsed::Merge(request) => request.into(),
         Rehearsed::Revert(request) => request.into(),
         Rehearsed::ResetRange(request) => request.into(),

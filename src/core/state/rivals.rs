@@ -7,7 +7,8 @@ use super::apply::Execution;
 use super::error::RequestError;
 use crate::limits::RIVALS_MAX;
 use crate::proto::internal::v1::TakeOver;
-use crate::types::{Code, Command, Failure, FileCommand, Index, Keyring, Reply};
+use crate::proto::v1::{CreateTagRequest, DropTagRequest};
+use crate::types::{Code, Command, Failure, FileCommand, Index, Keyring, Name, Reply};
 
 impl TakeOver {
     /// Whether `RecordRival` would record this epoch.
@@ -44,7 +45,10 @@ pub(super) fn runs_despite_rivals(command: &Command) -> bool {
     use Command::*;
     match command {
         // The operator reads and saves both sides.
-        OpenSession(_) | OpenHold(_) | RenewHold(_) | CloseHold(_) | SetSlot(_) | Backup(_) => true,
+        OpenSession(_) | SetSlot(_) | Backup(_) => true,
+        CreateTag(CreateTagRequest { tag, .. }) | DropTag(DropTagRequest { tag, .. }) => {
+            Name::parse("tag", tag).is_ok_and(|tag| tag.is_temporary_tag())
+        }
         // The operator may need a new profile, or lock out an attacker.
         CreateClient(_) | UpdateClient(_) | DropClient(_) | CreateAccessToken(_)
         | RevokeAccessToken(_) | RotateAuthority(_) => true,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::codec::DecodeError;
 use crate::codec::stored::{
     self, AtIndex, CollectionEntry, Descriptor, Layer, Namespace, OwnedRow, RangeEnd, Retention,
-    RetentionHold, Tag, TimeRow,
+    Tag, TimeRow,
 };
 use crate::kv::{Family, View};
 use crate::types::{
@@ -253,8 +253,10 @@ pub fn log(collection_id: CollectionId) -> Table<Index, stored::Encoded> {
     Table::new(Family::Meta, prefix, fields!(Key::Log { index, .. } => index))
 }
 
-pub fn holds() -> Table<u64, RetentionHold> {
-    Table::new(Family::Meta, vec![key::HOLD], fields!(Key::RetentionHold(id) => id))
+/// The deadlines of all tags that have a TTL.
+pub fn tag_deadlines() -> Table<(CollectionId, Name), stored::Deadline> {
+    let take = fields!(Key::Deadline(key::Expiring::Tag(id, name)) => (id, name));
+    Table::new(Family::Meta, vec![key::DEADLINE, key::TAG], take)
 }
 
 /// The watermarks and thaws of a layer, by index.

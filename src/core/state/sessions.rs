@@ -81,7 +81,12 @@ impl Execution<'_> {
         // Comes before the command, so that a command cannot evict its own session.
         self.touch(position.session, &mut session);
         let executed = if position.sequence > session.sequence {
-            let result = self.execute(request.plan)?;
+            let result = if request.opens_session {
+                // It only uses up its sequence number; see `OpenSessionRequest`.
+                Ok(Reply::Session(position.session))
+            } else {
+                self.execute(request.plan)?
+            };
             if !result.as_ref().is_err_and(is_passing) {
                 session.sequence = position.sequence;
                 let command = fingerprint(bytes);

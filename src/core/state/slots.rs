@@ -1,18 +1,20 @@
 //! Slots, like the replication slots of PostgreSQL, retain the changed keys of a scope beyond its
-//! history, but no old values.
+//! history, but no old values. A slot stores the position of a watcher or a mirror; the API and the
+//! documentation call it a *named watch*.
 //!
 //! A slot is never needed for correctness: a feed detects a gap by itself. So a slot that would keep too
 //! much, or that is no longer set, is ignored and marked as lost.
 
+use std::cmp::Reverse;
+
 use crate::codec::stored::{CommitTime, LagGuard, Layer, MirrorReport, Slot};
 use crate::kv::View;
 use crate::limits::{
-    LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOT_INTERVAL_MS, SLOTS_MAX,
-    SLOTS_OF_CLIENT_MAX,
+    LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX,
 };
 use crate::proto::v1;
 use crate::types::{
-    Code, CollectionName, Failure, Index, LayerId, Name, Permission, Reply, SetSlot,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Reply, SetSlot,
 };
 
 use super::apply::Execution;
@@ -44,7 +46,8 @@ impl Slots {
         let namespace =
             catalog::current_name(view, layer.collection_id)?.map(|name| name.namespace);
         let slots = self.0.iter().filter(|(name, slot)| {
-            Some(&name.namespace) == namespace.as_ref() && covers(slot.collection_id, layer)
+            Some(&name.namespace) == namespace.as_ref()
+                && covers(slot.collection_id, layer.collection_id)
         });
         Ok(slots.collect())
     }
@@ -68,10 +71,10 @@ impl Slots {
     }
 }
 
-/// Whether a slot or a lag guard with this collection id covers a layer. The id 0 stands for a
-/// whole namespace.
-fn covers(collection_id: u64, layer: &Layer) -> bool {
-    collection_id == 0 || collection_id == layer.collection_id
+/// Whether a slot or a lag guard with this collection id covers a collection. The id 0 stands
+/// for a whole namespace.
+fn covers(scope_id: u64, collection_id: CollectionId) -> bool {
+    scope_id == 0 || scope_id == collection_id
 }
 
 fn is_idle(slot: &Slot, now: CommitTime) -> bool {
@@ -82,9 +85,35 @@ pub fn list_slots(
     view: &dyn View,
     now: CommitTime,
     may_see: impl Fn(&Name) -> bool,
-) -> Result<Vec<v1::Slot>, StateError> {
+) -> Result<Vec<v1::NamedWatch>, StateError> {
     let slots = Slots::load(view)?.0.into_iter().filter(|(name, _)| may_see(&name.namespace));
     slots.map(|(name, slot)| describe(view, &name.name, slot, now)).collect()
+}
+
+/// The slots that cover a collection.
+pub fn list_slots_of(
+    view: &dyn View,
+    namespace: &Name,
+    id: CollectionId,
+    now: CommitTime,
+) -> Result<Vec<v1::NamedWatch>, StateError> {
+    let mut slots = Slots::load(view)?.0;
+    slots.retain(|(name, slot)| name.namespace == *namespace && covers(slot.collection_id, id));
+    slots.into_iter().map(|(name, slot)| describe(view, &name.name, slot, now)).collect()
+}
+
+/// The slots of mirrors in other clusters, the most lagging first.
+pub fn list_remote_mirrors(
+    view: &dyn View,
+    now: CommitTime,
+    may_see: impl Fn(&Name) -> bool,
+) -> Result<Vec<v1::NamedWatch>, StateError> {
+    let mut slots = list_slots(view, now, may_see)?;
+    slots.retain(|slot| slot.mirror.is_some());
+    slots.sort_by_key(|slot| {
+        Reverse(slot.mirror.and_then(|mirror| mirror.lag_ms).unwrap_or(u64::MAX))
+    });
+    Ok(slots)
 }
 
 fn describe(
@@ -92,7 +121,7 @@ fn describe(
     name: &Name,
     slot: Slot,
     now: CommitTime,
-) -> Result<v1::Slot, StateError> {
+) -> Result<v1::NamedWatch, StateError> {
     // After a promotion, the slot stays although its mirror no longer replicates.
     let mirror = match (slot.mirror, slot.scope.parse()) {
         (Some(report), Ok(scope)) if replication::accepts_writes(view, &scope)? => {
@@ -104,7 +133,7 @@ fn describe(
     let name = name.to_string();
     let lost = index < slot.lost_to;
     let unix_ms = slot.set_at.unix_ms;
-    Ok(v1::Slot { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max, mirror })
+    Ok(v1::NamedWatch { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max, mirror })
 }
 
 impl MirrorReport {
@@ -113,11 +142,11 @@ impl MirrorReport {
         unchanged.unwrap_or(MirrorReport { published_ms, progressed_ms: now_ms })
     }
 
-    fn describe(self, reported_ms: u64, now_ms: u64) -> v1::SlotMirror {
+    fn describe(self, reported_ms: u64, now_ms: u64) -> v1::MirrorProgress {
         let report_age_ms = now_ms.saturating_sub(reported_ms);
         // Until the next report is overdue, the lag of the mirror is assumed to be constant.
         let compared_ms = if report_age_ms <= 2 * SLOT_INTERVAL_MS { reported_ms } else { now_ms };
-        v1::SlotMirror {
+        v1::MirrorProgress {
             lag_ms: (self.published_ms > 0).then(|| compared_ms.saturating_sub(self.published_ms)),
             progress_age_ms: now_ms.saturating_sub(self.progressed_ms),
             report_age_ms,
@@ -142,12 +171,24 @@ impl Execution<'_> {
                 } else {
                     ""
                 };
-                let message = format!("the slot {name} is for {earlier}{scope}");
-                let hint = format!("`ratoon slot drop {name}` removes it");
+                let message = format!("the watch {name} is for {earlier}{scope}");
+                let hint = format!(
+                    "`ratoon watch {} --name {} --drop` removes it",
+                    name.namespace, name.name
+                );
                 return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
             }
-            None => self.new_slot(collection_id, set.index)?,
+            None => self.new_slot(collection_id, set)?,
         };
+
+        if set.with_content && slot.index < slot.lost_to {
+            slot.needs_content = true;
+        }
+        if slot.needs_content {
+            // The content replaces all earlier changes. It is complete once the reader reports an index.
+            slot.needs_content = set.index == 0;
+            slot.index = if slot.needs_content { self.index() } else { set.index };
+        }
         slot.scope = set.scope.to_string();
         slot.index = slot.index.max(set.index);
         slot.set_at = self.time();
@@ -161,6 +202,7 @@ impl Execution<'_> {
         if slot.client.is_empty() {
             slot.client = self.client_name().to_owned();
         }
+
         self.remove_lag_guard(&name);
         if set.lag_ms_max > 0 && set.published_ms > 0 {
             let guards = &mut self.state.counters.lag_guards;
@@ -173,42 +215,44 @@ impl Execution<'_> {
             let until_ms = set.published_ms.saturating_add(set.lag_ms_max);
             guards.push(LagGuard { namespace, slot, collection_id, until_ms });
         }
+
         self.transaction.put(&Key::Slot(name), &slot);
-        Ok(Reply::Collections { count: 0, index: slot.index })
+        Ok(Reply::WatchIndex(if slot.needs_content { 0 } else { slot.index }))
     }
 
-    fn new_slot(&mut self, collection_id: u64, index: Index) -> Result<Slot, RequestError> {
+    fn new_slot(&mut self, collection_id: u64, set: &SetSlot) -> Result<Slot, RequestError> {
         let now = self.time();
-        let mut slots = Slots::load(&self.transaction)?.0;
-        let is_full = |slots: &[(_, Slot)], client: &str| {
-            let own = slots.iter().filter(|(_, slot)| slot.client == client);
-            slots.len() >= SLOTS_MAX || own.count() >= SLOTS_OF_CLIENT_MAX
-        };
-        if is_full(&slots, self.client_name()) {
-            let idle = slots.extract_if(.., |(_, slot)| is_idle(slot, now) && slot.lag_ms_max == 0);
+        let mut own = Slots::load(&self.transaction)?.0;
+        own.retain(|(_, slot)| slot.client == self.client_name());
+        if own.len() >= SLOTS_OF_CLIENT_MAX {
+            let idle = own.extract_if(.., |(_, slot)| is_idle(slot, now) && slot.lag_ms_max == 0);
             idle.for_each(|(name, _)| self.remove_slot(name));
         }
-        if is_full(&slots, self.client_name()) {
+        if own.len() >= SLOTS_OF_CLIENT_MAX {
             let message =
-                format!("a cluster has at most {SLOTS_MAX} slots, a client {SLOTS_OF_CLIENT_MAX}");
+                format!("the client has its limit of {SLOTS_OF_CLIENT_MAX} named watches");
             return Err(Failure::new(Code::LimitReached, message).into());
         }
+
         Ok(Slot {
             scope: String::new(),
             collection_id,
-            index: if index == 0 { self.index() } else { index },
+            index: if set.index == 0 { self.index() } else { set.index },
             bytes_max: SLOT_BYTES_DEFAULT,
             lost_to: 0,
             client: String::new(),
             set_at: now,
             lag_ms_max: 0,
             mirror: None,
+            needs_content: set.with_content,
         })
     }
 
     pub fn drop_slot(&mut self, name: CollectionName) -> Result<Reply, RequestError> {
         if self.own_slot(&name)?.is_none() {
-            return Err(Failure::new(Code::SlotNotFound, format!("there is no slot {name}")).into());
+            return Err(
+                Failure::new(Code::WatchNotFound, format!("there is no watch {name}")).into()
+            );
         }
         self.remove_slot(name);
         Ok(Reply::Done)
@@ -217,13 +261,10 @@ impl Execution<'_> {
     /// Returns the slot with this name, if it exists. Fails if the client may not change it.
     fn own_slot(&self, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
         let slot = self.find::<Slot>(&Key::Slot(name.clone()))?;
-        if let (Some(slot), Some(client)) = (&slot, &self.client)
+        if let Some(slot) = &slot
             && !slot.client.is_empty()
-            && slot.client != client.name.as_str()
         {
-            client.require(&name.namespace, Permission::Own).map_err(|failure| {
-                failure.hint(format!("the slot {name} belongs to another client"))
-            })?;
+            self.require_creator_or_owner(&slot.client, &name.namespace)?;
         }
         Ok(slot)
     }
@@ -269,12 +310,13 @@ impl Execution<'_> {
         let late = self.state.counters.lag_guards.iter().find(|guard| {
             guard.until_ms < self.time().monotonic_ms
                 && guard.namespace == name.namespace.as_str()
-                && covers(guard.collection_id, layer)
+                && covers(guard.collection_id, layer.collection_id)
         });
         let Some(LagGuard { namespace, slot, .. }) = late else { return Ok(()) };
         let message = format!("a mirror of {name} is further behind than its maximum lag");
-        Err(Failure::new(Code::MirrorBehind, message)
-            .hint(format!("to write without that mirror: ratoon slot drop {namespace}/{slot}")))
+        Err(Failure::new(Code::MirrorBehind, message).hint(format!(
+            "to write without that mirror: ratoon watch {namespace} --name {slot} --drop"
+        )))
     }
 }
 
@@ -295,7 +337,7 @@ mod tests {
         let stuck = MirrorReport::after(Some(first), 0, 400_000).describe(400_000, 401_000);
         assert_eq!(
             stuck,
-            v1::SlotMirror { lag_ms: None, progress_age_ms: 301_000, report_age_ms: 1_000 }
+            v1::MirrorProgress { lag_ms: None, progress_age_ms: 301_000, report_age_ms: 1_000 }
         );
         assert_eq!(MirrorReport::after(Some(first), 5, 400_000).progressed_ms, 400_000);
     }

@@ -557,9 +557,9 @@ pub fn drop_tag(of: &str, tag: &str) -> Command {
     Command::drop_tag(collection(of), name(tag))
 }
 
-pub fn open_hold(of: &str, revision: Revision, ttl_ms: u64, bytes_max: u64) -> Command {
-    let collection = collection(of);
-    Command::open_hold(OpenHold { collection, revision, ttl_ms, bytes_max })
+pub fn expiring_tag(of: &str, tag: &str, revision: Revision, ttl_ms: u64) -> Command {
+    let tag = CreateTag { collection: collection(of), tag: name(tag), revision };
+    Command::create_tag_with_ttl(tag, ttl_ms)
 }
 
 pub fn layer_in(view: &dyn View, name: &str) -> LayerId {

@@ -55,18 +55,18 @@ pub enum Reply {
     /// Collections that were cloned, dropped or restored, or records that were merged.
     Collections {
         count: u64,
-        /// For clones and slots, the index that they refer to; otherwise the index of the entry.
+        /// For clones, the index that they refer to; otherwise the index of the entry.
         index: Index,
     },
-    /// A tag or a retention hold. For an access token, the time is its expiry.
+    /// A tag. For an access token, the time is its expiry.
     Revision {
-        /// The hold's id; 0 for a tag.
-        hold: u64,
         /// The index that stays readable.
         index: Index,
         /// Commit time of that index.
         time_unix_ms: u64,
     },
+    /// The index after which a named watch resumes; 0: it begins with the content.
+    WatchIndex(Index),
     /// By how much the wall-clock time had jumped forward before this confirmation, ms.
     ClockConfirmed(u64),
     /// The result of a step of garbage collection.

@@ -9,6 +9,7 @@ pub struct SetSlot {
     pub name: Name,
     pub index: Index,
     pub bytes_max: u64,
+    pub with_content: bool,
     /// The longest permitted lag: writes are refused from this long after `published_ms`. 0 means
     /// no limit.
     pub lag_ms_max: u64,
@@ -24,6 +25,7 @@ impl SetSlot {
             name,
             index,
             bytes_max: 0,
+            with_content: false,
             lag_ms_max: 0,
             published_ms: 0,
             is_mirror: false,

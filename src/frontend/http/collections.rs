@@ -263,7 +263,7 @@ pub(super) async fn clone_namespace(
     Ok(Json(Changed { index: cloned.index }))
 }
 
-/// A name for a revision of a collection, which stays readable until the tag is dropped.
+/// A name for a revision of a collection, which stays readable until the tag is dropped or expires.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Tag {
     tag: String,
@@ -274,11 +274,14 @@ pub(super) struct Tag {
     client: String,
     author: String,
     message: String,
+    /// When it expires, if it has a TTL.
+    expires_unix_ms: Option<u64>,
 }
 
 impl From<v1::Tag> for Tag {
-    fn from(v1::Tag { name, index, unix_ms, client, author, message }: v1::Tag) -> Tag {
-        Tag { tag: name, index, unix_ms, client, author, message }
+    fn from(tag: v1::Tag) -> Tag {
+        let v1::Tag { name, index, unix_ms, client, author, message, expires_unix_ms } = tag;
+        Tag { tag: name, index, unix_ms, client, author, message, expires_unix_ms }
     }
 }
 
@@ -299,6 +302,9 @@ pub(super) async fn list_tags(call: Call, _: NoQuery, (): ()) -> Handled<Json<Ta
 pub(super) struct TagQuery {
     /// Tag an earlier revision: a log index, a time, `-10m`, or another tag.
     at: Option<String>,
+    /// The tag of a collection expires after this time, like `1h`. The same request at the same
+    /// revision renews it. A tag that begins with `tmp-` needs a TTL, and only the permission `read`.
+    ttl: Option<String>,
     /// A message for the commit history.
     #[serde(default)]
     message: String,
@@ -317,6 +323,7 @@ pub(super) async fn create_tag(call: Call, query: TagQuery, (): ()) -> Handled<J
         namespace,
         note: Some(v1::Note { message: query.message, author: query.author }),
         tag: tag.to_string(),
+        ttl_ms: ttl_ms(query.ttl.as_deref())?,
         revision: call.revision(query.at.as_deref()).await?,
         session: call.session()?,
     };

@@ -1,6 +1,6 @@
 //! The health of the cluster, its mirrors, and what uses its disks. The console reads these routes.
 
-use ratoon_api::documents::{health_summary, remote_mirrors, status_document};
+use ratoon_api::documents::{health_summary, status_document};
 use ratoon_core::proto::v1;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::call::Call;
 use super::input::{Json, NoQuery};
 use super::json::consistency;
 use super::route::Handled;
-use crate::grpc::{Changes, Cluster, Collections, Replications};
+use crate::grpc::{Cluster, Collections, Replications};
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Status {
@@ -111,10 +111,8 @@ pub(super) async fn mirrors(call: Call, query: StaleQuery, (): ()) -> Handled<Js
             v1::ListReplicationsRequest { consistency, ..Default::default() },
         )
         .await?;
-    let slots =
-        services.changes.list_slots(call.caller(), v1::ListSlotsRequest { consistency }).await?;
     Ok(Json(
-        json!({"replications": replications.replications, "pushes": replications.pushes, "remote_mirrors": remote_mirrors(slots.slots)}),
+        json!({"replications": replications.replications, "pushes": replications.pushes, "remote_mirrors": replications.remote_mirrors}),
     ))
 }
 

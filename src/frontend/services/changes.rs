@@ -1,15 +1,14 @@
-//! Change feeds, slots, diffs and merges.
+//! Change feeds, diffs and merges.
 
 use futures::StreamExt;
 use futures::stream;
-use ratoon_core::proto::internal::v1 as internal;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
     WriteRequest, bounds_from, collection_from, cursor_from, failure_to_proto, invalid,
     namespace_from, revision_from, rules_from,
 };
 use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
-use ratoon_core::state::{admit, rehearse};
+use ratoon_core::state::rehearse;
 use ratoon_core::types::{
     self, Command, Failure, Index, Permission, RegisteredClient, Reply, Scope,
 };
@@ -126,7 +125,6 @@ fn diff_options(
 #[tonic::async_trait]
 impl Changes for ChangesService {
     commands! {
-        drop_slot: DropSlotRequest => DropSlotResponse;
         log_import: LogImportRequest => LogImportResponse;
         end_load: EndLoadRequest => EndLoadResponse;
     }
@@ -162,36 +160,17 @@ impl Changes for ChangesService {
         Ok(CancelMergeResponse { index, cancelled: reply == Reply::Started })
     }
 
-    async fn set_slot(
+    async fn set_watch(
         &self,
         client: Caller,
-        request: SetSlotRequest,
-    ) -> Result<SetSlotResponse, Failure> {
-        let slot = internal::SetSlot { slot: Some(request), ..Default::default() };
-        let command = admit(Command::SetSlot(slot), &client)?;
-        let (index, reply) = self.handle.execute(client.request(command)).await?;
+        request: SetWatchRequest,
+    ) -> Result<SetWatchResponse, Failure> {
+        let (index, reply) = execute(&self.handle, &client, request).await?;
         match reply {
-            Reply::Collections { index: slot_index, .. } => {
-                Ok(SetSlotResponse { slot_index, index })
-            }
+            Reply::WatchIndex(watch_index) => Ok(SetWatchResponse { watch_index, index }),
+            Reply::Done => Ok(SetWatchResponse { watch_index: 0, index }),
             other => Err(unexpected(&other)),
         }
-    }
-
-    async fn list_slots(
-        &self,
-        client: Caller,
-        request: ListSlotsRequest,
-    ) -> Result<ListSlotsResponse, Failure> {
-        let consistency = request.consistency;
-        self.reads
-            .answer(client, request, consistency, |_, state, client| {
-                let slots = read::list_slots(&*state.view, state.now, |namespace| {
-                    client.may_monitor(namespace)
-                })?;
-                Ok(ListSlotsResponse { slots, index: state.index })
-            })
-            .await
     }
 
     async fn diff(&self, client: Caller, request: DiffRequest) -> Result<DiffResponse, Failure> {

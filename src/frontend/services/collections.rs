@@ -1,4 +1,4 @@
-//! Namespaces and collections, tags and retention holds.
+//! Namespaces, collections and tags.
 
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
@@ -89,8 +89,6 @@ impl Collections for CollectionsService {
         truncate_collection: TruncateCollectionRequest => TruncateCollectionResponse;
         undrop_collection: UndropCollectionRequest => UndropCollectionResponse;
         drop_tag: DropTagRequest => DropTagResponse;
-        renew_hold: RenewHoldRequest => RenewHoldResponse;
-        close_hold: CloseHoldRequest => CloseHoldResponse;
     }
 
     async fn clone_namespace(
@@ -297,14 +295,16 @@ impl Collections for CollectionsService {
         client: Caller,
         request: CreateTagRequest,
     ) -> Result<CreateTagResponse, Failure> {
-        let CreateTagRequest { tag: name, note, .. } = request.clone();
+        let CreateTagRequest { tag: name, note, ttl_ms, .. } = request.clone();
         let Note { author, message } = note.unwrap_or_default();
 
         let (at, reply) = execute(&self.handle, &client, request).await?;
         match reply {
-            Reply::Revision { index, time_unix_ms: unix_ms, .. } => {
+            Reply::Revision { index, time_unix_ms: unix_ms } => {
                 let client = client.name.to_string();
-                let tag = Tag { name, index, unix_ms, client, author, message };
+                let now_unix_ms = self.handle.host().now().unix_ms;
+                let expires_unix_ms = (ttl_ms > 0).then(|| now_unix_ms + ttl_ms);
+                let tag = Tag { name, index, unix_ms, client, author, message, expires_unix_ms };
                 Ok(CreateTagResponse { tag: Some(tag), index: at })
             }
             other => Err(unexpected(&other)),
@@ -323,33 +323,5 @@ impl Collections for CollectionsService {
         };
         let (tags, index) = self.read(client, request.consistency, reading).await?;
         Ok(ListTagsResponse { tags, index })
-    }
-
-    async fn open_hold(
-        &self,
-        client: Caller,
-        request: OpenHoldRequest,
-    ) -> Result<OpenHoldResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Revision { hold, index: revision_index, time_unix_ms: revision_unix_ms } => {
-                Ok(OpenHoldResponse { hold, revision_index, revision_unix_ms, index })
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn list_holds(
-        &self,
-        client: Caller,
-        request: ListHoldsRequest,
-    ) -> Result<ListHoldsResponse, Failure> {
-        let reading = |state: &StateView, client: &RegisteredClient| {
-            let mut holds = read::list_holds(state.view.as_ref())?;
-            holds.retain(|hold| may_see(client, hold.collection.as_ref()));
-            Ok(holds)
-        };
-        let (holds, index) = self.read(client, request.consistency, reading).await?;
-        Ok(ListHoldsResponse { holds, index })
     }
 }

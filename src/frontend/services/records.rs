@@ -46,11 +46,9 @@ impl Records for RecordsService {
     async fn open_session(
         &self,
         client: Caller,
-        _: OpenSessionRequest,
+        request: OpenSessionRequest,
     ) -> Result<OpenSessionResponse, Failure> {
-        let client = Some(client.principal());
-        let request = types::Request { session: None, client, command: Command::OPEN_SESSION };
-        let (_, reply) = self.handle.execute(request).await?;
+        let (_, reply) = execute(&self.handle, &client, request).await?;
         match reply {
             Reply::Session(session) => Ok(OpenSessionResponse { session }),
             other => Err(unexpected(&other)),

@@ -240,7 +240,18 @@ impl Replications for ReplicationService {
                 } else {
                     Vec::new()
                 };
-                Ok(ListReplicationsResponse { replications, pushes, index: state.index })
+                let remote_mirrors = if request.scope.is_empty() {
+                    let may_see = |namespace: &_| client.may_monitor(namespace);
+                    ratoon_core::state::read::list_remote_mirrors(&*state.view, state.now, may_see)?
+                } else {
+                    Vec::new()
+                };
+                Ok(ListReplicationsResponse {
+                    replications,
+                    pushes,
+                    remote_mirrors,
+                    index: state.index,
+                })
             })
             .await
     }

@@ -120,7 +120,7 @@ fn by_code(conditions: &[v1::HealthCondition], of_ages: fn(&[u64]) -> f64) -> Se
     Series::Gauges(ConditionCode::ALL.iter().map(gauge).collect())
 }
 
-fn remote_mirrors(slots: &[v1::Slot]) -> Series {
+fn remote_mirrors(slots: &[v1::NamedWatch]) -> Series {
     let mut lags = BTreeMap::<&str, Option<u64>>::new();
     for (slot, mirror) in slots.iter().filter_map(|slot| Some((slot, slot.mirror?))) {
         let largest = lags.entry(&slot.client).or_default();
@@ -207,8 +207,8 @@ mod tests {
     #[test]
     fn a_mirror_without_content_lags_by_the_time_since_it_began() {
         let mirror =
-            Some(v1::SlotMirror { lag_ms: None, progress_age_ms: 90_000, report_age_ms: 0 });
-        let slots = vec![v1::Slot { client: "shop".into(), mirror, ..Default::default() }];
+            Some(v1::MirrorProgress { lag_ms: None, progress_age_ms: 90_000, report_age_ms: 0 });
+        let slots = vec![v1::NamedWatch { client: "shop".into(), mirror, ..Default::default() }];
         assert!(
             render(&Sources { slots, ..Default::default() })
                 .contains(r#"ratoon_remote_mirror_lag_seconds{client="shop"} 90.0"#)

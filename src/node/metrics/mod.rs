@@ -39,7 +39,7 @@ pub(super) struct Sources {
     /// Rows deleted by garbage collection.
     pub collected: Collected,
     pub replications: Vec<v1::Replication>,
-    pub slots: Vec<v1::Slot>,
+    pub slots: Vec<v1::NamedWatch>,
     pub files: v1::FileStorage,
     pub scrub: v1::ScrubStatus,
     pub repaired_packs: u64,
@@ -384,10 +384,14 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
              ratoon digest in both clusters.",
             received().map(|totals| totals.repaired_ranges).fold(0, u64::saturating_add),
         ),
-        ("ratoon_slots", "Slots of watches and of other clusters.", slots.len() as u64),
         (
-            "ratoon_slots_lost",
-            "Slots whose changes were deleted, because their reader was too far behind.",
+            "ratoon_named_watches",
+            "Named watches, including those of other clusters.",
+            slots.len() as u64,
+        ),
+        (
+            "ratoon_named_watches_lost",
+            "Named watches whose changes were deleted, because their reader was too far behind.",
             slots.iter().filter(|it| it.lost).count() as u64,
         ),
     ]

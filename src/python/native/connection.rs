@@ -365,11 +365,12 @@ impl Connection {
         tag: String,
         at: RevisionArgument,
         note: NoteArgument,
+        ttl_ms: Option<u64>,
     ) -> Call {
+        let ttl = ttl_ms.map(Duration::from_millis);
         self.call_in(scope, move |client, scope| async move {
-            client
-                .create_tag_with(scope, &Name::parse("tag", &tag)?, &at.parse()?, note.into())
-                .await
+            let tag = Name::parse("tag", &tag)?;
+            client.create_tag_with(scope, &tag, &at.parse()?, note.into(), ttl).await
         })
     }
 

@@ -108,7 +108,7 @@ class Rows(Generic[D]):
             if self._page:
                 return self._convert(self._page.popleft())
         except BaseException:
-            # A traceback would keep the read alive, and its retention hold would be renewed.
+            # A traceback would keep the read alive, and its temporary tag would be renewed.
             self._items, self._is_interrupted = None, True
             raise
         self._items = None
@@ -227,9 +227,14 @@ class Scope(Generic[V]):
         """The commit history: tags, merges, resets and imports, newest first."""
         return Rows(lambda: self._connection.native.log(self._scope), _types.log_entry_of)
 
-    def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
-        """Tags this revision. ``at(name)`` can read it until the tag is dropped."""
-        creating = self._connection.native.create_tag(self._scope, name, self._revision, (message, author))
+    def tag(self, name: str, *, ttl: Duration | None = None, message: str = "", author: str = "") -> Tag:
+        """Tags this revision. ``at(name)`` can read it until the tag is dropped or expires.
+
+        The tag of a collection may have a `ttl`, which ``at(name).tag(name, ttl=...)`` renews. A name that begins
+        with ``tmp-`` must have one, and needs only the grant ``read``.
+        """
+        note, ttl_ms = (message, author), optional_milliseconds(ttl)
+        creating = self._connection.native.create_tag(self._scope, name, self._revision, note, ttl_ms)
         return _types.tag_of(run(creating))
 
     def tags(self) -> list[Tag]:

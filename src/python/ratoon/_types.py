@@ -185,6 +185,7 @@ class Tag:
     name: str
     index: int
     time: datetime
+    expires: datetime | None = None
 
 
 @dataclass(frozen=True)
@@ -298,5 +299,5 @@ def log_entry_of(fields: tuple[Any, ...]) -> LogEntry:
 
 
 def tag_of(fields: tuple[Any, ...]) -> Tag:
-    name, index, unix_ms = fields
-    return Tag(name, index, time_of(unix_ms))
+    name, index, unix_ms, expires_unix_ms = fields
+    return Tag(name, index, time_of(unix_ms), None if expires_unix_ms is None else time_of(expires_unix_ms))

@@ -24,7 +24,6 @@ use ratoon_core::backup::{Download, Restore, RestoredChunks, restore_points};
 use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
-use ratoon_core::limits::REPLICATIONS_OF_NAMESPACE_MAX;
 use ratoon_core::proto::internal::v1::{BackupPoint, Page, PageRequest};
 use ratoon_core::proto::v1::{BackupAction, StartReplicationRequest};
 use ratoon_core::replication::{Push, PushSource};
@@ -296,9 +295,8 @@ impl Sender<'_> {
             .into_iter()
             .map(|it| (into.with_name(into.name.clone().unwrap_or(it.name.clone())), it))
             .collect();
-        // Each collection needs a replication, and a namespace's limit of those is below that of
-        // collections.
-        for group in pairs.chunks(REPLICATIONS_OF_NAMESPACE_MAX) {
+        // Each collection needs a replication, and the cluster's limit must leave room for others.
+        for group in pairs.chunks(ratoon_core::limits::REPLICATIONS_MAX / 4) {
             self.create_group(group).await?;
         }
         Ok(())
@@ -314,12 +312,13 @@ impl Sender<'_> {
             let mut tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
             let known = self.client.list_tags(target).await.unwrap_or_default();
             tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
+            tags.retain(|tag| tag.expires_unix_ms.is_none());
             tags.sort_by_key(|tag| tag.index);
             for tag in tags {
                 let note = Note { author: tag.author, message: tag.message };
                 let tag = Name::parse("tag", &tag.name)?;
                 self.send(&source.into(), &target.into(), &Revision::Tag(tag.clone()), 0).await?;
-                self.client.create_tag_with(target, &tag, &Revision::Now, note).await?;
+                self.client.create_tag_with(target, &tag, &Revision::Now, note, None).await?;
             }
             self.send(
                 &source.into(),

@@ -12,8 +12,9 @@ use ratoon_core::kv::Batch;
 use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, genesis};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, Keyring, Node,
-    NodeId, OpenHold, Payload, Reply, Request, Revision, SettingsChange, Write, WriteBatch,
+    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, CreateTag,
+    Keyring, Name, Node, NodeId, Payload, Reply, Request, Revision, SettingsChange, Write,
+    WriteBatch,
 };
 
 const RECORDS: u64 = 200;
@@ -112,31 +113,24 @@ fn name() -> CollectionName {
 #[test]
 #[ignore = "slow: make test-all"]
 fn records_overwritten_twenty_times_use_at_most_1_5_times_the_live_bytes() {
+    let tag = Name::parse("tag", "half").unwrap();
     let mut replica = Replica::new();
-    let mut hold = 0;
     for round in 0..ROUNDS {
         replica.churn(round);
         if round == ROUNDS / 2 {
-            let open = OpenHold {
-                collection: name(),
-                revision: Revision::Now,
-                ttl_ms: 3_600_000,
-                bytes_max: u64::MAX,
-            };
-            let Reply::Revision { hold: opened, .. } = replica.run(Command::open_hold(open)) else {
-                panic!("creating a hold returns its revision");
-            };
-            hold = opened;
+            let create =
+                CreateTag { collection: name(), tag: tag.clone(), revision: Revision::Now };
+            replica.run(Command::create_tag(create));
         }
     }
     replica.collect();
     let bytes = replica.disk_bytes();
-    assert!(bytes >= 2 * LIVE_BYTES, "the versions retained by the hold are missing: {bytes}");
+    assert!(bytes >= 2 * LIVE_BYTES, "the versions retained by the tag are missing: {bytes}");
     assert!(
         bytes <= 2 * LIVE_BYTES * 3 / 2,
         "{bytes} bytes for {LIVE_BYTES} live and as many retained"
     );
-    replica.run(Command::close_hold(hold));
+    replica.run(Command::drop_tag(name(), tag));
     replica.collect();
     let digest = content_digest(&*replica.db.view()).unwrap();
     let bytes = replica.disk_bytes();

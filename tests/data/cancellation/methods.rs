@@ -80,16 +80,13 @@ fn collections_and_changes() -> Vec<Method> {
         materialize_collection(&trial.clone, false);
         measure_space(&trial.items, true);
         create_tag(&CreateTag { collection: trial.items.clone(), tag: name("v2"), revision: Revision::Now });
-        create_tag_with(&trial.items, &name("v2"), &Revision::Now, Note::default());
+        create_tag_with(&trial.items, &name("v2"), &Revision::Now, Note::default(), None);
         drop_tag(&trial.items, &name("v1"));
         list_tags(&trial.items);
-        open_hold(&OpenHold { collection: trial.items.clone(), revision: Revision::Now, ttl_ms: 1, bytes_max: 1 });
-        renew_hold(1, 1);
-        close_hold(1);
-        list_holds();
-        set_slot(&(&trial.items).into(), &name("slot"), 0, 0);
-        drop_slot(&trial.namespace, &name("none"));
-        list_slots();
+        open_watch(&(&trial.items).into(), &name("watch"), false, None);
+        advance_watch(&(&trial.items).into(), &name("watch"), 1);
+        drop_watch(&trial.namespace, &name("none"));
+        list_remote_mirrors();
         log(&(&trial.items).into(), 0);
         log_import(&trial.items, Note::default(), 1, None);
         begin_load(&trial.items, Note::default(), LOAD_IDLE);
@@ -98,7 +95,7 @@ fn collections_and_changes() -> Vec<Method> {
         revert(&(&trial.items).into(), 1, &Default::default(), Note::default());
         cancel_merge(&trial.items);
         reset(&trial.items, &Revision::Tag(name("v1")), &Default::default(), Note::default());
-        rehearse(v1::rehearse_request::Command::CloseHold(Default::default()));
+        rehearse(v1::rehearse_request::Command::DropTag(Default::default()));
     }
 }
 

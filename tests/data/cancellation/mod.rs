@@ -26,7 +26,7 @@ use crate::support::Cluster;
 /// Time for a request to get to the proxy, or from there into the log. If it is too short, a trial only
 /// tests less.
 const TRANSIT: Duration = Duration::from_millis(10);
-/// Only a test that fails waits this long. It is shorter than the time in which a retention hold expires.
+/// Only a test that fails waits this long. It is shorter than the time in which a temporary tag expires.
 const PATIENCE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 /// Two pages.
@@ -83,7 +83,7 @@ impl Trial {
         self.client.create_collection(&self.items).await.unwrap();
         self.client.put(&self.items, "k", "1").await.unwrap();
         self.client
-            .create_tag_with(&self.items, &name("v1"), &Revision::Now, Note::default())
+            .create_tag_with(&self.items, &name("v1"), &Revision::Now, Note::default(), None)
             .await
             .unwrap();
         self.client.clone_collection(&cloning(&self.items, &self.clone)).await.unwrap();
@@ -135,7 +135,8 @@ impl Trial {
 
     async fn observe(&self) -> String {
         let record = self.direct.get(&self.items, "k").await;
-        let tags = self.direct.list_tags(&self.items).await.map(|tags| tags.len());
+        let tags = self.direct.list_tags(&self.items).await;
+        let tags = tags.map(|tags| tags.iter().filter(|tag| tag.expires_unix_ms.is_none()).count());
         let collections =
             self.direct.list_collections(Some(&self.namespace)).await.unwrap_or_default();
         let names: Vec<_> = collections.iter().map(|collection| &collection.name).collect();
@@ -143,7 +144,8 @@ impl Trial {
     }
 
     async fn wait_until_nothing_is_held(&self) {
-        while !self.direct.list_holds().await.unwrap().is_empty() {
+        let has_ttl = |tag: &v1::Tag| tag.expires_unix_ms.is_some();
+        while self.direct.list_tags(&self.items).await.is_ok_and(|tags| tags.iter().any(has_ttl)) {
             sleep(TRANSIT).await;
         }
         // It fails if the trial has dropped the collection.

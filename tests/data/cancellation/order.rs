@@ -15,9 +15,9 @@ macro_rules! calls {
     };
 }
 
-/// Each of these writes adds an entry to the audit, or a slot.
+/// Each of these writes adds an entry to the audit.
 async fn count_changes(client: &Client) -> usize {
-    client.audit(0).await.unwrap().len() + client.list_slots().await.unwrap().len()
+    client.audit(0).await.unwrap().len()
 }
 
 async fn stall_every_write(cluster: &Cluster) {
@@ -49,7 +49,6 @@ async fn stall_every_write(cluster: &Cluster) {
         drop_client(&app);
         create_token(0, false, "");
         revoke_token(token.parse().unwrap());
-        set_slot(&(&name("default")).into(), &name("slot"), 0, 0);
         set_file_store(&name("default"), "");
         set_backup(backup.clone());
         set_priority(ratoon_client::NodeId(1), 1);

@@ -121,7 +121,7 @@ def test_a_task_that_is_cancelled_at_any_step_holds_nothing(ratoon_cluster, item
             tasks.append(asyncio.ensure_future(CancelledAt(job(), wait, is_late)))
             await asyncio.wait(tasks)
             async with await async_items.lock("cron"):
-                wait_for(lambda: not command(ratoon_cluster, "hold", "list")["holds"])
+                wait_for(lambda: not items.tags())
             if not tasks[-1].cancelled():
                 return tasks[-1].result()
 

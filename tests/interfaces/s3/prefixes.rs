@@ -1,7 +1,7 @@
 //! Buckets with many, or with unusual, top-level prefixes. `test_large_buckets.py` has the full size.
 
 use futures::{StreamExt, stream};
-use ratoon_core::limits::{PREFIX_COLLECTIONS_MAX, REPLICATIONS_OF_NAMESPACE_MAX};
+use ratoon_core::limits::{PREFIX_COLLECTIONS_MAX, REPLICATIONS_MAX};
 
 use super::server::{S3Client, Server};
 
@@ -110,7 +110,7 @@ async fn a_bucket_with_more_prefixes_than_collections_is_cloned_tagged_merged_mi
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_with_more_collections_than_replications_is_restored_from_a_backup() {
     let (server, s3) = Server::start().await;
-    let count = REPLICATIONS_OF_NAMESPACE_MAX + 1;
+    let count = REPLICATIONS_MAX / 4 + 1;
     for number in 0..count {
         server.create_collection(&format!("user{number}")).await;
     }

@@ -193,15 +193,15 @@ def test_a_namespace_reaches_its_quota(lab):
     ends(cluster, "quota_reached")
 
 
-@proves("slot_lost")
-def test_a_slot_exceeds_its_size(lab):
+@proves("watch_lost")
+def test_a_named_watch_exceeds_its_size(lab):
     cluster = lab.cluster()
     cluster.ok(f"collection set {COLLECTION} --history 0s")
-    cluster.ok(f"slot set {COLLECTION} reader --max-size 1")
+    cluster.ok(f"watch {COLLECTION} --name reader --max-size 1 --no-follow")
     with cluster.writing():
-        begins(cluster, "slot_lost")
-    cluster.ok("slot drop prod/reader")
-    ends(cluster, "slot_lost")
+        begins(cluster, "watch_lost")
+    cluster.ok("watch prod --name reader --drop")
+    ends(cluster, "watch_lost")
 
 
 @proves("upgrade_unfinalized")

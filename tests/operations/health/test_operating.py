@@ -146,15 +146,15 @@ def test_a_list_that_is_empty_for_lack_of_grants_says_so(lab):
     cluster.ok("client create operator --grant operate")
     cluster.ok("client create guest")
     lists = {
-        ("operator", "operate"): ["namespace list", "collection list", "collection list --dropped", "hold list"],
-        ("guest", "none"): ["slot list", "mirror list", "du"],
+        ("operator", "operate"): ["namespace list", "collection list", "collection list --dropped"],
+        ("guest", "none"): ["mirror list", "du"],
     }
     for (client, grants), commands in lists.items():
         for command in commands:
             done = cluster.run(f"{command} --profile {client}")
             assert done.returncode == 0 and "prod" not in done.stdout, done
             assert f"only what the client {client} may see; its grants: {grants}" in done.stderr, done
-    assert "its grants" not in cluster.run("hold list").stderr, "an administrator sees everything"
+    assert "its grants" not in cluster.run("mirror list").stderr, "an administrator sees everything"
 
 
 def counts(cluster: Cluster) -> list[int]:

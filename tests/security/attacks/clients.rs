@@ -198,8 +198,9 @@ fn a_client_can_neither_use_nor_evict_the_session_of_another() {
     runtime().block_on(async {
         let honest = Api::new(&cluster, 1);
         let hostile = api_of(&cluster, &client);
-        let open =
-            async |api: &Api| api.records().open_session(v1::OpenSessionRequest {}).await.unwrap();
+        let open = async |api: &Api| {
+            api.records().open_session(v1::OpenSessionRequest { session: None }).await.unwrap()
+        };
         let session = open(&honest).await.into_inner().session;
         let write = |sequence| v1::PutRequest {
             session: Some(v1::SessionSequence { session, sequence }),
@@ -209,31 +210,6 @@ fn a_client_can_neither_use_nor_evict_the_session_of_another() {
         refused("the session of another client", Code::SessionExpired, stolen);
         stream::iter(0..SESSIONS_MAX).map(|_| open(&hostile)).buffer_unordered(200).count().await;
         honest.records().put(write(1)).await.expect("the session is intact");
-    });
-}
-
-#[test]
-fn a_client_can_neither_take_all_holds_nor_close_that_of_another() {
-    let cluster = target();
-    let client = hostile_client(&cluster.launcher, "default=write").unwrap();
-    runtime().block_on(async {
-        let honest = Api::new(&cluster, 1);
-        let hostile = api_of(&cluster, &client);
-        let collection = name("default", "notes");
-        let request = v1::OpenHoldRequest {
-            collection,
-            ttl_ms: 600_000,
-            bytes_max: 1 << 30,
-            ..Default::default()
-        };
-        let open = async |api: &Api| api.collections().open_hold(request.clone()).await;
-        stream::iter(0..HOLDS_OPEN_MAX).map(|_| open(&hostile)).buffer_unordered(50).count().await;
-        let hold = open(&honest).await.expect("a hold is left").into_inner().hold;
-        // Only the effect counts: closing an unknown retention hold may succeed.
-        let _closed =
-            hostile.collections().close_hold(v1::CloseHoldRequest { hold, session: None }).await;
-        let renew = v1::RenewHoldRequest { hold, ttl_ms: 600_000, session: None };
-        honest.collections().renew_hold(renew).await.expect("the hold is open");
     });
 }
 

@@ -54,9 +54,7 @@ fn may(client: &str, needs: Needs, namespace: &str) -> bool {
 fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     let of = |collection: &str| name(namespace, collection);
     let text = namespace.to_owned();
-    let hold = 9_999;
     let ttl_ms = 1_000;
-    let bytes_max = 1;
     let key = || bytes::Bytes::from_static(b"k");
     let scope = || format!("{namespace}/none");
     let get = || GetRequest { collection: of("records"), key: key(), ..Default::default() };
@@ -70,9 +68,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     requests! {
         "Changes": {
             Watch(Read): WatchRequest { scope: scope(), ..Default::default() };
-            SetSlot(Read): SetSlotRequest { scope: scope(), name: "s".into(), ..Default::default() };
-            DropSlot(Read): DropSlotRequest { namespace: text.clone(), name: "s".into(), session: None };
-            ListSlots(Nothing): ListSlotsRequest::default();
+            SetWatch(Read): SetWatchRequest { scope: scope(), name: "s".into(), ..Default::default() };
             Diff(Read): DiffRequest { from: format!("{text}/none"), to: "a/records".into(), ..Default::default() };
             Log(Read): LogRequest { scope: scope(), ..Default::default() };
             LogImport(Write): LogImportRequest { collection: of("none"), ..Default::default() };
@@ -226,21 +222,12 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 ..Default::default()
             };
             ListTags(Read): ListTagsRequest { collection: of("records"), ..Default::default() };
-            OpenHold(Read): OpenHoldRequest {
-                collection: of("records"),
-                ttl_ms,
-                bytes_max,
-                ..Default::default()
-            };
-            RenewHold(Nothing): RenewHoldRequest { hold, ttl_ms, session: None };
-            CloseHold(Nothing): CloseHoldRequest { hold, session: None };
             MeasureUsage(Nothing): MeasureUsageRequest::default();
             SetQuota(Admin): SetQuotaRequest { namespace: "none".into(), ..Default::default() };
             SetProtection(Admin): SetProtectionRequest { namespace: "none".into(), ..Default::default() };
-            ListHolds(Nothing): ListHoldsRequest::default();
         }
         "Records": {
-            OpenSession(Nothing): OpenSessionRequest {};
+            OpenSession(Nothing): OpenSessionRequest { session: None };
             Put(Write): PutRequest { collection: of("records"), key: key(), ..Default::default() };
             Get(Read): get();
             MultiGet(Read): MultiGetRequest {
@@ -364,10 +351,8 @@ fn lists_show_only_what_a_client_may_read() {
     }
     cluster.ok(&["collection", "create", "b/secret"]);
     cluster.ok(&["clone", "b/secret", "a/copy"]);
-    cluster.ok(&["hold", "open", "b/secret", "--ttl", "1h", "--bytes-max", "1GiB"]);
     cluster.ok(&["collection", "create", "b/gone-secret"]);
     cluster.ok(&["collection", "drop", "b/gone-secret"]);
-    cluster.ok(&["slot", "set", "b/secret", "secret"]);
     cluster.ok(&["mirror", "fence", "b/secret"]);
     let path = cluster.launcher.directory.join("reader.toml");
     create_client(&cluster, "reader", &["a=read"]);
@@ -379,8 +364,6 @@ fn lists_show_only_what_a_client_may_read() {
         &["collection", "list", "--dropped"],
         &["collection", "describe", "a/copy"],
         &["collection", "describe", "a/copy", "--space"],
-        &["hold", "list"],
-        &["slot", "list"],
         &["mirror", "list"],
         &["client", "list"],
     ] {

@@ -1,9 +1,9 @@
-//! Invalid requests about settings, clones, tags, retention holds and history.
+//! Invalid requests about settings, clones, tags and history.
 
 use bytes::Bytes;
 use ratoon_core::limits::{
-    HISTORY_MS_MAX, HISTORY_PAGE_VERSIONS_MAX, HOLD_TTL_MS_MAX, KEY_BYTES_MAX,
-    SCAN_BOUND_BYTES_MAX, SCHEMA_LABEL_BYTES_MAX, VALUE_BYTES_MAX,
+    HISTORY_MS_MAX, HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
+    SCHEMA_LABEL_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use ratoon_core::proto::v1::{self, revision};
 use ratoon_core::types::Code;
@@ -109,21 +109,12 @@ async fn check_tags_and_holds(api: &Api) {
     refused("an invalid name", Code::InvalidName, result);
     let result = collections.create_tag(tag(name("lab", "no"), "t")).await;
     refused("an unknown collection", Code::CollectionNotFound, result);
+    let result = collections.create_tag(tag(name("lab", "notes"), "tmp-a")).await;
+    refused("a temporary tag without a TTL", Code::InvalidArgument, result);
     let collection = name("lab", "notes");
     let tag = "none".to_owned();
     let request = v1::DropTagRequest { collection, tag, ..Default::default() };
     refused("an unknown tag", Code::TagNotFound, collections.drop_tag(request).await);
-    for (ttl_ms, bytes_max) in [(0, 1), (HOLD_TTL_MS_MAX + 1, 1), (1_000, 0)] {
-        let collection = name("lab", "notes");
-        let request = v1::OpenHoldRequest { collection, ttl_ms, bytes_max, ..Default::default() };
-        let result = collections.open_hold(request).await;
-        refused("an invalid hold", Code::InvalidArgument, result);
-    }
-    let renew = |hold| v1::RenewHoldRequest { hold, ttl_ms: 1_000, session: None };
-    refused("hold 0", Code::InvalidArgument, collections.renew_hold(renew(0)).await);
-    refused("an unknown hold", Code::HoldExpired, collections.renew_hold(renew(1)).await);
-    let close = v1::CloseHoldRequest { hold: 1, session: None };
-    refused("an unknown hold", Code::HoldExpired, collections.close_hold(close).await);
 }
 
 async fn check_pages(api: &Api) {

@@ -24,7 +24,8 @@ fn a_command_of_a_session_is_executed_once_and_in_order() {
     let before = runtime.block_on(async {
         let first_node = Api::new(&cluster, 1);
         let second_node = Api::new(&cluster, 2);
-        let session = first_node.records().open_session(v1::OpenSessionRequest {}).await;
+        let session =
+            first_node.records().open_session(v1::OpenSessionRequest { session: None }).await;
         let session = session.expect("a session opens").into_inner().session;
         for (what, session, sequence) in [("session 0", 0, 1), ("sequence 0", session, 0)] {
             let result = first_node.records().put(put("never", session, sequence)).await;

@@ -229,8 +229,8 @@ impl Replications {
                 ReplicationAction::CancelPromotion
             }
             _ if self.is_calm() => return None,
-            (_, 0 | 2 | 3) if is_primary && !other.slot.is_empty() => {
-                let slot = SetSlot { bytes_max: 1, ..SetSlot::new(scope, name(&other.slot), 0) };
+            (_, 0 | 2 | 3) if is_primary && !other.watch.is_empty() => {
+                let slot = SetSlot { bytes_max: 1, ..SetSlot::new(scope, name(&other.watch), 0) };
                 return Some(Command::set_slot(slot));
             }
             (_, 1) if is_primary && other.fencing => ReplicationAction::Fence,

@@ -108,15 +108,6 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
         dropped: false,
         origin: Some(origin),
     };
-    let hold = RetentionHold {
-        collection_id: 12,
-        index: 9,
-        layer: 12,
-        expires: RunningTime { ms: 8, assumed_ahead_ms: 0 },
-        bytes_max: 7,
-        bytes_then: 6,
-        client: text("a"),
-    };
     vec![
         (
             "namespace",
@@ -148,7 +139,6 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
                 ..Tag::default()
             }),
         ),
-        ("hold", encode(&hold)),
         ("range", encode(&RangeEnd { key: Some(b"e".to_vec()) })),
         ("open-range", encode(&RangeEnd { key: None })),
     ]
@@ -215,7 +205,6 @@ fn rows_of_the_state() {
             row::<stored::Layer>(input),
             row::<stored::Retention>(input),
             row::<stored::Tag>(input),
-            row::<stored::RetentionHold>(input),
             row::<stored::RangeEnd>(input),
             row::<stored::Publication>(input),
             row::<stored::Arrival>(input),

@@ -116,20 +116,3 @@ pub struct MergeBase {
     /// The clone contains the base from this index on.
     pub since: u64,
 }
-
-/// A retention hold: keeps a revision of a collection readable for a client. Its id is the key.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct RetentionHold {
-    pub collection_id: u64,
-    pub index: u64,
-    /// The layer that the collection wrote to at that index.
-    pub layer: u64,
-    /// When it expires unless renewed.
-    pub expires: RunningTime,
-    /// The growth limit: the hold also expires once the layer has grown by more bytes than this.
-    pub bytes_max: u64,
-    /// Size of the layer when the hold was opened, bytes.
-    pub bytes_then: u64,
-    /// The client that opened it; empty: a node.
-    pub client: String,
-}

@@ -97,6 +97,8 @@ pub struct Slot {
     pub lag_ms_max: u64,
     /// The last report of the mirror that reads this slot; None if the reader is not a mirror.
     pub mirror: Option<MirrorReport>,
+    /// Whether its reader has yet to receive the complete content of the scope.
+    pub needs_content: bool,
 }
 
 /// What a mirror has reported to its source. The times are by the source's monotonic clock.

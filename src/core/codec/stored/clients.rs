@@ -124,7 +124,6 @@ pub enum Outcome {
         index: u64,
     },
     Revision {
-        hold: u64,
         index: u64,
         time_unix_ms: u64,
     },
@@ -142,6 +141,7 @@ pub enum Outcome {
         existed: Vec<u8>,
         sums: Vec<i64>,
     },
+    WatchIndex(u64),
 }
 
 /// The last holder of a lock; its name is the key. The lock expires at its deadline.

@@ -62,7 +62,7 @@ rows! {
     Applied = "applied row", 3;
     ConfState = "conf state row", 1;
     Cluster = "cluster row", 3;
-    Counters = "counters row", 18;
+    Counters = "counters row", 19;
     Namespace = "namespace row", 3;
     Account = "account row", 1;
     PrefixLengths = "prefix lengths row", 1;
@@ -74,7 +74,6 @@ rows! {
     Retention = "retention row", 2;
     Tag = "tag row", 3;
     MergeBase = "merge base row", 1;
-    RetentionHold = "hold row", 2;
     Lock = "lock row", 1;
     Node = "node row", 3;
     AtIndex = "index row", 1;
@@ -97,7 +96,7 @@ rows! {
     Watermark = "watermark row", 1;
     CollectionEvent = "event row", 2;
     Deadline = "deadline row", 1;
-    Slot = "slot row", 2;
+    Slot = "slot row", 3;
     Encoded = "message row", 1;
 }
 

@@ -65,7 +65,6 @@ fn the_encoding_of_cluster_rows_is_stable() {
             namespaces: 1,
             collections: 2,
             next_layer: 5,
-            holds: 6,
             audited: [7, 8, 9],
             busy_until_ms: vec![("a".into(), 9)],
             events: 1,
@@ -74,7 +73,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             quotas: 3,
             horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
         },
-        "12040102050607080901016109010200030401050600",
+        "130401020507080901016109010200030401050600",
         &mut Vec::new(),
     );
     let charge = Charge {
@@ -295,8 +294,9 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
         set_at: CommitTime::new(5),
         lag_ms_max: 6,
         mirror: Some(MirrorReport { published_ms: 7, progressed_ms: 8 }),
+        needs_content: true,
     };
-    golden(&slot, "02016e01020304016305050506010708", &mut Vec::new());
+    golden(&slot, "03016e0102030401630505050601070801", &mut Vec::new());
 }
 
 #[test]
@@ -322,19 +322,6 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
             message: "c".into(),
         },
         "0301020202030104016101620163",
-        &mut Vec::new(),
-    );
-    golden(
-        &RetentionHold {
-            collection_id: 1,
-            index: 2,
-            layer: 3,
-            expires: RunningTime { ms: 4, assumed_ahead_ms: 0 },
-            bytes_max: 5,
-            bytes_then: 6,
-            client: "a".into(),
-        },
-        "02010203040005060161",
         &mut Vec::new(),
     );
     golden(&Lock { fence: 1, reserved_ms: 2 }, "010102", &mut Vec::new());

@@ -45,7 +45,7 @@ fn rivals_refuse_writes_even_after_a_restart() {
         let restarted = side.resumed(side.machine.resume(side.nodes[0].db.clone()));
         assert!(!accepts_writes(&restarted));
         assert_refused(restarted.run(truncate("c")), Code::ReadOnly);
-        restarted.run(open_hold("c", Revision::Now, 10_000, 1_000)).unwrap();
+        restarted.run(expiring_tag("c", "tmp-a", Revision::Now, 10_000)).unwrap();
     }
 }
 

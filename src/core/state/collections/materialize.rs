@@ -167,7 +167,7 @@ impl Execution<'_> {
         }
         layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
         self.transaction.put(&Key::Layer(step.layer), &layer);
-        self.ignore_growth(step.layer, bytes.cast_signed())
+        Ok(())
     }
 
     /// The layer, if records may be copied into it now.

@@ -307,7 +307,7 @@ impl Execution<'_> {
         range: &DeleteRange,
     ) -> Result<(), RequestError> {
         let hint = "truncate the collection, or wait: garbage collection removes deleted ranges \
-                    that are older than the history, unless a tag, a hold or a clone needs them; \
+                    that are older than the history, unless a tag or a clone needs them; \
                     if the collection is itself a clone, materialize it first";
         if layer.stored.ranges >= RANGES_PER_LAYER_MAX {
             let what = "deleted ranges in one collection";

@@ -1,23 +1,24 @@
 //! Retention references keep a layer readable at an index below the GC horizon. They belong to
-//! clones, tags and retention holds.
+//! clones and tags.
 //!
 //! A reference can be created only where the layer is still readable: at or above its GC horizon,
 //! or at an index that is already retained. The entry that creates it checks this, so garbage
-//! collection cannot race with it. Holds expire by commit time, or once their collection has grown
-//! too much, so a crashed client cannot fill the disk.
+//! collection cannot race with it.
+//!
+//! The TTL of a tag is a deadline (`deadlines.rs`). `isolation.rs` limits the temporary tags of readers.
 
-use crate::codec::stored::{Commit, CommitTime, Layer, Retention, RetentionHold, Tag};
-use crate::limits::{HOLDS_OF_CLIENT_MAX, HOLDS_OPEN_MAX, KIB, RETENTIONS_PER_LAYER_MAX};
+use crate::codec::stored::{Commit, CommitTime, Layer, Retention, Tag};
+use crate::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Note, OpenHold, Reply,
-    Retry, Revision, Scope,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Note, Reply, Revision, Scope,
 };
 
 use super::decrement;
 use crate::state::apply::Execution;
 use crate::state::catalog::{self, below_gc_horizon};
+use crate::state::deadlines::deadline_of;
 use crate::state::error::{RequestError, StateError};
-use crate::state::key::{Key, RetainedBy};
+use crate::state::key::{Expiring, Key, RetainedBy};
 use crate::state::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
@@ -48,9 +49,9 @@ impl Execution<'_> {
                 }
             },
         };
-        if row.retentions >= RETENTIONS_PER_LAYER_MAX {
+        if is_counted(&owner) && row.retentions >= RETENTIONS_PER_LAYER_MAX {
             let message = format!(
-                "{name} has reached its limit of {RETENTIONS_PER_LAYER_MAX} clones, tags and holds"
+                "{name} has reached its limit of {RETENTIONS_PER_LAYER_MAX} clones and tags"
             );
             return Err(Failure::new(Code::LimitReached, message)
                 .hint("drop some that are no longer needed")
@@ -109,15 +110,16 @@ impl Execution<'_> {
         tag: &Name,
         revision: &Revision,
         note: Note,
+        ttl_ms: Option<u64>,
     ) -> Result<Reply, RequestError> {
         let client = self.client_name().to_owned();
         let Note { author, message } = note;
         let row = Tag { client, author, message, ..Tag::default() };
         let at = match scope.collection() {
-            Some(collection) => self.tag_collection(&collection, tag, revision, row)?,
+            Some(collection) => self.tag_collection(&collection, tag, revision, row, ttl_ms)?,
             None => self.tag_namespace(scope, tag, revision, row)?,
         };
-        Ok(Reply::Revision { hold: 0, index: at.index, time_unix_ms: at.time.unix_ms })
+        Ok(Reply::Revision { index: at.index, time_unix_ms: at.time.unix_ms })
     }
 
     fn tag_namespace(
@@ -135,7 +137,7 @@ impl Execution<'_> {
             self.count_metadata((TAG_COST_BYTES + row.author.len() + row.message.len()) as u64);
             if self.descriptor(entry.collection_id)?.created.index <= index {
                 let row = Tag { namespace_index: Some(index), ..row.clone() };
-                newest = newest.max(Some(self.tag_collection(&name, tag, &revision, row)?));
+                newest = newest.max(Some(self.tag_collection(&name, tag, &revision, row, None)?));
             }
         }
         let message = format!("the namespace {scope} has no collection at that revision");
@@ -144,28 +146,41 @@ impl Execution<'_> {
     }
 
     /// Tags one collection. `row` is the tag's row, complete except for the revision. Creating the
-    /// same tag again is a no-op.
+    /// same tag again only renews its TTL.
     fn tag_collection(
         &mut self,
         collection: &CollectionName,
         tag: &Name,
         revision: &Revision,
         row: Tag,
+        ttl_ms: Option<u64>,
     ) -> Result<Commit, RequestError> {
         let (collection_id, read_view) = self.own_revision(collection, revision)?;
         let key = Key::Tag { collection_id, name: tag.clone() };
-        if let Some(Tag { at, namespace_index, .. }) = self.find(&key)? {
-            let is_repeated =
-                row.namespace_index.is_none_or(|index| namespace_index == Some(index));
-            if at.index == read_view.index && is_repeated {
-                return Ok(at);
+        let expiring = Expiring::Tag(collection_id, tag.clone());
+
+        if let Some(Tag { at, namespace_index, client, .. }) = self.find(&key)? {
+            let has_ttl = deadline_of(&self.transaction, &expiring)?.is_some();
+            let is_repeated = at.index == read_view.index
+                && has_ttl == ttl_ms.is_some()
+                && row.namespace_index.is_none_or(|index| namespace_index == Some(index));
+            if !is_repeated {
+                let message =
+                    format!("{collection} has a tag {tag} already, at index {}", at.index);
+                return Err(Failure::new(Code::AlreadyExists, message).into());
             }
-            let message = format!("{collection} has a tag {tag} already, at index {}", at.index);
-            return Err(Failure::new(Code::AlreadyExists, message).into());
+            self.require_creator_or_owner(&client, &collection.namespace)?;
+            self.set_deadline(expiring, ttl_ms)?;
+            return Ok(at);
+        }
+
+        if tag.is_temporary_tag() {
+            self.require_room_for_temporary_tag()?;
         }
         let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
         let (layer, at) = self.retain_read_view(&read_view, owner, collection)?;
         self.transaction.put(&key, &Tag { at, layer, ..row });
+        self.set_deadline(expiring, ttl_ms)?;
         Ok(at)
     }
 
@@ -179,118 +194,27 @@ impl Execution<'_> {
                 found.into_iter().map(|(name, _)| name).collect()
             }
         };
+
         for collection in &tagged {
             let collection_id = self.collection(collection)?.collection_id;
             let row = tag_row(&self.transaction, collection, collection_id, tag)?;
-            self.transaction.delete(&Key::Tag { collection_id, name: tag.clone() });
-            let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
-            self.release(row.layer, row.at.index, owner)?;
+            self.require_creator_or_owner(&row.client, &scope.namespace)?;
+            self.remove_tag(collection_id, tag)?;
         }
         Ok(Reply::Done)
     }
 
-    pub fn open_hold(&mut self, hold: &OpenHold) -> Result<Reply, RequestError> {
-        let OpenHold { collection, revision, ttl_ms, bytes_max } = hold;
-        self.end_holds()?;
-        let client = self.client_name().to_owned();
-        let own = self.holds()?.into_iter().filter(|(_, hold)| hold.client == client).count();
-        if !client.is_empty() && own as u64 >= HOLDS_OF_CLIENT_MAX {
-            let message =
-                format!("the client {client} has its limit of {HOLDS_OF_CLIENT_MAX} holds");
-            return Err(Failure::new(Code::LimitReached, message).into());
-        }
-        if self.state.counters.holds >= HOLDS_OPEN_MAX {
-            let message = format!("the cluster has reached its limit of {HOLDS_OPEN_MAX} holds");
-            let failure = Failure::new(Code::LimitReached, message).hint("wait until some end");
-            return Err(Failure { retry: Retry::Later, ..failure }.into());
-        }
-        let (collection_id, read_view) = self.own_revision(collection, revision)?;
-        let id = self.index();
-        let (layer, at) =
-            self.retain_read_view(&read_view, RetainedBy::RetentionHold(id), collection)?;
-        let row = RetentionHold {
-            collection_id,
-            index: at.index,
-            layer,
-            expires: self.time().deadline(*ttl_ms),
-            bytes_max: *bytes_max,
-            bytes_then: self.layer(layer)?.stored.bytes,
-            client,
-        };
-        self.transaction.put(&Key::RetentionHold(id), &row);
-        self.state.counters.holds += 1;
-        Ok(Reply::Revision { hold: id, index: at.index, time_unix_ms: at.time.unix_ms })
-    }
-
-    pub fn renew_hold(&mut self, id: u64, ttl_ms: u64) -> Result<Reply, RequestError> {
-        let row = self.hold(id)?;
-        if self.has_ended(&row)? {
-            return Err(no_hold(id).into());
-        }
-        let expires = self.time().deadline(ttl_ms);
-        self.transaction.put(&Key::RetentionHold(id), &RetentionHold { expires, ..row });
-        Ok(Reply::Done)
-    }
-
-    pub fn close_hold(&mut self, id: u64) -> Result<Reply, RequestError> {
-        let row = self.hold(id)?;
-        self.end_hold(id, &row)?;
-        Ok(Reply::Done)
-    }
-
-    fn hold(&self, id: u64) -> Result<RetentionHold, RequestError> {
-        let row = self
-            .find::<RetentionHold>(&Key::RetentionHold(id))?
-            .filter(|row| self.owns(&row.client));
-        row.ok_or_else(|| no_hold(id).into())
-    }
-
-    fn has_ended(&self, row: &RetentionHold) -> Result<bool, StateError> {
-        let layer: Option<Layer> = self.find(&Key::Layer(row.layer))?;
-        let grown = layer.map_or(0, |layer| layer.stored.bytes.saturating_sub(row.bytes_then));
-        Ok(row.expires.has_passed(self.time()) || grown > row.bytes_max)
-    }
-
-    /// Removes all retention holds that have expired.
-    pub fn end_holds(&mut self) -> Result<(), StateError> {
-        for (id, row) in self.holds()? {
-            if self.has_ended(&row)? {
-                self.end_hold(id, &row)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes the holds of a client that is dropped, so that a later client with the same name
-    /// inherits none.
-    pub fn end_holds_of(&mut self, client: &Name) -> Result<(), StateError> {
-        let mut own = self.holds()?.into_iter().filter(|(_, row)| row.client == client.as_str());
-        own.try_for_each(|(id, row)| self.end_hold(id, &row))
-    }
-
-    fn holds(&self) -> Result<Vec<(u64, RetentionHold)>, StateError> {
-        match self.state.counters.holds {
-            0 => Ok(Vec::new()),
-            _ => rows::holds().all(&self.transaction),
-        }
-    }
-
-    /// Excludes copies from the growth of the layer, so that a materialization does not expire a
-    /// retention hold. `bytes` is negative when copies are removed.
-    pub fn ignore_growth(&mut self, layer: LayerId, bytes: i64) -> Result<(), StateError> {
-        for (id, row) in self.holds()? {
-            if row.layer == layer {
-                let bytes_then = row.bytes_then.saturating_add_signed(bytes);
-                self.transaction.put(&Key::RetentionHold(id), &RetentionHold { bytes_then, ..row });
-            }
-        }
-        Ok(())
-    }
-
-    fn end_hold(&mut self, id: u64, row: &RetentionHold) -> Result<(), StateError> {
-        self.transaction.delete(&Key::RetentionHold(id));
-        decrement("holds", &mut self.state.counters.holds)?;
-        self.release(row.layer, row.index, RetainedBy::RetentionHold(id))
+    /// Removes a tag that exists, with its deadline and its retention reference.
+    pub fn remove_tag(
+        &mut self,
+        collection_id: CollectionId,
+        tag: &Name,
+    ) -> Result<(), StateError> {
+        let key = Key::Tag { collection_id, name: tag.clone() };
+        let row: Tag = rows::required(&self.transaction, &key)?;
+        self.transaction.delete(&key);
+        self.set_deadline(Expiring::Tag(collection_id, tag.clone()), None)?;
+        self.release(row.layer, row.at.index, RetainedBy::Tag { collection_id, name: tag.clone() })
     }
 
     /// Resolves a revision, which must not be before the collection's creation. `Now` is this
@@ -331,11 +255,11 @@ impl Execution<'_> {
 
 /// Whether a reference counts toward the limit of a collection's clones and tags. The references
 /// that merges leave do not: the commit history has its own limit, and a clone has only one merge
-/// base.
+/// base. Nor do temporary tags, or readers could use up the limit.
 fn is_counted(owner: &RetainedBy) -> bool {
-    !matches!(owner, RetainedBy::Log(_) | RetainedBy::MergeBase(_))
-}
-
-fn no_hold(id: u64) -> Failure {
-    Failure::new(Code::HoldExpired, format!("there is no hold {id}, or it has ended"))
+    match owner {
+        RetainedBy::Log(_) | RetainedBy::MergeBase(_) => false,
+        RetainedBy::Tag { name, .. } => !name.is_temporary_tag(),
+        RetainedBy::Layer(_) | RetainedBy::Merge(_) => true,
+    }
 }

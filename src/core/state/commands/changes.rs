@@ -18,26 +18,32 @@ use crate::types::{
 };
 
 pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
-    let internal::SetSlot { slot, lag_ms_max, published_ms, is_mirror } = message;
-    let v1::SetSlotRequest { scope, name, index, bytes_max } = slot.unwrap_or_default();
-    let scope = scope.parse()?;
-    let name = Name::parse("slot", &name)?;
-    let slot = SetSlot { scope, name, index, bytes_max, lag_ms_max, published_ms, is_mirror };
+    let internal::SetSlot { watch, lag_ms_max, published_ms, is_mirror } = message;
+    let v1::SetWatchRequest { scope, name, index, bytes_max, with_content, drop, session: _ } =
+        watch.unwrap_or_default();
+    let scope: Scope = scope.parse()?;
+    let name = Name::parse("watch", &name)?;
+
     let is_costly = lag_ms_max > 0 || bytes_max > SLOT_BYTES_DEFAULT;
     let permission = if is_costly { Permission::Own } else { Permission::Read };
-    Ok(Rules::needs(permission, &slot.scope.namespace)
-        .despite_protection()
-        .metered()
-        .call(move |execution| execution.set_slot(&slot)))
-}
+    let rules = Rules::needs(permission, &scope.namespace).despite_protection().metered();
+    if drop {
+        let name = scope.with_name(name);
+        let audit = Audit::data("drop watch", &name);
+        return Ok(rules.audit(audit).call(move |execution| execution.drop_slot(name)));
+    }
 
-pub fn drop_slot(request: v1::DropSlotRequest) -> Result<Plan, DecodeError> {
-    let namespace = namespace_from(&request.namespace)?;
-    let name = Name::parse("slot", &request.name)?;
-    Ok(Rules::needs(Permission::Read, &namespace)
-        .metered()
-        .audit(Audit::data("drop slot", format!("{namespace}/{name}")))
-        .call(move |execution| execution.drop_slot(CollectionName { namespace, name })))
+    let slot = SetSlot {
+        scope,
+        name,
+        index,
+        bytes_max,
+        with_content,
+        lag_ms_max,
+        published_ms,
+        is_mirror,
+    };
+    Ok(rules.call(move |execution| execution.set_slot(&slot)))
 }
 
 pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {

@@ -80,12 +80,8 @@ commands! {
 
     CreateTag(v1::CreateTagRequest) => retention::create_tag;
     DropTag(v1::DropTagRequest) => retention::drop_tag;
-    OpenHold(v1::OpenHoldRequest) => retention::open_hold;
-    RenewHold(v1::RenewHoldRequest) => retention::renew_hold;
-    CloseHold(v1::CloseHoldRequest) => retention::close_hold;
 
     SetSlot(internal::SetSlot) => changes::set_slot;
-    DropSlot(v1::DropSlotRequest) => changes::drop_slot;
     BeginLoad(v1::BeginLoadRequest) => changes::begin_load;
     Load(v1::LoadRequest) => changes::load;
     EndLoad(v1::EndLoadRequest) => changes::end_load;
@@ -151,6 +147,7 @@ pub struct PlannedRequest {
     pub client: Option<Principal>,
     pub plan: Plan,
     pub(super) runs_despite_rivals: bool,
+    pub(super) opens_session: bool,
 }
 
 /// Decodes and validates a request. A leader also calls this before it proposes the request of
@@ -158,7 +155,9 @@ pub struct PlannedRequest {
 pub fn plan_request(bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
     let Request { session, client, command } = decode_request(bytes)?;
     let runs_despite_rivals = super::rivals::runs_despite_rivals(&command);
-    Ok(PlannedRequest { session, client, plan: Plan::of(command)?, runs_despite_rivals })
+    let opens_session = matches!(command, Command::OpenSession(_));
+    let plan = Plan::of(command)?;
+    Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })
 }
 
 /// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats

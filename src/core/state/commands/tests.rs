@@ -57,7 +57,6 @@ fn records_and_collections() -> Vec<Row> {
     let d = || named("b/d");
     let clone = CloneCollection { source: c(), revision: Revision::Now, target: d(), settings: history(1) };
     let tag = CreateTag { collection: c(), tag: name("t"), revision: Revision::Now };
-    let hold = OpenHold { collection: c(), revision: Revision::Now, ttl_ms: 1, bytes_max: 1 };
     vec![
         (put_to("c", "k", "v"), "default=write, stores, metered"),
         (patch_in("c", "k", "{}"), "default=write, stores, metered"),
@@ -85,9 +84,8 @@ fn records_and_collections() -> Vec<Row> {
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
         (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
         (v1::SetProtectionRequest { namespace: "a".into(), is_protected: true, session: None }.into(), "admin, Access of all: protect namespace <a>"),
-        (Command::open_hold(hold), "a=read"),
-        (v1::RenewHoldRequest { hold: 1, ttl_ms: 1, session: None }.into(), ""),
-        (Command::close_hold(1), ""),
+        (expiring_tag("a/c", "tmp-t", Revision::Now, 1), "a=read, metered"),
+        (Command::drop_tag(c(), name("tmp-t")), "a=read"),
         (acquire_lock(&lock_name("c", "k")), "default=write, stores, metered"),
         (lock_name("c", "k").renew_request(1).into(), "default=write"),
         (lock_name("c", "k").release_request(1).into(), "default=write"),
@@ -106,7 +104,7 @@ fn changes_and_replications() -> Vec<Row> {
         (Command::set_slot(slot.clone()), "a=read, metered"),
         (Command::set_slot(SetSlot { lag_ms_max: 1, ..slot.clone() }), "a=own, metered"),
         (Command::set_slot(SetSlot { bytes_max: SLOT_BYTES_DEFAULT + 1, ..slot }), "a=own, metered"),
-        (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop slot <a/s>"),
+        (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop watch <a/s>"),
         (v1::BeginLoadRequest { collection: Some((&named("a/c")).into()), idle_ms: 1, ..Default::default() }.into(), "a=write, stores, metered, Data of clients: begin load <a/c>"),
         (v1::LoadRequest { namespace: "a".into(), ..Default::default() }.into(), "a=write, metered"),
         (v1::LoadRequest { namespace: "a".into(), ..crate::proto::loaded_to(vec![("k".into(), crate::types::Action::Delete)]).unwrap() }.into(), "a=write, stores, metered"),

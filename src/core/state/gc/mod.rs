@@ -24,7 +24,7 @@ use super::change_log::{self, GroupSummary, change_bytes};
 use super::commits::{last_commit, last_of_age};
 use super::error::{RequestError, StateError};
 use super::expiries::{self, for_all_readers};
-use super::key::{Key, RetainedBy, version_row, versions_of};
+use super::key::{Expiring, Key, RetainedBy, version_row, versions_of};
 use super::quotas::type_charge;
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
@@ -52,16 +52,12 @@ impl Execution<'_> {
             let message = "the step ends before it begins";
             return Err(Failure::new(Code::InvalidArgument, message).into());
         }
-        self.end_holds()?;
         let Some(mut layer) = self.find::<Layer>(&Key::Layer(purge.layer))? else {
             return Ok(nothing);
         };
         let mut pass = match layer.pass.take() {
             Some(pass) if pass.next_key == purge.from[..] => pass,
-            None if purge.from.is_empty() => {
-                self.ignore_growth(purge.layer, -layer.copies.bytes.cast_signed())?;
-                self.begin_pass(purge.layer, &mut layer)?
-            }
+            None if purge.from.is_empty() => self.begin_pass(purge.layer, &mut layer)?,
             Some(_) | None => return Ok(nothing),
         };
         pass.met_staging |= layer.staging.is_some();
@@ -335,6 +331,7 @@ impl Execution<'_> {
         for ((index, owner), _) in rows::retentions(id).all(&self.transaction)? {
             // The base of a clone stays, and tells later merges that its source was dropped.
             if let RetainedBy::Tag { collection_id, name } = owner.clone() {
+                self.set_deadline(Expiring::Tag(collection_id, name.clone()), None)?;
                 self.transaction.delete(&Key::Tag { collection_id, name });
             }
             self.transaction.delete(&Key::Retention { layer: id, index, owner });
@@ -560,8 +557,8 @@ fn retained_commits(view: &dyn View, layer: LayerId) -> Result<Vec<Commit>, Stat
     Ok(commits)
 }
 
-/// Whether a layer can no longer be read: it was closed below its GC horizon, and no clone,
-/// retention hold or tag retains it.
+/// Whether a layer can no longer be read: it was closed below its GC horizon, and no clone
+/// or tag retains it.
 fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
     if layer.is_being_removed() {
         return Ok(true);

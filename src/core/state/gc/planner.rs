@@ -48,6 +48,7 @@ use crate::state::commits::last_of_age;
 use crate::state::deadlines;
 use crate::state::error::StateError;
 use crate::state::expiries;
+use crate::state::isolation::yielding_tags;
 use crate::state::key::Key;
 use crate::state::merge::first_to_advance;
 use crate::state::quotas::is_space_scarce;
@@ -71,7 +72,7 @@ const PASS_DELAY_MS_MAX: u64 = 20_000;
 #[derive(Clone, PartialEq, Debug)]
 #[allow(clippy::large_enum_variant, reason = "the planner returns one step at a time")]
 pub enum Step {
-    /// An entry that only advances the time, which expires records and retention holds.
+    /// An entry that only advances the time, which expires records.
     Time,
     Collect(Command),
 }
@@ -254,10 +255,8 @@ impl Planner {
     }
 
     fn plan(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
-        if inspector.has_ended_hold()? {
-            return Ok(Some(Step::Time));
-        }
-        if !deadlines::due(inspector.view, inspector.now)?.is_empty() {
+        let has_expired = !deadlines::due(inspector.view, inspector.now)?.is_empty();
+        if has_expired || !yielding_tags(inspector.view)?.is_empty() {
             return Ok(Some(Step::Collect(Command::Expire(Expire {}))));
         }
         let merge = self.next_merge(inspector.view)?;
@@ -467,21 +466,6 @@ impl Inspector<'_> {
                 if next.is_some_and(|deadline| deadline.has_passed(now)) {
                     return Ok(true);
                 }
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether an entry would expire a retention hold.
-    fn has_ended_hold(&self) -> Result<bool, StateError> {
-        for row in rows::holds().rows(self.view) {
-            let (_, hold) = row?;
-            let layer = rows::find::<Layer>(self.view, &Key::Layer(hold.layer))?;
-            let bytes = layer.map_or(0, |layer| layer.stored.bytes);
-            if hold.expires.has_passed(self.now)
-                || bytes.saturating_sub(hold.bytes_then) > hold.bytes_max
-            {
-                return Ok(true);
             }
         }
         Ok(false)

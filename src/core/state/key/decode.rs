@@ -34,6 +34,7 @@ impl Expiring {
             MERGE_OUTCOME => number(rest).map(Expiring::MergeOutcome),
             MERGE => number(rest).map(Expiring::Load),
             LOCK => lock_name(rest).map(Expiring::Lock),
+            TAG => tag_fields(rest).map(|(id, name)| Expiring::Tag(id, name)),
             LOG => two_numbers(rest).map(|(id, index)| Expiring::Undo(id, index)),
             _ => None,
         }
@@ -52,7 +53,6 @@ impl RetainedBy {
             RETAINED_BY_MERGE => number(rest).map(RetainedBy::Merge),
             RETAINED_BY_LOG => number(rest).map(RetainedBy::Log),
             RETAINED_BY_MERGE_BASE => number(rest).map(RetainedBy::MergeBase),
-            RETAINED_BY_HOLD => number(rest).map(RetainedBy::RetentionHold),
             _ => None,
         }
     }
@@ -103,7 +103,6 @@ fn decode_meta(bytes: &[u8]) -> Option<Key> {
             Some(Key::Retention { layer, index, owner: RetainedBy::decode(owner)? })
         }
         TAG => tag_fields(rest).map(|(collection_id, name)| Key::Tag { collection_id, name }),
-        HOLD => number(rest).map(Key::RetentionHold),
         WATERMARK => two_numbers(rest).map(|(layer, index)| Key::Watermark { layer, index }),
         EVENT => {
             two_numbers(rest).map(|(index, collection_id)| Key::Event { index, collection_id })
@@ -226,7 +225,7 @@ fn two_numbers(bytes: &[u8]) -> Option<(u64, u64)> {
     Some((number(first)?, number(second)?))
 }
 
-/// The fields of `Key::Tag` and `RetainedBy::Tag`.
+/// The fields of `Key::Tag`, `RetainedBy::Tag` and `Expiring::Tag`.
 fn tag_fields(bytes: &[u8]) -> Option<(CollectionId, Name)> {
     let (collection_id, text) = bytes.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*collection_id), name("tag", text)?))

@@ -41,7 +41,6 @@ pub const LAYER: u8 = 0x13;
 pub const DROPPED: u8 = 0x14;
 pub const RETENTION: u8 = 0x15;
 pub const TAG: u8 = 0x16;
-pub const HOLD: u8 = 0x17;
 pub const WATERMARK: u8 = 0x18;
 pub const EVENT: u8 = 0x19;
 pub const SLOT: u8 = 0x1a;
@@ -153,8 +152,6 @@ pub enum Key {
         collection_id: CollectionId,
         name: Name,
     },
-    /// A retention hold, by the index of the entry that opened it.
-    RetentionHold(u64),
     Lock(LockName),
     Watermark {
         layer: LayerId,
@@ -296,6 +293,7 @@ pub enum Expiring {
     /// A load that waits for its next run.
     Load(Index),
     Lock(LockName),
+    Tag(CollectionId, Name),
 }
 
 impl Expiring {
@@ -307,6 +305,7 @@ impl Expiring {
             Expiring::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
             Expiring::Load(index) => tagged(MERGE, &[&index.to_be_bytes()]),
             Expiring::Lock(name) => lock_key(name),
+            Expiring::Tag(id, name) => tagged(TAG, &[&id.to_be_bytes(), name.as_str().as_bytes()]),
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
@@ -321,7 +320,6 @@ pub enum RetainedBy {
         collection_id: CollectionId,
         name: Name,
     },
-    RetentionHold(u64),
     /// A running merge, by the index at which it began.
     Merge(Index),
     /// The base of the next merge of this clone.
@@ -332,7 +330,6 @@ pub enum RetainedBy {
 
 const RETAINED_BY_LAYER: u8 = 1;
 const RETAINED_BY_TAG: u8 = 2;
-const RETAINED_BY_HOLD: u8 = 3;
 const RETAINED_BY_MERGE: u8 = 4;
 const RETAINED_BY_LOG: u8 = 5;
 const RETAINED_BY_MERGE_BASE: u8 = 6;
@@ -352,7 +349,6 @@ impl RetainedBy {
             RetainedBy::Merge(index) => tagged(RETAINED_BY_MERGE, &[&index.to_be_bytes()]),
             RetainedBy::MergeBase(clone) => tagged(RETAINED_BY_MERGE_BASE, &[&clone.to_be_bytes()]),
             RetainedBy::Log(index) => tagged(RETAINED_BY_LOG, &[&index.to_be_bytes()]),
-            RetainedBy::RetentionHold(hold) => tagged(RETAINED_BY_HOLD, &[&hold.to_be_bytes()]),
         }
     }
 }
@@ -391,7 +387,6 @@ impl Key {
             Key::Tag { collection_id, name } => {
                 tagged(TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
-            Key::RetentionHold(hold) => tagged(HOLD, &[&hold.to_be_bytes()]),
             Key::Watermark { layer, index } => numbered(WATERMARK, *layer, *index),
             Key::Event { index, collection_id } => numbered(EVENT, *index, *collection_id),
             Key::Window { layer, end } => numbered(WINDOW, *layer, *end),

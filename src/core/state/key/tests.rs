@@ -29,7 +29,6 @@ fn any_lock() -> impl Strategy<Value = LockName> {
 fn owner() -> impl Strategy<Value = RetainedBy> {
     prop_oneof![
         number().prop_map(RetainedBy::Layer),
-        number().prop_map(RetainedBy::RetentionHold),
         number().prop_map(RetainedBy::Log),
         number().prop_map(RetainedBy::MergeBase),
         (number(), collection_name())
@@ -55,7 +54,8 @@ fn any_key() -> impl Strategy<Value = Key> {
         }),
         (number(), collection_name())
             .prop_map(|(collection_id, name)| Key::Tag { collection_id, name: name.name }),
-        number().prop_map(Key::RetentionHold),
+        (number(), collection_name())
+            .prop_map(|(id, name)| Key::Deadline(Expiring::Tag(id, name.name))),
         any_lock().prop_map(Key::Lock),
         any_lock().prop_map(|name| Key::Due(1, Expiring::Lock(name))),
         number().prop_map(|id| Key::Node(NodeId(id))),
@@ -195,13 +195,7 @@ pub fn examples() -> Vec<(&'static str, Key, &'static str)> {
             retention(by_tag),
             "150000000000000001000000000000000202000000000000000274",
         ),
-        (
-            "retention-hold",
-            retention(RetainedBy::RetentionHold(3)),
-            "1500000000000000010000000000000002030000000000000003",
-        ),
         ("tag", Key::Tag { collection_id: 2, name: tag }, "16000000000000000274"),
-        ("hold", Key::RetentionHold(2), "170000000000000002"),
         ("node", Key::Node(NodeId(3)), "200000000000000003"),
         ("removed-node", Key::RemovedNode(NodeId(3)), "210000000000000003"),
         ("pin", Key::Pin(NodeId(3)), "220000000000000003"),

@@ -126,14 +126,14 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Cancels the loads of a client that is being dropped. A later client with the same name must
+    /// Cancels the loads of a client that is disabled or dropped. A later client with the same name must
     /// not publish what the dropped client has staged.
     pub fn cancel_loads_of(&mut self, client: &Name) -> Result<(), StateError> {
         let mut last = 0;
         while let Some((began_index, load)) = merge_after(&self.transaction, last)? {
             last = began_index;
             if load.receives_from(client.as_str()) {
-                self.fail_load(load, "the client of the load was dropped")?;
+                self.fail_load(load, "the client of the load was disabled or dropped")?;
             }
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Execution<'_> {
     /// Marks a load as failed. The leader's steps then delete its staged rows.
     pub(super) fn fail_load(&mut self, mut load: Merge, reason: &str) -> Result<(), StateError> {
         load.fail(
-            &Failure::new(Code::HoldExpired, reason).hint("nothing was changed; begin again"),
+            &Failure::new(Code::ImportAborted, reason).hint("nothing was changed; begin again"),
         );
         self.stop_receiving(&load)
     }
@@ -236,7 +236,7 @@ impl Execution<'_> {
             Err(_unknown) => None,
         };
         let has_failed_as_load =
-            |failure: &Failure| matches!(failure.code, Code::HoldExpired | Code::Cancelled);
+            |failure: &Failure| matches!(failure.code, Code::ImportAborted | Code::Cancelled);
         let failure = failure.filter(has_failed_as_load).unwrap_or_else(|| {
             let message = format!("this client has no open load {began_index} in {namespace}");
             Failure::new(Code::InvalidArgument, message)

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::codec::stored::{Account, Charge, Counters, PrefixLengths};
 use crate::kv::View;
-use crate::limits::{MIB, NAMESPACES_MAX};
+use crate::limits::{MIB, NAMESPACES_MAX, PACK_BYTES_MAX};
 use crate::proto::v1;
 use crate::state::apply::Execution;
 use crate::state::collections::limit_reached;
@@ -74,6 +74,15 @@ pub fn list_quotas(
 /// Whether the garbage of a collection may soon make a quota refuse writes.
 pub fn is_space_scarce(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
     Ok(of_collection(view, id)?.iter().any(|account| account.reaches(SCARCE_PERCENT)))
+}
+
+/// Whether a quota of a collection has less than a quarter left, or too little for the largest write.
+pub fn is_nearly_full(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
+    let is_nearly_full = |account: &Account| {
+        let room = account.bytes_max.saturating_sub(clamped(account.charge.total()));
+        room < (account.bytes_max / 4).max(PACK_BYTES_MAX as u64)
+    };
+    Ok(of_collection(view, id)?.iter().any(is_nearly_full))
 }
 
 /// Whether the quotas let slots keep the changes of a collection beyond its history.

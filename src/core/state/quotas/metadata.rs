@@ -3,7 +3,7 @@
 //!
 //! These are its descriptors (one for each creation, rename, truncation and undrop), its tags, the
 //! entries of its commit history, and its range deletions. The descriptor of a drop is free, so
-//! that a drop is never refused.
+//! that a drop is never refused. Temporary tags are free, so that readers cannot use up the allowance.
 //!
 //! The replication that receives a push is metadata of its namespace, because the sender decides
 //! what it stores.
@@ -67,7 +67,12 @@ pub fn of_lock(name: &LockName) -> i128 {
 }
 
 fn cost(key: &Key, value: &[u8]) -> Result<i128, StateError> {
-    if matches!(key, Key::Descriptor { .. }) && rows::decode::<Descriptor>(key, value)?.dropped {
+    let is_free = match key {
+        Key::Descriptor { .. } => rows::decode::<Descriptor>(key, value)?.dropped,
+        Key::Tag { name, .. } => name.is_temporary_tag(),
+        _ => false,
+    };
+    if is_free {
         return Ok(0);
     }
     Ok((key.encode().len() + value.len() + ROW_OVERHEAD_BYTES) as i128)

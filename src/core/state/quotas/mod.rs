@@ -49,7 +49,7 @@ use super::key::Key;
 use super::replication::is_updated_by_replication;
 use charges::Change;
 
-pub use accounts::{has_room_for_changes, is_space_scarce, list_quotas, quota_of};
+pub use accounts::{has_room_for_changes, is_nearly_full, is_space_scarce, list_quotas, quota_of};
 pub use charges::{
     UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES, chunk_bytes, collection_bytes, layer_bytes, owner,
     type_charge, uploads_by_namespace, with_overhead,

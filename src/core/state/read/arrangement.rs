@@ -120,8 +120,15 @@ pub fn decide(
     Ok(decisions)
 }
 
+/// Whether a collection has tags that a drop must not lose. A reader's temporary tag prevents nothing.
 pub fn is_tagged(view: &dyn View, id: CollectionId) -> Result<bool, StateError> {
-    Ok(rows::tags(id).first(view)?.is_some())
+    for row in rows::tags(id).rows(view) {
+        let (name, _) = row?;
+        if !name.is_temporary_tag() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Which side decides about a collection, before the rules are applied.

@@ -17,6 +17,7 @@ use crate::types::{
     RegisteredClient, Scope, SettingsChange,
 };
 
+use super::arrangement::is_tagged;
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read_view::ReadView;
 use super::{expires_unix_ms, time};
@@ -24,9 +25,9 @@ use crate::state::catalog::{self, current_name};
 use crate::state::commits::known_time_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
-use crate::state::namesakes;
 use crate::state::quotas::collection_bytes;
 use crate::state::rows::{self, Table};
+use crate::state::{namesakes, slots};
 
 /// The budget of `recount`: about 100 ms of reading.
 const RECOUNT_BUDGET: ScanBudget = ScanBudget { rows: 250_000, bytes: SCAN_PAGE_READ_BYTES_MAX };
@@ -155,14 +156,13 @@ pub fn details(
             first.and_then(|(_, first)| first.origin).map(|from| origin(view, from)).transpose()?;
         lineage.push(source);
     }
-    let holds = rows::holds().all(view)?;
     Ok(v1::DescribeCollectionResponse {
         collection: Some(collection),
         index: 0,
         now_unix_ms: 0,
         lineage,
         tags: rows::tags(id).rows(view).try_fold(0, |count, row| row.map(|_| count + 1))?,
-        holds: holds.iter().filter(|(_, hold)| hold.collection_id == id).count() as u64,
+        watches: slots::list_slots_of(view, &name.namespace, id, time(view)?)?,
         clones: catalog::clones_of(view, id)?.keys().map(Into::into).collect(),
     })
 }
@@ -220,7 +220,7 @@ fn dropped(
 
 pub fn has_tags(view: &dyn View, name: &CollectionName) -> Result<bool, RequestError> {
     let id = catalog::collection(view, name)?.collection_id;
-    Ok(rows::tags(id).first(view)?.is_some())
+    Ok(is_tagged(view, id)?)
 }
 
 /// The tags of a collection, or the tags that were created for a whole namespace, sorted by name.
@@ -244,7 +244,17 @@ pub fn list_tags_up_to(
             let index = if scope.name.is_some() { Some(at.index) } else { namespace_index };
             let Some(index) = index else { continue };
             let unix_ms = at.time.unix_ms;
-            let tag = v1::Tag { name: name.to_string(), index, unix_ms, client, author, message };
+            let expiring = Expiring::Tag(entry.collection_id, name.clone());
+            let expires_unix_ms = expires_unix_ms(view, expiring)?;
+            let tag = v1::Tag {
+                name: name.to_string(),
+                index,
+                unix_ms,
+                client,
+                author,
+                message,
+                expires_unix_ms,
+            };
             bytes += size(&tag);
             if let Some(replaced) = tags.insert(name.clone(), tag) {
                 bytes -= size(&replaced);
@@ -257,25 +267,6 @@ pub fn list_tags_up_to(
         }
     }
     Ok(tags.into_values().collect())
-}
-
-/// All retention holds, by id. An expired hold is listed until an entry removes it.
-pub fn list_holds(view: &dyn View) -> Result<Vec<v1::Hold>, StateError> {
-    let now = time(view)?;
-    let holds = rows::holds().rows(view).map(|row| {
-        let (id, hold) = row?;
-        let layer: Option<Layer> = rows::find(view, &Key::Layer(hold.layer))?;
-        let bytes = layer.map_or(0, |layer| layer.stored.bytes);
-        Ok(v1::Hold {
-            id,
-            collection: current_name(view, hold.collection_id)?.as_ref().map(Into::into),
-            revision_index: hold.index,
-            expires_unix_ms: hold.expires.unix_at(now),
-            bytes_max: hold.bytes_max,
-            grown_bytes: bytes.saturating_sub(hold.bytes_then),
-        })
-    });
-    holds.collect()
 }
 
 /// The collection that writes to a layer now.

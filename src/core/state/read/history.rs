@@ -5,7 +5,7 @@
 //! successor. Versions in a nearer layer are newer than versions in the next layer, so a cursor has
 //! an index, and the next page continues below it.
 //!
-//! A retention hold keeps only one revision, so it cannot protect a history that is being read.
+//! A tag keeps only one revision, so it cannot protect a history that is being read.
 //! Instead, the cursor also has the oldest version that each layer had at the first page. A layer
 //! loses its oldest versions first, so a later page knows where versions are missing, and the read
 //! fails when it gets there.

@@ -82,7 +82,7 @@ fn memory_of(entry: &LogEntry) -> usize {
     size_of::<LogEntry>() + entry.encoded_len()
 }
 
-/// Adds all tags below an index.
+/// Adds all tags below an index, except temporary ones.
 fn add_tags(
     page: &mut Page,
     view: &dyn View,
@@ -93,7 +93,7 @@ fn add_tags(
     for row in rows::tags(collection_id).rows(view) {
         let (tag, row) = row?;
         let index = row.namespace_index.unwrap_or(row.at.index);
-        if index >= before {
+        if index >= before || tag.is_temporary_tag() {
             continue;
         }
         page.add(LogEntry {

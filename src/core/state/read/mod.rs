@@ -55,12 +55,12 @@ pub use super::merge::{describe_merge, describe_merge_for};
 pub use super::quotas::{
     UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack, require_swept, wait_for_sweep,
 };
-pub use super::slots::list_slots;
+pub use super::slots::{list_remote_mirrors, list_slots};
 pub use super::tokens::check_token;
 pub use branch::{Direction, source_of};
 pub use describe::{
-    collection_of, describe, details, has_tags, list_collections, list_dropped, list_holds,
-    list_tags, list_tags_up_to, recount,
+    collection_of, describe, details, has_tags, list_collections, list_dropped, list_tags,
+    list_tags_up_to, recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{open_watch, start_watch, watch};

@@ -42,7 +42,6 @@ use crate::codec::stored::{CollectionEntry, FreezeReason};
 use crate::kv::View;
 use crate::limits::{
     REMOTES_MAX, REPLICATION_BYTES_MAX, REPLICATION_COLLECTIONS_MAX, REPLICATIONS_MAX,
-    REPLICATIONS_OF_NAMESPACE_MAX,
 };
 use crate::proto::internal::v1::{ReceivePage, Replication, ReplicationProgress};
 use crate::proto::v1;
@@ -122,7 +121,7 @@ fn collections_of(
 /// The name of the slot that a source keeps for the receiver with this cluster id and scope.
 fn slot_name(cluster: &[u8], scope: &Scope) -> Name {
     let name = format!("replication-{:016x}", scope_hash(cluster, scope));
-    Name::parse("slot", &name).expect("digits are valid in a name")
+    Name::parse("watch", &name).expect("digits are valid in a name")
 }
 
 fn refused(message: String, hint: impl Into<String>) -> RequestError {
@@ -313,21 +312,11 @@ impl Execution<'_> {
         Ok(replication)
     }
 
-    fn require_space_for_replication(
-        &self,
-        scope: &Scope,
-        replication: &Replication,
-    ) -> Result<(), RequestError> {
-        let count = |namespace| {
-            rows::replications(namespace).range.map(&self.transaction, |_, _| Ok(())).count()
-        };
-        let is_namespace_full = count(Some(&scope.namespace)) >= REPLICATIONS_OF_NAMESPACE_MAX;
-        // A fence is exempt from the cluster's limit, so other namespaces cannot prevent a promotion.
-        let is_exempt = replication.phase().is_fenced();
-        if is_namespace_full || (!is_exempt && count(None) >= REPLICATIONS_MAX) {
-            let message = format!(
-                "a cluster has at most {REPLICATIONS_MAX} replications, a namespace {REPLICATIONS_OF_NAMESPACE_MAX}"
-            );
+    fn require_space_for_replication(&self, replication: &Replication) -> Result<(), RequestError> {
+        let count = rows::replications(None).range.map(&self.transaction, |_, _| Ok(())).count();
+        // A fence is exempt, so that other replications cannot prevent a promotion.
+        if count >= REPLICATIONS_MAX && !replication.phase().is_fenced() {
+            let message = format!("a cluster has at most {REPLICATIONS_MAX} replications");
             let hint =
                 "`ratoon mirror drop` removes the replication of a copy, but keeps its content";
             return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
@@ -344,7 +333,7 @@ impl Execution<'_> {
     ) -> Result<(), RequestError> {
         let is_new = replication.step == 0;
         if is_new {
-            self.require_space_for_replication(scope, &replication)?;
+            self.require_space_for_replication(&replication)?;
         }
         if replication.encoded_len() > REPLICATION_BYTES_MAX {
             let message = format!(

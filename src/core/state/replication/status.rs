@@ -97,7 +97,7 @@ pub fn next_request(
     let published = replication.published_in_epoch().unwrap_or_default();
     let request = PageRequest {
         scope: options.source,
-        slot: status.slot.clone(),
+        slot: status.watch.clone(),
         step: replication.step,
         epoch: epoch.cloned(),
         cursor: replication.cursor.clone(),
@@ -309,7 +309,7 @@ fn describe(
             now.unix_ms.saturating_sub(verified_ago_ms)
         },
         lost: replication.lost.clone(),
-        slot: own_slot(view, scope)?,
+        watch: own_slot(view, scope)?,
         rate: options.rate,
         keep_deleted: options.keep_deleted,
         without_files: options.without_files,

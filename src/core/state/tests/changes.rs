@@ -100,6 +100,23 @@ fn a_slot_keeps_keys_but_no_old_values() {
 }
 
 #[test]
+fn a_slot_asks_for_the_content_until_its_reader_reports_an_index_and_again_when_it_is_lost() {
+    let mut replica = Replica::with_history(0);
+    let slot = SetSlot { bytes_max: 20, ..SetSlot::new(scope(), name("s"), 0) };
+    let open = || Command::set_slot(SetSlot { with_content: true, ..slot.clone() });
+    assert_eq!(replica.run(open()), Ok(Reply::WatchIndex(0)));
+    assert_eq!(replica.run(set_slot(0)), Ok(Reply::WatchIndex(0)));
+
+    let index = replica.state.applied();
+    replica.run(Command::set_slot(SetSlot { index, ..slot.clone() })).unwrap();
+    assert_eq!(replica.run(open()), Ok(Reply::WatchIndex(index)));
+
+    replica.edit("c", "a=1 b=1");
+    replica.run_steps_after(60_000);
+    assert_eq!(replica.run(open()), Ok(Reply::WatchIndex(0)));
+}
+
+#[test]
 fn a_slot_that_is_too_large_or_abandoned_is_lost_visibly() {
     for (bytes_max, idle_ms) in [(20, 60_000), (0, SLOT_IDLE_MS_MAX)] {
         let mut replica = Replica::with_history(0);

@@ -1,6 +1,6 @@
 //! Clients and their permissions, as they are checked when an entry is applied.
 
-use crate::limits::{AUDIT_ENTRIES_MAX, HOLDS_OF_CLIENT_MAX, SESSIONS_MAX};
+use crate::limits::{AUDIT_ENTRIES_MAX, SESSIONS_MAX};
 use crate::state::testing::*;
 use crate::state::{Outcome, State, read};
 use crate::types::{
@@ -102,7 +102,7 @@ fn a_refused_command_can_be_repeated_with_more_permissions() {
 
 #[test]
 #[ignore = "slow: make test-all"]
-fn sessions_and_holds_belong_to_their_client() {
+fn sessions_belong_to_their_client() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=own"]);
     create(&mut replica, "other", &["default=own"]);
@@ -111,19 +111,6 @@ fn sessions_and_holds_belong_to_their_client() {
     };
     let foreign = run_in(&mut replica, "other", session, put_to("c", "k", "1")).reply;
     assert_refused(foreign, Code::SessionExpired);
-    let hold = || open_hold("c", Revision::Now, 1_000, 1 << 20);
-    let Ok(Reply::Revision { hold: id, .. }) = run_as(&mut replica, "app", hold()) else {
-        panic!("the hold is refused");
-    };
-    let close = || Command::close_hold(id);
-    assert_refused(run_as(&mut replica, "other", close()), Code::HoldExpired);
-    run_as(&mut replica, "admin", close()).unwrap();
-    // A client that opens many retention holds leaves some for the others.
-    for _ in 0..HOLDS_OF_CLIENT_MAX {
-        run_as(&mut replica, "app", hold()).unwrap();
-    }
-    assert_refused(run_as(&mut replica, "app", hold()), Code::LimitReached);
-    run_as(&mut replica, "other", hold()).unwrap();
 }
 
 #[test]
@@ -224,21 +211,12 @@ fn the_audit_names_the_client_of_each_administrative_change() {
 }
 
 #[test]
-fn a_new_client_with_an_old_name_inherits_neither_requests_nor_holds() {
+fn a_new_client_with_an_old_name_does_not_inherit_requests() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=write"]);
-    let hold = crate::types::OpenHold {
-        collection: collection("c"),
-        revision: Revision::Now,
-        ttl_ms: 60_000,
-        bytes_max: 1 << 20,
-    };
-    run_as(&mut replica, "app", Command::open_hold(hold)).unwrap();
     replica.run(Command::drop_client(name("app"))).unwrap();
     replica.run(Command::create_client(name("app"), [2; 32], Grants::admin())).unwrap();
     assert_refused(run_as(&mut replica, "app", put_to("c", "k", "1")), Code::Unauthenticated);
-    replica.write_batch();
-    assert_eq!(read::list_holds(&replica.view()).unwrap(), []);
 }
 
 #[test]

@@ -44,26 +44,25 @@ fn a_clone_inherits_settings_and_lists_its_lineage() {
 }
 
 #[test]
-fn a_description_lists_tags_holds_and_clones() {
+fn a_description_lists_tags_clones_and_watches() {
     let mut replica = Replica::with_records();
     replica.run(clone_now("c", "d")).unwrap();
     replica.run(clone_now("d", "e")).unwrap();
     replica.run(create_tag("c", "t", Revision::Now)).unwrap();
     let tagged = replica.state.applied();
-    let reply = replica.run(open_hold("c", Revision::Now, 50, 1_000)).unwrap();
-    let Reply::Revision { hold, index, .. } = reply else { panic!("{reply:?}") };
-    replica.put("a", "1234");
+    replica.run(expiring_tag("c", "tmp-a", Revision::Now, 50)).unwrap();
+    for (scope, watch) in [("default", "all"), ("default/c", "own"), ("default/d", "other")] {
+        let slot = SetSlot::new(scope.parse().unwrap(), name(watch), 0);
+        replica.run(Command::set_slot(slot)).unwrap();
+    }
+
     let details = read::details(&replica.view(), &collection("c")).unwrap();
-    assert_eq!((details.tags, details.holds), (1, 1));
+    assert_eq!(details.tags, 2);
+    assert_eq!(Vec::from_iter(details.watches.iter().map(|watch| &watch.name)), ["all", "own"]);
     assert_eq!(details.clones, ["d", "e"].map(|name| (&collection(name)).into()));
     let tags = read::list_tags(&replica.view(), &collection("c")).unwrap();
     assert_eq!((tags[0].name.as_str(), tags[0].index), ("t", tagged));
-    let holds = read::list_holds(&replica.view()).unwrap();
-    assert_eq!((holds[0].id, holds[0].revision_index, holds[0].grown_bytes), (hold, index, 5));
-    assert_eq!(holds[0].collection, Some((&collection("c")).into()));
-    assert_eq!(holds[0].expires_unix_ms, FOUNDED_MS + 50);
-    replica.run(drop_with("c", Dependants::Detach)).unwrap();
-    assert_eq!(read::list_holds(&replica.view()).unwrap()[0].collection, None);
+    assert_eq!([tags[0].expires_unix_ms, tags[1].expires_unix_ms], [None, Some(FOUNDED_MS + 50)]);
 }
 
 #[test]

@@ -82,46 +82,25 @@ fn tags_of_a_truncated_layer_count_until_the_dropped_collection_cannot_be_restor
 }
 
 #[test]
-fn a_version_is_kept_until_the_last_clone_tag_or_hold_releases_it() {
+fn a_version_is_kept_until_the_last_clone_or_tag_releases_it() {
     let mut replica = Replica::with_history(0);
     let retained = replica.put("a", "retained");
     let revision = || Revision::Index(retained);
     replica.run(clone_with("c", "d", revision(), history(0))).unwrap();
     replica.run(create_tag("c", "t", revision())).unwrap();
-    let hold = match replica.run(open_hold("c", revision(), 50, 1_000)).unwrap() {
-        Reply::Revision { hold, .. } => hold,
-        other => panic!("a hold was answered with {other:?}"),
-    };
     replica.edit("c", "a=now a=later");
     let layer = replica.layer_of("c");
     assert_eq!(replica.collect(layer), 1, "only the version in between");
     assert_eq!(replica.value_at("a", revision()), Ok(Some("retained".into())));
     assert_eq!(replica.value_at("a", Revision::Tag(name("t"))), Ok(Some("retained".into())));
     replica.run(drop_tag("c", "t")).unwrap();
-    assert_eq!(replica.collect(layer), 0);
-    let renew = || crate::proto::v1::RenewHoldRequest { hold, ttl_ms: 100, session: None };
-    replica.run(renew()).unwrap();
-    replica.clock_ms += 100;
     assert_eq!(replica.collect(layer), 0, "the clone still retains it");
-    assert_refused(replica.run(renew()), Code::HoldExpired);
     let clone_layer = replica.layer_of("d");
     replica.run(Command::drop_collection(collection("d"))).unwrap();
     assert_eq!(replica.collect(layer), 0, "the clone can still be restored");
     replica.collect(clone_layer);
     assert_eq!(replica.collect(layer), 1);
     assert_eq!(replica.value_at("a", revision()), Err(Code::BelowGcHorizon));
-}
-
-#[test]
-fn a_hold_ends_once_its_collection_has_grown_too_much() {
-    let mut replica = Replica::with_history(0);
-    replica.put("a", "1");
-    replica.run(open_hold("c", Revision::Now, 1_000_000, 10)).unwrap();
-    replica.put("a", "12345");
-    let layer = replica.layer_of("c");
-    assert_eq!(replica.collect(layer), 0);
-    replica.put("a", "1234567890");
-    assert_eq!(replica.collect(layer), 2);
 }
 
 #[test]

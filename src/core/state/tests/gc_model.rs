@@ -30,7 +30,7 @@ enum Event {
     Clone(u8, u8),
     Tag(u8, u8),
     DropTag(u8, u8),
-    RetentionHold(u8, u64),
+    TemporaryTag(u8, u64),
     Drop(u8, bool),
     Create(u8),
     Truncate(u8),
@@ -50,7 +50,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (name.clone(), name.clone()).prop_map(|(a, b)| Event::Clone(a, b)),
         2 => (name.clone(), 0..3_u8).prop_map(|(n, t)| Event::Tag(n, t)),
         1 => (name.clone(), 0..3_u8).prop_map(|(n, t)| Event::DropTag(n, t)),
-        1 => (name.clone(), 1..500_u64).prop_map(|(n, ttl)| Event::RetentionHold(n, ttl)),
+        1 => (name.clone(), 1..500_u64).prop_map(|(n, ttl)| Event::TemporaryTag(n, ttl)),
         1 => (name.clone(), any::<bool>()).prop_map(|(n, c)| Event::Drop(n, c)),
         1 => name.clone().prop_map(Event::Create),
         1 => name.clone().prop_map(Event::Truncate),
@@ -96,9 +96,8 @@ fn command(event: &Event) -> Option<Command> {
         }
         Event::Tag(name, tag) => create_tag(&text("c", name), &text("t", tag), Revision::Now),
         Event::DropTag(name, tag) => drop_tag(&text("c", name), &text("t", tag)),
-        // The retention hold has no limit on growth, because growth depends on garbage collection.
-        Event::RetentionHold(name, ttl_ms) => {
-            open_hold(&text("c", name), Revision::Now, ttl_ms, u64::MAX)
+        Event::TemporaryTag(name, ttl_ms) => {
+            expiring_tag(&text("c", name), &format!("tmp-{ttl_ms}"), Revision::Now, ttl_ms)
         }
         Event::Drop(name, true) => drop_with(&text("c", name), Dependants::Cascade),
         Event::Drop(name, false) => drop_with(&text("c", name), Dependants::Detach),
@@ -323,7 +322,7 @@ fn check_after(steps: &[Event]) {
         }
     }
     for _ in 0..5 {
-        // All history and all retention holds expire.
+        // All history and all temporary tags expire.
         pair.wait(100_000);
         pair.collect();
     }

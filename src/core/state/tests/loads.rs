@@ -208,7 +208,7 @@ fn a_load_that_is_cancelled_or_silent_leaves_no_row() {
                 .unwrap();
         }
         replica.run_steps_after(if is_cancelled { 0 } else { IDLE_MS + 1 });
-        assert_refused(load.send(&mut replica, "f=2"), Code::HoldExpired);
+        assert_refused(load.send(&mut replica, "f=2"), Code::ImportAborted);
         assert_eq!(rows(&replica), before);
         assert_eq!(records(&replica), 2);
         replica.run(truncate("c")).unwrap();
@@ -260,5 +260,5 @@ fn a_new_client_with_an_old_name_cannot_publish_the_load_of_the_old_one() {
     let mut replica = with_writers();
     let Load(began_index) = Load::begin(&mut replica, "c").unwrap();
     replica.run(Command::drop_client(name("app"))).unwrap();
-    assert_refused(replica.finish_merge(began_index), Code::HoldExpired);
+    assert_refused(replica.finish_merge(began_index), Code::ImportAborted);
 }

@@ -325,16 +325,13 @@ fn a_history_lists_copied_versions_once() {
 }
 
 #[test]
-fn copies_end_no_hold_and_preserve_tagged_revisions() {
+fn copies_preserve_tagged_revisions() {
     let mut replica = with_clone();
-    let then = replica.state.applied();
     let expected = replica.shown("d");
     replica.run(create_tag("d", "t", Revision::Now)).unwrap();
-    replica.run(open_hold("d", Revision::Index(then), 3_600_000, 10)).unwrap();
     replica.run(materialize("d", true)).unwrap();
     replica.run_steps();
     assert!(layer(&replica, "d").copies.complete);
-    assert_eq!(read::list_holds(&replica.view()).unwrap().len(), 1);
     for key in 0..20 {
         replica.run(put_to("d", &format!("{key:02}"), "later")).unwrap();
     }

@@ -28,6 +28,7 @@ mod gc;
 mod gc_model;
 mod history;
 mod idempotency;
+mod isolation;
 mod keyring;
 mod loads;
 mod locks;

@@ -10,7 +10,7 @@ use crate::state::files;
 use crate::state::read::{self, ScanBudget, UsageOptions};
 use crate::state::testing::*;
 
-/// The namespace `pr` with a record, a chunk, a load, a slot, a hold and a dropped collection.
+/// The namespace `pr` with a record, a chunk, a load, a slot and a dropped collection.
 struct Past {
     replica: Replica,
     owner: RegisteredClient,
@@ -46,7 +46,6 @@ impl Past {
             FileCommand::Add(AddChunks { namespace: "pr".into(), pack, ..Default::default() })
                 .into(),
             Command::set_slot(SetSlot::new(pr(), name("slot"), 0)),
-            open_hold("pr/c", Revision::Now, 60_000, 1_000),
         ] {
             replica.run(command).unwrap();
         }
@@ -101,7 +100,6 @@ impl Past {
             ("merge", read::describe_merge_for(view, client, &name("pr"), self.load).is_ok()),
             ("watch", self.watch(self.cursor.clone()).is_ok()),
             ("slot", !slots.is_empty()),
-            ("hold", read::list_holds(view).unwrap()[0].collection.is_some()),
         ];
         let open = ways.into_iter().filter_map(|(way, is_open)| is_open.then_some(way));
         Vec::from_iter(open).join(" ")
@@ -111,7 +109,7 @@ impl Past {
 #[test]
 fn only_an_administrator_reaches_what_a_dropped_namespace_has_left() {
     let mut past = Past::new();
-    assert_eq!(past.open_ways(&past.owner), "undrop clone list usage chunk merge watch slot hold");
+    assert_eq!(past.open_ways(&past.owner), "undrop clone list usage chunk merge watch slot");
     past.drop_namespace();
     assert_eq!(past.open_ways(&past.owner), "");
     past.replica.run(Command::create_namespace(name("pr"))).unwrap();

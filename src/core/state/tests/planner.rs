@@ -262,15 +262,19 @@ fn a_key_with_many_retained_versions_causes_no_endless_passes() {
 }
 
 #[test]
-fn an_expired_hold_is_ended_and_its_records_are_collected() {
+fn a_tag_expires_after_its_last_renewal_and_its_records_are_collected() {
     let mut replica = Replica::with_history(0);
     replica.put("a", "retained");
-    replica.run(open_hold("c", Revision::Now, 30_000, 1_000)).unwrap();
+    replica.run(expiring_tag("c", "t", Revision::Now, 15_000)).unwrap();
     replica.put("a", "now");
     replica.run_steps_after(10_000);
-    assert_eq!(replica.count(Family::Records), 2, "the hold retains the old value");
-    let done = replica.run_steps_after(20_000);
-    assert_eq!(done[0].step, Step::Time);
+    assert_eq!(replica.count(Family::Records), 2, "the tag retains the old value");
+
+    replica.run(expiring_tag("c", "t", Revision::Tag(name("t")), 15_000)).unwrap();
+    replica.run_steps_after(10_000);
+    assert_eq!(replica.count(Family::Records), 2, "the tag was renewed");
+
+    replica.run_steps_after(10_000);
     assert_eq!(replica.count(Family::Records), 1);
     replica.run_steps_after(60_000);
     assert!(replica.run_steps_after(60_000).is_empty());

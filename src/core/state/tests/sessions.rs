@@ -93,3 +93,16 @@ fn the_least_recently_used_session_is_evicted_first() {
     touch(&mut replica, fourth, 2).unwrap();
     assert_refused(touch(&mut replica, sessions[5], 1), Code::SessionExpired);
 }
+
+#[test]
+fn opening_a_session_within_a_session_only_uses_up_a_sequence_number() {
+    let mut replica = Replica::with_collection();
+    let Ok(Reply::Session(session)) = replica.run(Command::OPEN_SESSION) else {
+        panic!("the session is refused");
+    };
+    assert_eq!(
+        replica.run_in(session, 2, Command::OPEN_SESSION).reply,
+        Ok(Reply::Session(session))
+    );
+    assert_refused(replica.run_in(session, 1, put_to("c", "k", "late")).reply, Code::SequenceStale);
+}

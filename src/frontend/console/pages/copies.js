@@ -78,25 +78,25 @@ function linkNotes({ failure, awaited, fencing, verifying, lost, keep_deleted, w
 
 function remoteMirrorTable(remoteMirrors, conditions) {
     const ago = (ms) => `${format.duration(ms)} ago`;
-    const client = (slot) => [h("b", slot.client), slot.lost && detail(badge("warning", "must copy everything again"))];
+    const client = (watch) => [h("b", watch.client), watch.lost && detail(badge("warning", "must copy everything again"))];
     // The nodes decide which lag is too much. An access token without the grant `operate` sees no
     // health conditions.
-    const isBehind = (slot) => conditions.some((it) => it.code === "mirror_behind" && it.subject === slotName(slot));
-    const markedLag = (slot) => [lag(slot.mirror.lag_ms), isBehind(slot) && detail(badge("warning", "behind"))];
+    const isBehind = (watch) => conditions.some((it) => it.code === "mirror_behind" && it.subject === watchName(watch));
+    const markedLag = (watch) => [lag(watch.mirror.lag_ms), isBehind(watch) && detail(badge("warning", "behind"))];
     return table("Remote mirrors", remoteMirrors, [
         ["Client", client],
-        ["Follows", (slot) => slot.scope],
+        ["Follows", (watch) => watch.scope],
         ["Lag", markedLag, "number"],
-        ["Last progress", (slot) => ago(slot.mirror.progress_age_ms), "number"],
-        ["Last report", (slot) => ago(slot.mirror.report_age_ms), "number"],
-        ["Slot", slotName, "text"],
+        ["Last progress", (watch) => ago(watch.mirror.progress_age_ms), "number"],
+        ["Last report", (watch) => ago(watch.mirror.report_age_ms), "number"],
+        ["Watch", watchName, "text"],
     ]);
 }
 
-/** The name that health conditions and `ratoon slot drop` use. */
-function slotName({ scope, slot }) {
+/** The name that health conditions use. */
+function watchName({ scope, watch }) {
     const [namespace] = scope.split("/");
-    return `${namespace}/${slot}`;
+    return `${namespace}/${watch}`;
 }
 
 function backupCard({ url, every_ms, keep_ms, rate, verified_unix_ms, warning, progress }, conditions) {

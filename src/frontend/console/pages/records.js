@@ -111,6 +111,8 @@ async function tagsTab({ name }) {
         ["Tag", ({ tag }) => link("collection", { name, at: tag }, tag)],
         ["Log index", ({ index }) => index, "number"],
         ["Time", ({ unix_ms }) => format.time(unix_ms), "number"],
+        ["Client", ({ client }) => client],
+        ["Expires", ({ expires_unix_ms: ms }) => (ms ? format.time(ms) : "never"), "number"],
     ]);
 }
 

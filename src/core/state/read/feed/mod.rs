@@ -346,7 +346,7 @@ fn gap(scope: &Scope, cursor: &FeedCursor, to: Index) -> RequestError {
     let message = format!("some changes of {scope} between index {from} and {to} are gone");
     let hint = format!(
         "begin again with the content (--content), or accept the gap and watch from index {to}; a \
-         longer history or a slot keeps changes longer"
+         longer history or a named watch keeps changes longer"
     );
     Failure::new(Code::BelowGcHorizon, message).hint(hint).into()
 }

@@ -262,7 +262,7 @@ fn holders(
         slot_name.namespace == name.namespace
             && [0, layer.collection_id].contains(&slot.collection_id)
     });
-    holders.extend(slots.map(|(slot_name, _)| format!("slot {}", slot_name.name)));
+    holders.extend(slots.map(|(slot_name, _)| format!("watch {}", slot_name.name)));
     holders.dedup();
     if layer.settings.history_ms > 0 && !layer.is_out_of_history() {
         holders.truncate(HOLDERS_LISTED_MAX - 1);
@@ -281,7 +281,6 @@ fn holder(
         RetainedBy::Tag { name, .. } => format!("tag {name}"),
         RetainedBy::Log(_) => "undo of merges and imports".to_owned(),
         RetainedBy::MergeBase(_) => "the base of a merge".to_owned(),
-        RetainedBy::RetentionHold(id) => format!("hold {id}"),
         RetainedBy::Merge(_) => "a running merge".to_owned(),
         RetainedBy::Layer(clone) => match super::collection_of(view, *clone)? {
             Some(name) if client.may_monitor(&name.namespace) => format!("clone {name}"),

@@ -138,7 +138,7 @@ fn a_day_of_writes_to_one_key_costs_one_row_and_a_lost_slot_one_range() {
     replica.edit("c", "a=2 a=3 a=4 b-");
     replica.run_steps_after(86_400_000);
     assert_eq!(replica.follow("m"), Ok(2));
-    let slot = name(&replica.replication("m").0.slot);
+    let slot = name(&replica.replication("m").0.watch);
     replica.run(Command::drop_slot(name("default"), slot)).unwrap();
     replica.edit("c", "a-");
     replica.run_steps_after(86_400_000);
