@@ -84,6 +84,7 @@ pub const LOAD_IDLE_MS_MAX: u64 = 600_000;
 /// The retention period of a temporary clone. It is long enough for a scan, and short enough to
 /// free the space soon after a drop.
 pub const TEMPORARY_HISTORY_MS: u64 = 60_000;
+pub const LOCKS_OF_CLIENT_MAX: u64 = 10_000;
 /// Shortest time to live of a lock, ms.
 pub const LOCK_TTL_MS_MIN: u64 = 1_000;
 /// Longest time to live of a lock, ms.

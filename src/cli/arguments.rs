@@ -11,8 +11,9 @@ use super::node_commands::{
 };
 use super::{
     access_token, audit, backup, ca, client, clock, clone, collection, completions, console,
-    delete, diff, du, export, fetch, file, get, history, import, increment, log, mirror, namespace,
-    node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer, upgrade, watch,
+    delete, diff, du, export, fetch, file, get, history, import, increment, lock, log, mirror,
+    namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
+    upgrade, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -173,6 +174,8 @@ pub enum Verb {
     /// Manage tags, which name revisions and keep them readable.
     #[command(subcommand)]
     Tag(tag::Verb),
+    /// Run a command under a distributed lock; list and break locks.
+    Lock(lock::Arguments),
     /// Register other clusters for fetch, push and mirrors.
     #[command(subcommand)]
     Remote(fetch::RemoteVerb),
@@ -201,6 +204,7 @@ impl Verb {
             }
             Verb::Watch(_) | Verb::Diff(_) | Verb::Log(_) | Verb::Du(_) => true,
             Verb::File(verb) => verb.reads(),
+            Verb::Lock(arguments) => matches!(arguments.verb, Some(lock::Verb::List { .. })),
             Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
             Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
             Verb::Tag(verb) => matches!(verb, tag::Verb::List { .. }),
@@ -255,6 +259,7 @@ impl Verb {
             | Verb::File(_)
             | Verb::Remote(_)
             | Verb::Mirror(_) => !self.reads(),
+            Verb::Lock(arguments) => matches!(arguments.verb, Some(lock::Verb::Break { .. })),
             // `token create` prints the only copy of its token.
             Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
             Verb::Node(verb) => !matches!(verb, node::Verb::List),
@@ -395,10 +400,10 @@ mod tests {
         "tag create prod/users@7 good",
         "tag list prod/users",
         "tag drop prod/users good",
-        "hold open prod/users@-1m --ttl 1h --bytes-max 10MiB",
-        "hold renew 7 --ttl 1h",
-        "hold close 7",
-        "hold list",
+        "tag create prod/users@-1m tmp-report --ttl 1h",
+        "watch prod --name search --drop",
+        "lock prod/jobs cron --ttl 1m --no-wait -- ls -l",
+        "lock break prod/jobs cron",
         "export prod/users@tag out --format jsonl",
         "import dir prod/users --create --skip-too-large",
         "import a b c prod/users --key user.id --prefix p/",
@@ -453,7 +458,7 @@ mod tests {
             "collection drop prod/users --detach --materialize",
             "collection materialize prod/users --wait --cancel",
             "tag create prod/users 7",
-            "hold close 0",
+            "lock prod/jobs cron",
             "import prod/users",
             "node promote zero",
             "node promote 0",

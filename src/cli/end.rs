@@ -25,11 +25,11 @@ const TIDYING_MAX: Duration = Duration::from_secs(3);
 
 static LISTENERS: Listeners = Listeners::new();
 
-/// Exits with `code`, without flushing buffers. For a code above `EXIT_SIGNAL`, the process dies by
+/// Exits with `code`, without flushing buffers. For the code of an interruption, the process dies by
 /// that signal instead: only then does a shell abort a loop that runs the command.
 pub fn end(code: u8) -> ! {
-    if let Some(number @ 1..) = code.checked_sub(EXIT_SIGNAL) {
-        let number = i32::from(number);
+    let number = i32::from(code) - i32::from(EXIT_SIGNAL);
+    if [libc::SIGINT, libc::SIGTERM, libc::SIGPIPE].contains(&number) {
         // SAFETY: the default action runs no code of this binary.
         unsafe {
             libc::signal(number, libc::SIG_DFL);

@@ -141,7 +141,7 @@ impl Records for FakeNode {
     unimplemented_methods! {
         delete_range: DeleteRangeRequest => DeleteRangeResponse;
         acquire_lock: AcquireLockRequest => AcquireLockResponse;
-        renew_lock: RenewLockRequest => RenewLockResponse;
+        list_locks: ListLocksRequest => ListLocksResponse;
         release_lock: ReleaseLockRequest => ReleaseLockResponse;
         history: HistoryRequest => HistoryResponse;
         patch: PatchRequest => PatchResponse;

@@ -9,7 +9,7 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     ("Get started", &["dev", "status", "console", "chaos"]),
     (
         "Records and files",
-        &["put", "get", "delete", "scan", "patch", "increment", "history", "watch", "file"],
+        &["put", "get", "delete", "scan", "patch", "increment", "history", "watch", "lock", "file"],
     ),
     ("Collections", &["collection", "namespace", "import", "export", "du"]),
     ("Clones and revisions", &["clone", "diff", "merge", "update", "revert", "log", "tag"]),

@@ -50,6 +50,7 @@ mod increment;
 mod interruption;
 mod jobs;
 mod location;
+mod lock;
 mod log;
 mod materialize;
 mod mirror;
@@ -276,7 +277,7 @@ fn run_verb(context: &Context, verb: Verb, clusters: &BTreeSet<String>) -> Resul
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
             "--stale only works with get, scan, history, export, watch, diff, du, reads of files, `collection \
-             describe`, and the lists of namespaces, collections, tags and mirrors",
+             describe`, and the lists of namespaces, collections, tags, locks and mirrors",
             "run the command without it",
         ));
     }
@@ -375,6 +376,7 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Upgrade(verb) => async move { upgrade::run(context, &verb).await }.boxed_local(),
         Verb::Namespace(verb) => namespace::run(context, verb).boxed_local(),
         Verb::Collection(verb) => collection::run(context, verb).boxed_local(),
+        Verb::Lock(arguments) => lock::run(context, arguments).boxed_local(),
         Verb::Tag(verb) => tag::run(context, verb).boxed_local(),
         Verb::Snapshot(verb) => snapshot::run(context, verb).boxed_local(),
         Verb::Transfer(verb) => transfer::run(context, verb).boxed_local(),

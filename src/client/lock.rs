@@ -10,8 +10,9 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ratoon_api::types::{
-    Code, CollectionName, Consistency, Failure, Index, LockName, LockTtl, Retry, Write,
+    Code, CollectionName, Consistency, Failure, Index, LockName, LockTtl, Retry, Scope, Write,
 };
+use ratoon_api::v1;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -111,6 +112,41 @@ impl Client {
             ttl: LockTtl::from_ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))?,
         };
         detached(Lock::acquire(target)).await
+    }
+
+    /// The locks that are held in a collection or a namespace, with their holders.
+    pub async fn list_locks(&self, scope: &Scope) -> Result<Vec<v1::Lock>, Failure> {
+        let mut request = v1::ListLocksRequest {
+            scope: scope.to_string(),
+            cursor: Bytes::new(),
+            consistency: Some(self.consistency.into()),
+        };
+        let mut locks = Vec::new();
+        loop {
+            let page = self.call(Kind::Read, request.clone(), rpc::records::list_locks).await?;
+            locks.extend(page.locks);
+            if page.cursor.is_empty() {
+                return Ok(locks);
+            }
+            request.cursor = page.cursor;
+        }
+    }
+
+    /// Frees a lock at once, whoever holds it. Returns the log index. This needs the permission `own`.
+    ///
+    /// The holder learns it at its next renewal, so until then only guards and fencing tokens exclude
+    /// it. The empty key ends the wait of a promoted mirror for the holders at its former source.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ConditionFailed`] if the lock is not held.
+    pub async fn break_lock(
+        &self,
+        collection: &CollectionName,
+        key: impl Into<Bytes>,
+    ) -> Result<Index, Failure> {
+        let request = LockName { collection: collection.clone(), key: key.into() }.break_request();
+        Ok(self.write_in_session(request, rpc::records::release_lock).await?.index)
     }
 }
 
@@ -257,7 +293,7 @@ impl Holder {
         // A slow quorum may take longer than the timeout, and still be in time.
         let expires = std::time::Instant::now() + self.time_left();
         let times = target.client.usual_times(Kind::Session).prolonged_to(expires);
-        let send = |choice: Choice, request| rpc::records::renew_lock(choice.channel, request);
+        let send = |choice: Choice, request| rpc::records::acquire_lock(choice.channel, request);
         target.client.call_within(Kind::Session, request, times, send).await?;
 
         *self.renewed.lock() = sent;

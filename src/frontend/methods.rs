@@ -228,8 +228,8 @@ const RECORDS: &[Row] = &[
     ("Batch", Client, Data),
     ("Scan", Client, Nothing),
     ("AcquireLock", Client, Data),
-    ("RenewLock", Client, Data),
     ("ReleaseLock", Client, Data),
+    ("ListLocks", Client, Nothing),
 ];
 
 const SNAPSHOTS: &[Row] = &[
@@ -364,7 +364,7 @@ mod tests {
         let not_replicated = "AnnounceTakeOver CancelTransfer CompactLog CreateSnapshot \
             LimitTransfers TransferLeader TrustNode";
         let undoes_no_later_write = "FinalizeUpgrade Join PromoteNode PutChunks \
-            RemoveNode RenewLock RepairChunks RequestToken StartScrub";
+            RemoveNode RepairChunks RequestToken StartScrub";
         let of_replications = "PollPush Push ReadPages WritePages";
         let not_sent_by_our_libraries = "PushCollection PutFile";
         let lists = [

@@ -1,10 +1,11 @@
-//! The lock of the client library, on real nodes.
+//! The locks of the client library and of the command line, on real nodes.
 
 use std::time::Duration;
 
 use ratoon_client::{Client, Code, CollectionName, Write};
 use tokio::runtime::Runtime;
 
+use crate::data::merges::script;
 use crate::support::Cluster;
 
 const TTL: Duration = Duration::from_secs(1);
@@ -82,4 +83,40 @@ fn a_lock_never_overwrites_another_record() {
         assert!(lock.release().await.unwrap());
         assert_eq!(client.get(&jobs, "report").await.unwrap().unwrap().value, "text");
     });
+}
+
+#[test]
+fn a_command_runs_under_a_lock_that_names_its_holder() {
+    let cluster = Cluster::of_one(&[]);
+    jobs(&cluster);
+    let commands = r#"
+        echo '$PROGRAM lock list jobs | grep -c "cron  *admin  *$RATOON_FENCE "
+              $PROGRAM lock jobs cron --no-wait -- echo second 2>/dev/null || echo "held $?"
+              exit 7' >job
+        ratoon lock jobs cron -- sh job || echo "exit $?"
+        ratoon lock jobs cron --no-wait -- echo free"#;
+    assert_eq!(script(&cluster, commands), "1\nheld 1\nexit 7\nfree\n");
+}
+
+#[test]
+fn a_command_is_killed_with_its_children_when_its_lock_is_broken() {
+    let cluster = Cluster::of_one(&[]);
+    jobs(&cluster);
+    // `cat` ends only when no process has the pipe open.
+    let commands = r#"
+        echo 'trap "" TERM; $PROGRAM lock break jobs cron; sleep 60; echo survived' >job
+        { ratoon lock jobs cron --ttl 1s -- sh job </dev/null 2>/dev/null || echo "exit $?"; } | cat"#;
+    assert_eq!(script(&cluster, commands), "broke the lock cron of default/jobs\nexit 3\n");
+}
+
+#[test]
+fn a_signal_reaches_the_command_and_frees_the_lock_after_it() {
+    let cluster = Cluster::of_one(&[]);
+    jobs(&cluster);
+    let commands = r#"
+        echo 'trap "$PROGRAM lock list jobs | grep -c cron; exit 9" TERM
+              kill -TERM $PPID; while :; do sleep 0.1; done' >job
+        ratoon lock jobs cron -- sh job </dev/null 2>/dev/null || echo "exit $?"
+        ratoon lock jobs cron --no-wait -- echo free"#;
+    assert_eq!(script(&cluster, commands), "1\nexit 9\nfree\n");
 }

@@ -43,6 +43,7 @@ pub const CALLING: &str = "
     collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
     collection materialize a/b, collection cancel a/b, collection drop a/b, collection undrop a/b
     tag create a/b t, tag list a/b, tag drop a/b t
+    lock a/b k -- true, lock list a/b, lock break a/b k
     remote add far profiles/profiles/test.toml, remote list, remote resume far, remote drop far
     mirror create far:a a, mirror list, mirror promote a, mirror fence a, mirror verify a
     mirror drop a
@@ -123,7 +124,7 @@ const HARMLESS: &str = "
     namespace create, namespace list, namespace quota, namespace protect, namespace unprotect
     collection create, collection list, collection describe, collection rename, collection undrop
     collection cancel
-    tag create, tag list
+    tag create, tag list, lock list, lock break
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
     snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit
     profile create, profile list, profile renew";

@@ -78,7 +78,7 @@ fn every_command_takes_a_name_for_the_same_cluster_or_refuses_it_as_ambiguous() 
         let is_replication =
             ["fetch", "push", "mirror create"].iter().any(|verb| command.contains(verb));
         if !is_replication {
-            assert_fails(&near, &format!("{command} --timeout 2s"), &endpoint);
+            assert_fails(&near, &command.replacen("ratoon", "ratoon --timeout 2s", 1), &endpoint);
         }
     }
 }

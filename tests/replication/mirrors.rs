@@ -85,6 +85,25 @@ fn a_named_watch_is_listed_with_its_collection_until_it_is_dropped() {
 }
 
 #[test]
+fn a_switchover_gives_a_lock_no_second_holder_and_no_lower_token() {
+    let (far, near) = far_and_near("default=own");
+    received(&near, "mirror create far:default/c default/c");
+    let runtime = runtime();
+    let locking = async {
+        let ttl = std::time::Duration::from_secs(600);
+        far.client(1).lock(&"default/c".parse().unwrap(), "cron", ttl).await
+    };
+    let lock = runtime.block_on(locking).unwrap();
+
+    near.ok(&["mirror", "promote", "default/c"]);
+    let next = "ratoon lock c cron --no-wait -- printenv RATOON_FENCE";
+    assert_eq!(near.script(next).code, Some(1));
+
+    near.ok(&["lock", "break", "c"]);
+    assert!(script(&near, next).trim().parse::<u64>().unwrap() > lock.fence());
+}
+
+#[test]
 fn a_forgotten_flag_does_not_end_the_limit_of_the_lag() {
     let (_far, near) = far_and_near("default=own");
     received(&near, "mirror create far:default copy --max-lag 1m");

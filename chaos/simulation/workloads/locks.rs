@@ -3,7 +3,9 @@
 use anyhow::{Result, ensure};
 use ratoon_core::proto::v1;
 use ratoon_core::state::read;
-use ratoon_core::types::{Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime};
+use ratoon_core::types::{
+    Code, CollectionName, Command, Index, LockName, LockTtl, Reply, RunningTime,
+};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -31,8 +33,7 @@ impl Workload for Locks {
     fn check_entry(&mut self, world: &mut World, _: Site, entry: &Entry) -> Result<()> {
         let Some(command) = &entry.command else { return Ok(()) };
         let required_holder = match command {
-            Command::AcquireLock(_) => None,
-            Command::RenewLock(renewal) => Some(renewal.fence),
+            Command::AcquireLock(request) => (request.fence != 0).then_some(request.fence),
             Command::ReleaseLock(release) => Some(release.fence),
             Command::Write(batch) => match self.guard_in(batch) {
                 None => return Ok(()),
@@ -48,14 +49,16 @@ impl Workload for Locks {
         let refusal = entry.reply.as_ref().err().map(|failure| failure.code);
         let expected = (holder != required_holder).then_some(Code::ConditionFailed);
         ensure!(refusal == expected, "the holder of the lock is {holder:?}, but {entry}");
-        match (command, refusal) {
-            (Command::AcquireLock(_), None) => {
-                world.environment.lock().figures.locks += 1;
-                self.fences.push(entry.index);
+        match (command, &entry.reply) {
+            (Command::AcquireLock(_), Ok(Reply::Fence(fence))) => {
+                if required_holder.is_none() {
+                    ensure!(self.fences.last() < Some(fence), "a fence has gone back: {entry}");
+                    world.environment.lock().figures.locks += 1;
+                    self.fences.push(*fence);
+                }
                 self.end = Some(now.deadline(RESERVED_MS));
             }
-            (Command::RenewLock(_), None) => self.end = Some(now.deadline(RESERVED_MS)),
-            (Command::ReleaseLock(_), None) => self.end = None,
+            (Command::ReleaseLock(_), Ok(_)) => self.end = None,
             _ => {}
         }
         Ok(())

@@ -35,6 +35,11 @@ impl LockName {
         Ok(LockName { collection, key })
     }
 
+    /// The name with the empty key, which stands for all locks of a collection.
+    pub fn all_of(collection: CollectionName) -> LockName {
+        LockName { collection, key: Bytes::new() }
+    }
+
     /// A write that changes nothing, and fails unless the lock is held with this fencing token.
     pub fn guard(&self, fence: Index) -> Write {
         Write::new(&self.collection, self.key.clone(), Action::Check).if_version(fence)
@@ -42,17 +47,22 @@ impl LockName {
 
     pub fn acquire_request(&self, ttl: LockTtl) -> v1::AcquireLockRequest {
         let collection = Some((&self.collection).into());
-        v1::AcquireLockRequest { collection, key: self.key.clone(), ttl_ms: ttl.0, session: None }
+        let key = self.key.clone();
+        v1::AcquireLockRequest { collection, key, ttl_ms: ttl.0, ..Default::default() }
     }
 
-    pub fn renew_request(&self, fence: Index) -> v1::RenewLockRequest {
+    pub fn renew_request(&self, fence: Index) -> v1::AcquireLockRequest {
         let collection = Some((&self.collection).into());
-        v1::RenewLockRequest { collection, key: self.key.clone(), fence }
+        v1::AcquireLockRequest { collection, key: self.key.clone(), fence, ..Default::default() }
     }
 
     pub fn release_request(&self, fence: Index) -> v1::ReleaseLockRequest {
         let collection = Some((&self.collection).into());
-        v1::ReleaseLockRequest { collection, key: self.key.clone(), fence, session: None }
+        v1::ReleaseLockRequest { collection, key: self.key.clone(), fence, ..Default::default() }
+    }
+
+    pub fn break_request(&self) -> v1::ReleaseLockRequest {
+        v1::ReleaseLockRequest { force: true, ..self.release_request(0) }
     }
 }
 

@@ -32,6 +32,7 @@ impl From<&Result<Reply, Failure>> for Outcome {
                 Outcome::Revision { index: *index, time_unix_ms: *time_unix_ms }
             }
             Ok(Reply::WatchIndex(index)) => Outcome::WatchIndex(*index),
+            Ok(Reply::Fence(fence)) => Outcome::Fence(*fence),
             Ok(Reply::ClockConfirmed(ahead_ms)) => Outcome::ClockConfirmed(*ahead_ms),
             Ok(Reply::Purged { rows, bytes, done }) => {
                 Outcome::Purged { rows: *rows, bytes: *bytes, done: *done }
@@ -68,6 +69,7 @@ impl Outcome {
             Outcome::Collections { count, index } => Reply::Collections { count, index },
             Outcome::Revision { index, time_unix_ms } => Reply::Revision { index, time_unix_ms },
             Outcome::WatchIndex(index) => Reply::WatchIndex(index),
+            Outcome::Fence(fence) => Reply::Fence(fence),
             Outcome::ClockConfirmed(ahead_ms) => Reply::ClockConfirmed(ahead_ms),
             Outcome::Purged { rows, bytes, done } => Reply::Purged { rows, bytes, done },
             Outcome::Failed { code, retry, message, hint } => {

@@ -29,6 +29,7 @@ impl From<&Reply> for wire::Reply {
                 let index = *index;
                 wire::reply::Body::CollectionsChanged(wire::CollectionsChanged { count, index })
             }
+            Reply::Fence(fence) => wire::reply::Body::Fence(*fence),
             Reply::WatchIndex(index) => wire::reply::Body::WatchIndex(*index),
             Reply::Revision { index, time_unix_ms } => {
                 let index = *index;
@@ -73,6 +74,7 @@ impl TryFrom<wire::Reply> for Reply {
             Some(wire::reply::Body::RevisionKept(it)) => {
                 Ok(Reply::Revision { index: it.index, time_unix_ms: it.time_unix_ms })
             }
+            Some(wire::reply::Body::Fence(fence)) => Ok(Reply::Fence(fence)),
             Some(wire::reply::Body::WatchIndex(index)) => Ok(Reply::WatchIndex(index)),
             Some(wire::reply::Body::ClockConfirmedMs(ahead_ms)) => {
                 Ok(Reply::ClockConfirmed(ahead_ms))

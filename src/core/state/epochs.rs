@@ -14,7 +14,7 @@
 //! Records that the tail has written get a new version, because the old cluster may have reused
 //! their versions for other values. Otherwise a client that has read version 105 from the old
 //! cluster could compare-and-swap a value that it has never seen, which the tail has also written
-//! at index 105. Locks get a new version too, because they may have passed to another holder; see
+//! at index 105. Locks are revoked, because they may have passed to another holder; see
 //! `lost_time.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -283,7 +283,7 @@ impl Execution<'_> {
                 "found cluster"
             }
         };
-        self.revoke_locks()?;
+        self.succeed_locks(rows::locks(), self.state.counters.last_fence)?;
         // See `first_index`.
         let outage_ms = (new.epoch / 1_000).saturating_sub(self.time().unix_ms);
         self.postpone_clones(outage_ms + CLONE_GRACE_MS)?;

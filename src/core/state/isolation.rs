@@ -5,6 +5,7 @@
 //! |---|---|---|---|
 //! | temporary tags | `TEMPORARY_TAGS_OF_CLIENT_MAX` | see [`yielding_tags`] | yes |
 //! | named watches (`slots.rs`) | `SLOTS_OF_CLIENT_MAX` | beyond the allowance for changes | yes |
+//! | locks | `LOCKS_OF_CLIENT_MAX` | no: they count like writes | yes |
 //! | loads | `LOADS_OF_CLIENT_MAX` | no: they count like writes | yes |
 //! | sessions | whoever has the most loses one | they are not charged | yes |
 //! | access tokens | `ACCESS_TOKENS_OF_CLIENT_MAX` | they are not charged | yes |
@@ -73,6 +74,7 @@ impl Execution<'_> {
             }
         }
         self.remove_slots(|_, slot| slot.client == client.as_str())?;
+        self.remove_locks_of(client)?;
         self.cancel_loads_of(client)?;
         self.end_sessions_of(client);
         self.revoke_credentials(client);

@@ -2,108 +2,246 @@
 //! so nothing that copies or changes records ever sees it. `ratoon_api::types::LockTtl` explains
 //! its times.
 //!
-//! The row belongs to the *name* of a collection. If it followed the collection, a rename or a drop would free
-//! the name while its holder still works.
+//! The row belongs to the *name* of a collection, so a rename does not free it while its holder still
+//! works. It is deleted when a collection of that name is dropped, and with its namespace or client.
 //!
-//! The *fence* of a holder, its fencing token, is the index of the entry that acquired the lock. No
-//! record has that version, so a check for it can only mean the lock: that is the *guard* of a
-//! batch.
+//! The *fence* of a holder is its fencing token. In a batch, a check for that version of the lock's
+//! key is a *guard*: it passes while the lock is held with this fence.
+//!
+//! Mirrors do not copy locks. Two things keep a promotion safe:
+//!
+//! - A fenced source renews no locks, and reports for each collection when its last lock ends. Until
+//!   then, the mirror has a lock with the empty key, which excludes all others of that collection.
+//! - A fence is the index of the entry that acquired the lock, unless an earlier fence was higher. A
+//!   promotion skips far beyond the last fence that the source has reported.
 
 use super::apply::Execution;
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
-use super::rows;
+use super::rows::{self, Table};
 use super::visibility::require_thawed;
 use super::write::shown_key;
-use crate::codec::stored::Lock;
-use crate::types::{Action, Code, Condition, Failure, Index, LockName, LockTtl, Reply, Write};
+use crate::codec::stored::{CommitTime, Lock, LockCount, RunningTime};
+use crate::kv::View;
+use crate::limits::{LOCK_TTL_MS_MAX, LOCKS_OF_CLIENT_MAX};
+use crate::types::{
+    Action, Code, CollectionName, Condition, Failure, LockName, LockTtl, Name, Reply, Scope,
+    ShownDuration, Write,
+};
+
+/// The fence of a lock that nobody can renew.
+const REVOKED: u64 = 0;
+/// More fences than a former source, or a lost cluster, can have issued unnoticed.
+const FENCES_SKIPPED: u64 = 1 << 32;
+/// The highest fence that another cluster may report. All later ones still fit a JSON number.
+const REPORTED_FENCE_MAX: u64 = 1 << 52;
+
+/// When a lock is free; None if it is free now. The row of an expired lock remains until garbage
+/// collection removes it.
+pub fn held_until(
+    view: &dyn View,
+    name: &LockName,
+    now: CommitTime,
+) -> Result<Option<RunningTime>, StateError> {
+    Ok(deadline_of(view, &Expiring::Lock(name.clone()))?.filter(|end| !end.has_passed(now)))
+}
+
+/// The time until all locks of a collection are free, unless they are renewed.
+pub fn longest_lock_ms(
+    view: &dyn View,
+    collection: &CollectionName,
+    now: CommitTime,
+) -> Result<Option<u64>, StateError> {
+    let mut longest_ms = None;
+    for row in rows::locks_in(&collection.into()).rows(view) {
+        let (name, _) = row?;
+        let left_ms = held_until(view, &name, now)?.map(|end| left_ms(end, now));
+        longest_ms = longest_ms.max(left_ms);
+    }
+    Ok(longest_ms)
+}
 
 impl Execution<'_> {
     pub fn acquire_lock(&mut self, name: &LockName, ttl: LockTtl) -> Result<Reply, RequestError> {
         self.require_lockable(name)?;
-        if self.held_lock(name)?.is_some() {
-            return Err(held(name));
+        self.require_no_former_holders(&name.collection)?;
+        if let Some(lock) = self.held_lock(name)? {
+            let mut message = format!("{} is held", shown(name));
+            if !lock.client.is_empty() {
+                message += &format!(" by the client {}", lock.client);
+            }
+            let hint = "try again when its holder has released it";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
         }
-        let lock = Lock { fence: self.index(), reserved_ms: ttl.reserved_ms() };
-        self.transaction.put(&Key::Lock(name.clone()), &lock);
-        self.set_deadline(Expiring::Lock(name.clone()), Some(lock.reserved_ms))?;
-        Ok(Reply::Done)
+
+        // The row of an expired lock still counts for its client.
+        self.remove_lock(name)?;
+        let client = self.client_name().to_owned();
+        if self.count_locks(&client, 1)? > LOCKS_OF_CLIENT_MAX {
+            let message = format!("the client has its limit of {LOCKS_OF_CLIENT_MAX} locks");
+            return Err(Failure::new(Code::LimitReached, message).into());
+        }
+
+        let fence = self.index().max(self.state.counters.last_fence + 1);
+        self.state.counters.last_fence = fence;
+        self.put_lock(name, fence, client, ttl.reserved_ms())?;
+        Ok(Reply::Fence(fence))
     }
 
-    pub fn renew_lock(&mut self, name: &LockName, fence: Index) -> Result<Reply, RequestError> {
+    pub fn renew_lock(&mut self, name: &LockName, fence: u64) -> Result<Reply, RequestError> {
         self.require_lockable(name)?;
         let lock = self.require_holder(name, fence)?;
         self.set_deadline(Expiring::Lock(name.clone()), Some(lock.reserved_ms))?;
-        Ok(Reply::Done)
+        Ok(Reply::Fence(fence))
     }
 
-    pub fn release_lock(&mut self, name: &LockName, fence: Index) -> Result<Reply, RequestError> {
+    pub fn release_lock(&mut self, name: &LockName, fence: u64) -> Result<Reply, RequestError> {
         self.require_holder(name, fence)?;
         self.remove_lock(name)?;
         Ok(Reply::Done)
     }
 
+    /// Frees a lock at once. Its holder learns that at its next renewal or guarded write.
+    pub fn break_lock(&mut self, name: &LockName) -> Result<Reply, RequestError> {
+        if self.held_lock(name)?.is_none() {
+            let message = format!("{} is not held", shown(name));
+            let hint = format!("`ratoon lock list {}` shows its locks", name.collection);
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+        }
+        self.remove_lock(name)?;
+        Ok(Reply::Done)
+    }
+
     pub(super) fn remove_lock(&mut self, name: &LockName) -> Result<(), StateError> {
-        self.transaction.delete(&Key::Lock(name.clone()));
+        let key = Key::Lock(name.clone());
+        let Some(lock) = self.find::<Lock>(&key)? else { return Ok(()) };
+        self.count_locks(&lock.client, -1)?;
+        self.transaction.delete(&key);
         self.set_deadline(Expiring::Lock(name.clone()), None)
     }
 
-    /// Revokes every lock. The deadlines stay, because the holders do not know that yet.
-    pub(super) fn revoke_locks(&mut self) -> Result<(), StateError> {
-        let fence = self.index();
-        for (name, lock) in rows::locks().all(&self.transaction)? {
-            self.transaction.put(&Key::Lock(name), &Lock { fence, ..lock });
+    pub(super) fn remove_locks_in(&mut self, scope: &Scope) -> Result<(), StateError> {
+        for (name, _) in rows::locks_in(scope).all(&self.transaction)? {
+            self.remove_lock(&name)?;
         }
         Ok(())
     }
 
+    pub(super) fn remove_locks_of(&mut self, client: &Name) -> Result<(), StateError> {
+        for (name, lock) in rows::locks().all(&self.transaction)? {
+            if lock.client == client.as_str() {
+                self.remove_lock(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes over these locks from another cluster, whose last known fence is given. Locks from before
+    /// are revoked, but their deadlines stay, because the holders do not know that yet.
+    pub(super) fn succeed_locks(
+        &mut self,
+        locks: Table<LockName, Lock>,
+        last_fence: u64,
+    ) -> Result<(), StateError> {
+        for (name, lock) in locks.all(&self.transaction)? {
+            self.transaction.put(&Key::Lock(name), &Lock { fence: REVOKED, ..lock });
+        }
+
+        let counters = &mut self.state.counters;
+        let skipped_to = last_fence.min(REPORTED_FENCE_MAX) + FENCES_SKIPPED;
+        counters.last_fence = counters.last_fence.max(skipped_to);
+        Ok(())
+    }
+
+    /// Grants no lock of a mirrored collection until the holders at its source have given up.
+    pub(super) fn await_former_holders(
+        &mut self,
+        collection: CollectionName,
+        left_ms: u64,
+    ) -> Result<(), RequestError> {
+        let left_ms = left_ms.min(LockTtl::from_ms(LOCK_TTL_MS_MAX)?.reserved_ms());
+        Ok(self.put_lock(&LockName::all_of(collection), REVOKED, String::new(), left_ms)?)
+    }
+
     /// Whether a write is the guard of a lock's current holder.
     pub(super) fn is_valid_guard(&self, write: &Write) -> Result<bool, StateError> {
-        match write {
-            Write { action: Action::Check, condition: Condition::Version(fence), .. } => {
-                Ok(self.held_lock(&lock_at(write))?.is_some_and(|lock| lock.fence == *fence))
-            }
-            _ => Ok(false),
-        }
+        let Write { action: Action::Check, condition: Condition::Version(fence), .. } = write
+        else {
+            return Ok(false);
+        };
+        let name = LockName { collection: write.collection.clone(), key: write.key.clone() };
+        Ok(self.lock_with_fence(&name, *fence)?.is_some())
     }
 
-    /// The lock with this name, unless it has expired. The row of an expired lock remains until
-    /// garbage collection removes it.
+    fn put_lock(
+        &mut self,
+        name: &LockName,
+        fence: u64,
+        client: String,
+        reserved_ms: u64,
+    ) -> Result<(), StateError> {
+        let lock = Lock { fence, reserved_ms, client, acquired_unix_ms: self.time().unix_ms };
+        self.transaction.put(&Key::Lock(name.clone()), &lock);
+        self.set_deadline(Expiring::Lock(name.clone()), Some(reserved_ms))
+    }
+
+    /// Adds to the number of a client's locks, and returns it. The locks of nodes are not counted.
+    fn count_locks(&mut self, client: &str, more: i64) -> Result<u64, StateError> {
+        let Ok(client) = Name::parse("client", client) else { return Ok(0) };
+        let key = Key::LockCount(client);
+        let LockCount(count) = self.find(&key)?.unwrap_or_default();
+        let count = count.saturating_add_signed(more);
+        if count == 0 {
+            self.transaction.delete(&key);
+        } else {
+            self.transaction.put(&key, &LockCount(count));
+        }
+        Ok(count)
+    }
+
     fn held_lock(&self, name: &LockName) -> Result<Option<Lock>, StateError> {
-        match deadline_of(&self.transaction, &Expiring::Lock(name.clone()))? {
-            Some(end) if !end.has_passed(self.time()) => self.find(&Key::Lock(name.clone())),
-            _ => Ok(None),
+        match held_until(&self.transaction, name, self.time())? {
+            Some(_) => self.find(&Key::Lock(name.clone())),
+            None => Ok(None),
         }
     }
 
-    fn require_holder(&self, name: &LockName, fence: Index) -> Result<Lock, RequestError> {
-        match self.held_lock(name)? {
-            Some(lock) if lock.fence == fence => Ok(lock),
-            _ => {
-                let message = format!("{} is not held with fence {fence}", shown(name));
-                let hint = "stop the work that needs the lock, and acquire it again";
-                Err(Failure::new(Code::ConditionFailed, message).hint(hint).into())
-            }
-        }
+    fn lock_with_fence(&self, name: &LockName, fence: u64) -> Result<Option<Lock>, StateError> {
+        Ok(self.held_lock(name)?.filter(|lock| lock.fence == fence && fence != REVOKED))
     }
 
-    /// Fails if the collection of a lock is missing or frozen. A mirror has no locks, because they
+    /// Fences are no secret, so this also checks the client.
+    fn require_holder(&self, name: &LockName, fence: u64) -> Result<Lock, RequestError> {
+        let Some(lock) = self.lock_with_fence(name, fence)? else {
+            let message = format!("{} is not held with fence {fence}", shown(name));
+            let hint = "stop the work that needs the lock, and acquire it again";
+            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+        };
+        self.require_creator_or_owner(&lock.client, &name.collection.namespace)?;
+        Ok(lock)
+    }
+
+    /// Fails if the collection of a lock is missing or frozen. A mirror grants no locks, because they
     /// would not exclude the holders at its source.
     fn require_lockable(&self, name: &LockName) -> Result<(), RequestError> {
         let layer = self.layer(self.collection(&name.collection)?.layer)?;
         Ok(require_thawed(&name.collection, &layer)?)
     }
+
+    fn require_no_former_holders(&self, collection: &CollectionName) -> Result<(), RequestError> {
+        let all = LockName::all_of(collection.clone());
+        let Some(end) = held_until(&self.transaction, &all, self.time())? else { return Ok(()) };
+
+        let left = ShownDuration(left_ms(end, self.time()));
+        let message = format!("locks of {collection} are held at its former source for {left}");
+        let hint = format!("wait, or stop their holders and run `ratoon lock break {collection}`");
+        Err(Failure::new(Code::ConditionFailed, message).hint(hint).into())
+    }
 }
 
-fn lock_at(write: &Write) -> LockName {
-    LockName { collection: write.collection.clone(), key: write.key.clone() }
-}
-
-fn held(name: &LockName) -> RequestError {
-    Failure::new(Code::ConditionFailed, format!("{} is held", shown(name)))
-        .hint("try again when its holder has released it")
-        .into()
+fn left_ms(end: RunningTime, now: CommitTime) -> u64 {
+    end.unix_at(now).saturating_sub(now.unix_ms)
 }
 
 fn shown(name: &LockName) -> String {

@@ -177,7 +177,7 @@ impl Survey<'_> {
             Key::Applied | Key::Counters | Key::Watermark { .. } | Key::Window { .. } | Key::Event { .. }
             | Key::KeptKeys(..) | Key::MergeOutcome(_) | Key::BranchBase(_) | Key::Audit(..) | Key::AuditShare(..)
             | Key::Expiry(_) | Key::TrimmedExpiries(_)
-            | Key::ExpiryCursor(_) | Key::TimeSetBack(_) | Key::PrefixLengths | Key::FileStorage
+            | Key::ExpiryCursor(_) | Key::TimeSetBack(_) | Key::PrefixLengths | Key::FileStorage | Key::LockCount(_)
             | Key::Change { .. } | Key::Time(_) => return SKIP,
         }
         Ok(ControlFlow::Continue(()))

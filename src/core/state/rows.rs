@@ -405,6 +405,15 @@ pub fn locks() -> Table<LockName, stored::Lock> {
     Table::new(Family::Meta, vec![key::LOCK], fields!(Key::Lock(name) => name))
 }
 
+/// The locks of a collection, or of all collection names in a namespace.
+pub fn locks_in(scope: &Scope) -> Table<LockName, stored::Lock> {
+    let prefix = match scope.collection() {
+        Some(name) => tagged(key::LOCK, &[&full_name(&name), &[0]]),
+        None => in_namespace(key::LOCK, Some(&scope.namespace)),
+    };
+    Table { range: KeyRange::of_prefix(Family::Meta, prefix), ..locks() }
+}
+
 pub fn sessions() -> Table<u64, stored::Session> {
     Table::new(Family::Meta, vec![key::SESSION], fields!(Key::Session(id) => id))
 }

@@ -589,6 +589,16 @@ pub fn lock_name(of: &str, key: &str) -> LockName {
 }
 
 /// The command that acquires a lock with a TTL of one second.
+impl Replica {
+    /// Acquires a lock as a node, and returns its fence.
+    pub fn acquire(&mut self, name: &LockName) -> Result<u64, Failure> {
+        match self.run(acquire_lock(name))? {
+            Reply::Fence(fence) => Ok(fence),
+            other => panic!("a lock was answered with {other:?}"),
+        }
+    }
+}
+
 pub fn acquire_lock(name: &LockName) -> Command {
     name.acquire_request(LockTtl::from_ms(1_000).unwrap()).into()
 }

@@ -67,6 +67,8 @@ pub enum Reply {
     },
     /// The index after which a named watch resumes; 0: it begins with the content.
     WatchIndex(Index),
+    /// The fencing token of a lock.
+    Fence(u64),
     /// By how much the wall-clock time had jumped forward before this confirmation, ms.
     ClockConfirmed(u64),
     /// The result of a step of garbage collection.

@@ -37,10 +37,12 @@ fn records() -> Vec<Route> {
         Route::new("POST /v1/locks/{namespace}/{collection}/{key}", "Records/AcquireLock", locks::acquire)
             .named("acquireLock", "Acquire a lock. It fails with 412 while the lock is held.").headers(ONCE),
         // No idempotency key: a replayed response would not extend the lock.
-        Route::new("PUT /v1/locks/{namespace}/{collection}/{key}", "Records/RenewLock", locks::renew)
+        Route::new("PUT /v1/locks/{namespace}/{collection}/{key}", "Records/AcquireLock", locks::renew)
             .named("renewLock", "Keep a lock for another ttl. It fails with 412 if the lock is lost."),
         Route::new("DELETE /v1/locks/{namespace}/{collection}/{key}", "Records/ReleaseLock", locks::release)
-            .named("releaseLock", "Release a lock. It fails with 412 if the lock is lost.").headers(ONCE),
+            .named("releaseLock", "Release or break a lock. It fails with 412 if the lock is lost.").headers(ONCE),
+        Route::new("GET /v1/locks/{namespace}/{collection}", "Records/ListLocks", locks::list)
+            .named("listLocks", "One page of the locks of a collection, with their holders."),
         Route::new("GET /v1/files/{namespace}/{collection}/{key}", "Files/ReadFile", content::get)
             .named("getFile", "Read the content of a file, or a value.").headers(READ),
         // A file contains the time of its upload, so a retried request would not equal the first.

@@ -4,12 +4,12 @@ use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, keys_from, revision_from};
 use ratoon_core::state::{admit, read};
 use ratoon_core::types::{
-    self, Code, Command, Consistency, DeleteRange, Failure, HistoryOptions, Index, Permission,
+    self, Code, Consistency, DeleteRange, Failure, HistoryOptions, Index, Permission,
     RegisteredClient, Reply, ScanOptions,
 };
 
 use super::reads::Reads;
-use super::{execute, execute_command, unexpected};
+use super::{execute, unexpected};
 use crate::grpc::Records;
 use crate::pipeline::Caller;
 use ratoon_node::{Handle, StateView};
@@ -108,17 +108,11 @@ impl Records for RecordsService {
         client: Caller,
         request: AcquireLockRequest,
     ) -> Result<AcquireLockResponse, Failure> {
-        let (fence, _) = execute(&self.handle, &client, request).await?;
-        Ok(AcquireLockResponse { fence })
-    }
-
-    async fn renew_lock(
-        &self,
-        client: Caller,
-        request: RenewLockRequest,
-    ) -> Result<RenewLockResponse, Failure> {
-        let (index, _) = execute_command(&self.handle, &client, None, request.into()).await?;
-        Ok(RenewLockResponse { index })
+        let (index, reply) = execute(&self.handle, &client, request).await?;
+        match reply {
+            Reply::Fence(fence) => Ok(AcquireLockResponse { fence, index }),
+            other => Err(unexpected(&other)),
+        }
     }
 
     async fn release_lock(
@@ -128,6 +122,22 @@ impl Records for RecordsService {
     ) -> Result<ReleaseLockResponse, Failure> {
         let (index, _) = execute(&self.handle, &client, request).await?;
         Ok(ReleaseLockResponse { index })
+    }
+
+    async fn list_locks(
+        &self,
+        client: Caller,
+        request: ListLocksRequest,
+    ) -> Result<ListLocksResponse, Failure> {
+        let consistency = request.consistency;
+        self.reads
+            .answer(client, request, consistency, |request, state, client| {
+                let scope: types::Scope = request.scope.parse()?;
+                client.require(&scope.namespace, Permission::Read)?;
+                let page = read::list_locks(&*state.view, &scope, &request.cursor, state.now)?;
+                Ok(ListLocksResponse { index: state.index, ..page })
+            })
+            .await
     }
 
     async fn get(&self, client: Caller, request: GetRequest) -> Result<GetResponse, Failure> {

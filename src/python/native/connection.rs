@@ -262,6 +262,17 @@ impl Connection {
         })
     }
 
+    fn locks(&self, scope: &str) -> Call {
+        self.call_in(scope, move |client, scope| async move { client.list_locks(&scope).await })
+    }
+
+    fn break_lock(&self, collection: &str, key: Vec<u8>) -> Call {
+        self.call_on(
+            collection,
+            move |client, name| async move { client.break_lock(&name, key).await },
+        )
+    }
+
     fn open_reader(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
             let revision = at.parse()?;

@@ -22,7 +22,7 @@ from ._errors import (
     RecordNotFound,
     Unavailable,
 )
-from ._types import BYTES, JSON, Codec, Difference, Event, Loaded, LogEntry, Record, Tag, Version
+from ._types import BYTES, JSON, Codec, Difference, Event, HeldLock, Loaded, LogEntry, Record, Tag, Version
 
 __all__ = [
     "BYTES",
@@ -37,6 +37,7 @@ __all__ = [
     "Difference",
     "Error",
     "Event",
+    "HeldLock",
     "HistoryGone",
     "InvalidArgument",
     "Loaded",

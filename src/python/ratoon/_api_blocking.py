@@ -26,6 +26,7 @@ from ._types import (
     Difference,
     Duration,
     Event,
+    HeldLock,
     Key,
     Loaded,
     LogEntry,
@@ -559,7 +560,7 @@ class Collection(CollectionBase[V], Scope[V]):
         return Watch(items, first_cursor, self._codec)
 
     def lock(self, key: Key, *, ttl: Duration = 10) -> Lock:
-        """Waits for a lock, which is renewed in the background. Choose a key that no record has.
+        """Waits for a lock, which is renewed in the background.
 
         A holder that cannot renew it for `ttl` plus 5 seconds has lost it; the next one gets it 5 seconds later.
         The lock is released when it is no longer referenced, so keep it, or use ``with``.
@@ -571,6 +572,17 @@ class Collection(CollectionBase[V], Scope[V]):
     def try_lock(self, key: Key, *, ttl: Duration = 10) -> Lock | None:
         """Like `lock`, but returns None if another process holds it."""
         return self._lock(key, ttl, waits=False)
+
+    def locks(self) -> list[HeldLock]:
+        """The locks that are held, by key."""
+        return [_types.held_lock_of(fields) for fields in run(self._native.locks(self._changeable_name()))]
+
+    def break_lock(self, key: Key) -> None:
+        """Frees a lock at once, whoever holds it. This needs the grant ``own``.
+
+        The holder learns it only at its next renewal. Raises `ConditionFailed` if the lock is not held.
+        """
+        run(self._native.break_lock(self._changeable_name(), encode_key(key)))
 
     def _lock(self, key: Key, ttl: Duration, waits: bool) -> Lock | None:
         found = run(self._native.lock(self._changeable_name(), encode_key(key), milliseconds(ttl), waits))

@@ -189,6 +189,23 @@ class Tag:
 
 
 @dataclass(frozen=True)
+class HeldLock:
+    """A lock with its holder.
+
+    Attributes:
+        key: Empty for all locks of a promoted mirror, while some are still held at its former source.
+        fence: The fencing token; 0 if the holder cannot renew the lock.
+        expires: When the lock is free, unless it is renewed.
+    """
+
+    key: str
+    client: str
+    fence: int
+    acquired: datetime
+    expires: datetime
+
+
+@dataclass(frozen=True)
 class Loaded:
     """The numbers of records in a load."""
 
@@ -296,6 +313,11 @@ def difference_of(fields: tuple[Any, ...], codec: Codec[V]) -> Difference[V]:
 def log_entry_of(fields: tuple[Any, ...]) -> LogEntry:
     kind, index, unix_ms, *rest = fields
     return LogEntry(kind, index, time_of(unix_ms), *rest)
+
+
+def held_lock_of(fields: tuple[Any, ...]) -> HeldLock:
+    key, client, fence, acquired_unix_ms, expires_unix_ms = fields
+    return HeldLock(decode_key(key), client, fence, time_of(acquired_unix_ms), time_of(expires_unix_ms))
 
 
 def tag_of(fields: tuple[Any, ...]) -> Tag:

@@ -87,6 +87,8 @@ fn collections_and_changes() -> Vec<Method> {
         advance_watch(&(&trial.items).into(), &name("watch"), 1);
         drop_watch(&trial.namespace, &name("none"));
         list_remote_mirrors();
+        list_locks(&(&trial.items).into());
+        break_lock(&trial.items, "none");
         log(&(&trial.items).into(), 0);
         log_import(&trial.items, Note::default(), 1, None);
         begin_load(&trial.items, Note::default(), LOAD_IDLE);

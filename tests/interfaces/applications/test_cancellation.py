@@ -231,6 +231,19 @@ def test_http_and_python_share_one_lock(admin, items):
             assert admin(*request).problem == refused
 
 
+def test_http_and_python_list_and_break_locks(admin, items):
+    path = f"/v1/locks/{items.name}"
+    for break_lock in [lambda: admin.ok(f"DELETE {path}/cron?force=true"), lambda: items.break_lock("cron")]:
+        with items.lock("cron") as lock:
+            [listed], [held] = admin.ok(f"GET {path}")["locks"], items.locks()
+            assert (listed["key"], listed["fence"], listed["client"]) == ("cron", lock.fence, held.client)
+            assert (held.key, held.fence) == ("cron", lock.fence)
+            assert admin(f"DELETE {path}/cron").problem == (400, "invalid_argument")
+
+            break_lock()
+            assert items.locks() == [] and not lock.release()
+
+
 def test_a_branch_has_locks_of_its_own(db, items):
     with items.lock("cron") as lock, db.clone() as branch:
         assert branch["items"].try_lock("cron").release()

@@ -26,6 +26,7 @@ ROUTES = {
     "batch": ("write", "POST /v1/batch"),
     "acquireLock": ("write", "POST /v1/locks/N/items/cron"),
     "renewLock": ("write", "PUT /v1/locks/N/items/cron?fence=1"),
+    "listLocks": ("read", "GET /v1/locks/N/items"),
     "releaseLock": ("write", "DELETE /v1/locks/N/items/cron?fence=1"),
     "getFile": ("read", "GET /v1/files/N/items/k"),
     "putFile": ("write", "PUT /v1/files/N/items/f"),

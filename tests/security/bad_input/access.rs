@@ -247,9 +247,9 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 ..Default::default()
             };
             DeleteRange(Own): DeleteRangeRequest { collection: of("records"), ..Default::default() };
-            AcquireLock(Write): AcquireLockRequest { collection: of("records"), key: key(), ttl_ms: 1_000, session: None };
-            RenewLock(Write): RenewLockRequest { collection: of("records"), key: key(), fence: 1 };
-            ReleaseLock(Write): ReleaseLockRequest { collection: of("records"), key: key(), fence: 1, session: None };
+            AcquireLock(Write): AcquireLockRequest { collection: of("records"), key: key(), ttl_ms: 1_000, ..Default::default() };
+            ListLocks(Read): ListLocksRequest { scope: scope(), ..Default::default() };
+            ReleaseLock(Write): ReleaseLockRequest { collection: of("records"), key: key(), fence: 1, ..Default::default() };
             History(Read): HistoryRequest {
                 collection: of("records"),
                 key: key(),

@@ -125,7 +125,7 @@ class Corpus:
             "ReadPagesRequest.request": [(1, b"data/c"), (2, b"replication-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
             "ResetRequest.revision": [(4, 1)], "ResetRangeRequest.revision": [(4, 1)],
             "LoadRequest.keys": None, "CancelMergeRequest.target": "c",
-            "AcquireLockRequest.key": "grpc-lock",
+            "AcquireLockRequest.key": "grpc-lock", "AcquireLockRequest.fence": None,
             "key": "a", "keys": "a", "value": self.value, "PatchRequest.patch": '{"a":1}', "tag": "t", "message": "m",
             "data": chunk, "digest": blake3(chunk).digest(), "size": len(chunk), "last": 1, "with_content": 1,
             "with_previous": 1, "read_keys": 1, "ttl_ms": 60_000, "answers_ahead": 63, "client": "scratch-2",

@@ -142,13 +142,21 @@ pub enum Outcome {
         sums: Vec<i64>,
     },
     WatchIndex(u64),
+    Fence(u64),
 }
 
 /// The last holder of a lock; its name is the key. The lock expires at its deadline.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Lock {
-    /// The fencing token: the index of the entry that acquired it.
+    /// The fencing token; 0: nobody can renew the lock.
     pub fence: u64,
     /// The time from a renewal to the deadline.
     pub reserved_ms: u64,
+    /// The client that has acquired it; empty: a node.
+    pub client: String,
+    pub acquired_unix_ms: u64,
 }
+
+/// The number of a client's locks; the name of the client is the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct LockCount(pub u64);

@@ -113,6 +113,8 @@ pub struct Counters {
     pub collections: u64,
     /// Id of the next collection or layer; never reused.
     pub next_layer: u64,
+    /// The highest fencing token so far. See `state/locks.rs`.
+    pub last_fence: u64,
     /// The number of entries in each part of the audit log.
     pub audited: [u64; 3],
     /// For clients with expensive writes: the monotonic time until which their rate limit is used

@@ -74,7 +74,8 @@ rows! {
     Retention = "retention row", 2;
     Tag = "tag row", 3;
     MergeBase = "merge base row", 1;
-    Lock = "lock row", 1;
+    Lock = "lock row", 2;
+    LockCount = "lock count row", 1;
     Node = "node row", 3;
     AtIndex = "index row", 1;
     Priority = "priority", 1;

@@ -65,6 +65,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             namespaces: 1,
             collections: 2,
             next_layer: 5,
+            last_fence: 6,
             audited: [7, 8, 9],
             busy_until_ms: vec![("a".into(), 9)],
             events: 1,
@@ -73,7 +74,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             quotas: 3,
             horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
         },
-        "130401020507080901016109010200030401050600",
+        "13040102050607080901016109010200030401050600",
         &mut Vec::new(),
     );
     let charge = Charge {
@@ -324,7 +325,9 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
         "0301020202030104016101620163",
         &mut Vec::new(),
     );
-    golden(&Lock { fence: 1, reserved_ms: 2 }, "010102", &mut Vec::new());
+    let lock = Lock { fence: 1, reserved_ms: 2, client: "a".into(), acquired_unix_ms: 3 };
+    golden(&lock, "020102016103", &mut Vec::new());
+    golden(&LockCount(2), "0102", &mut Vec::new());
     golden(&RangeEnd { key: Some(b"e".to_vec()) }, "01010165", &mut Vec::new());
     golden(&RangeEnd { key: None }, "0100", &mut Vec::new());
     let stamp = Stamp { visible: Visible::AtOnce, unix_ms: 7 };

@@ -73,6 +73,7 @@ impl Execution<'_> {
         self.forget_merges_of(name)?;
         self.set_file_store(name, "")?;
         self.remove_slots(|namespace, _| namespace == name)?;
+        self.remove_locks_in(&name.into())?;
         self.transaction.delete(&Key::Namespace(name.clone()));
         self.set_deadline(Expiring::Namespace(name.clone()), None)?;
         decrement("namespaces", &mut self.state.counters.namespaces)?;
@@ -204,6 +205,7 @@ impl Execution<'_> {
         self.transaction.put(&dropped, &AtIndex { index });
         self.close_layer(layer)?;
         self.move_replication(name, None)?;
+        self.remove_locks_in(&name.into())?;
         self.set_deadline(Expiring::Collection(collection_id), None)?;
         decrement("collections", &mut self.state.counters.collections)
     }

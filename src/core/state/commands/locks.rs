@@ -2,29 +2,39 @@
 
 use super::{Plan, Rules};
 use crate::proto::{DecodeError, collection_from, v1};
+use crate::state::audit::Audit;
 use crate::types::{LockName, LockTtl, Permission};
 
 pub fn acquire(request: v1::AcquireLockRequest) -> Result<Plan, DecodeError> {
     let name = LockName::new(collection_from(request.collection)?, request.key)?;
-    let ttl = LockTtl::from_ms(request.ttl_ms)?;
-    Ok(rules(&name)
-        .stores_data()
-        .metered()
-        .call(move |execution| execution.acquire_lock(&name, ttl)))
-}
+    let rules = rules(Permission::Write, &name);
+    if request.fence != 0 {
+        // Neither a full disk nor a rate limit refuses a renewal, so neither can cost a holder its lock.
+        return Ok(rules.call(move |execution| execution.renew_lock(&name, request.fence)));
+    }
 
-/// Renews a lock. A renewal is refused neither for a full disk nor for its client's rate limit, so
-/// neither can cost a holder its lock.
-pub fn renew(request: v1::RenewLockRequest) -> Result<Plan, DecodeError> {
-    let name = LockName::new(collection_from(request.collection)?, request.key)?;
-    Ok(rules(&name).call(move |execution| execution.renew_lock(&name, request.fence)))
+    let ttl = LockTtl::from_ms(request.ttl_ms)?;
+    Ok(rules.stores_data().metered().call(move |execution| execution.acquire_lock(&name, ttl)))
 }
 
 pub fn release(request: v1::ReleaseLockRequest) -> Result<Plan, DecodeError> {
-    let name = LockName::new(collection_from(request.collection)?, request.key)?;
-    Ok(rules(&name).call(move |execution| execution.release_lock(&name, request.fence)))
+    let collection = collection_from(request.collection)?;
+    let name = if request.force && request.key.is_empty() {
+        LockName::all_of(collection)
+    } else {
+        LockName::new(collection, request.key)?
+    };
+
+    if request.force {
+        let key = super::records::shortened(&name.key);
+        let audit = Audit::data("break lock", format!("{} {key:?}", name.collection));
+        let rules = rules(Permission::Own, &name).audit(audit);
+        return Ok(rules.call(move |execution| execution.break_lock(&name)));
+    }
+    let rules = rules(Permission::Write, &name);
+    Ok(rules.call(move |execution| execution.release_lock(&name, request.fence)))
 }
 
-fn rules(name: &LockName) -> Rules {
-    Rules::needs(Permission::Write, &name.collection.namespace).despite_protection()
+fn rules(permission: Permission, name: &LockName) -> Rules {
+    Rules::needs(permission, &name.collection.namespace).despite_protection()
 }

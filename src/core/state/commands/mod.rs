@@ -60,7 +60,6 @@ commands! {
     OpenSession(v1::OpenSessionRequest) => records::open_session;
 
     AcquireLock(v1::AcquireLockRequest) => locks::acquire;
-    RenewLock(v1::RenewLockRequest) => locks::renew;
     ReleaseLock(v1::ReleaseLockRequest) => locks::release;
 
     CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;

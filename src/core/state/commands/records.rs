@@ -36,7 +36,7 @@ pub fn shown_range(collection: &CollectionName, start: &[u8], end: &[u8]) -> Str
     format!("{collection} from {:?} to {:?}", shortened(start), shortened(end))
 }
 
-fn shortened(key: &[u8]) -> String {
+pub fn shortened(key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
     match key.len() > SHOWN_BYTES_MAX {
         true => escape(&key[..SHOWN_BYTES_MAX]) + "...",

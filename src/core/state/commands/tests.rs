@@ -89,6 +89,7 @@ fn records_and_collections() -> Vec<Row> {
         (acquire_lock(&lock_name("c", "k")), "default=write, stores, metered"),
         (lock_name("c", "k").renew_request(1).into(), "default=write"),
         (lock_name("c", "k").release_request(1).into(), "default=write"),
+        (lock_name("c", "k").break_request().into(), "default=own, Data of clients: break lock <default/c \"k\">"),
     ]
 }
 

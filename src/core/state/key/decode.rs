@@ -169,6 +169,7 @@ fn decode_meta_of_cluster(tag: u8, rest: &[u8]) -> Option<Key> {
         INVITATION => collection_name(rest)
             .map(|names| Key::Invitation { guest: names.namespace, namespace: names.name }),
         LOCK => lock_name(rest).map(Key::Lock),
+        LOCK_COUNT => name("client", rest).map(Key::LockCount),
         SESSION => number(rest).map(Key::Session),
         KEYED_ANSWER => client_and_number(rest).map(|(client, key)| Key::KeyedAnswer(client, key)),
         KEY_ORDER => {

@@ -65,6 +65,7 @@ pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
 pub const KEY_ORDER: u8 = 0x32;
 pub const LOCK: u8 = 0x3d;
+pub const LOCK_COUNT: u8 = 0x3e;
 pub const BACKUP: u8 = 0x40;
 pub const S3_KEY: u8 = 0x41;
 pub const FILE_STORAGE: u8 = 0x42;
@@ -153,6 +154,8 @@ pub enum Key {
         name: Name,
     },
     Lock(LockName),
+    /// The number of a client's locks, by the name of the client.
+    LockCount(Name),
     Watermark {
         layer: LayerId,
         index: Index,
@@ -430,6 +433,7 @@ impl Key {
                 of_client(INVITATION, guest, namespace.as_str().as_bytes())
             }
             Key::Lock(name) => lock_key(name),
+            Key::LockCount(client) => tagged(LOCK_COUNT, &[client.as_str().as_bytes()]),
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
             Key::KeyedAnswer(client, key) => of_client(KEYED_ANSWER, client, &key.to_be_bytes()),
             Key::AnswerOrder(client, number) => of_client(KEY_ORDER, client, &number.to_be_bytes()),

@@ -60,7 +60,7 @@ pub fn list_collections(
 }
 
 /// The rows after the last one of a page. The cursor of a page is the key of that row.
-fn after<K, V: OwnedRow>(
+pub(super) fn after<K, V: OwnedRow>(
     mut table: Table<K, V>,
     cursor: &Bytes,
 ) -> Result<Table<K, V>, RequestError> {

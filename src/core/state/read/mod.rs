@@ -11,6 +11,7 @@ mod diff_pages;
 pub(super) mod feed;
 mod fields;
 mod history;
+mod locks;
 mod log;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
@@ -65,6 +66,7 @@ pub use describe::{
 pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{open_watch, start_watch, watch};
 pub use history::history;
+pub use locks::list_locks;
 pub use log::log;
 pub use merge_iterator::ScanBudget;
 pub use modified::{modified_unix_ms, published_unix_ms};

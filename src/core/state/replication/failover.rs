@@ -25,6 +25,7 @@ use super::{refused, require_replication, source, status};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::rows;
 
 impl Execution<'_> {
     /// Applies an operator's command to a replication.
@@ -112,6 +113,7 @@ impl Execution<'_> {
         replication: &mut Replication,
     ) -> Result<(), RequestError> {
         self.release_members(replication)?;
+        self.succeed_locks(rows::locks_in(scope), replication.source_last_fence)?;
         if let Some(slot) = replication.slot_of_source(scope) {
             self.set_failback_slot(scope, slot)?;
         }

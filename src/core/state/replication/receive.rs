@@ -42,6 +42,7 @@ use super::staging::Layers;
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::RequestError;
+use crate::state::read::collection_of;
 use crate::state::read::feed::cursor_after;
 
 /// The size limit of the wanted ranges. Beyond it, whole collections are compared instead.
@@ -99,6 +100,7 @@ fn is_valid_range(range: &WantedRange) -> bool {
 
 fn is_within_limits(page: &Page) -> bool {
     page.lineage.len() <= EPOCHS_MAX
+        && page.locks.len() <= REPLICATION_COLLECTIONS_MAX
         && page.lineage.iter().all(|epoch| epoch.cluster.len() <= size_of::<ClusterId>())
         && page.cursor.as_ref().is_none_or(|cursor| cursor.key.len() <= SCAN_BOUND_BYTES_MAX)
         && page.invalidated.len().max(page.ranges.len()) <= page_size(page.page_bytes).rows
@@ -233,10 +235,22 @@ impl Execution<'_> {
         if is_complete {
             self.publish(scope, replication, time)?;
             self.note_published(replication, page, age_ms);
+            self.note_locks(&layers, page)?;
             let next = replication.phase().after_publication(page.is_fenced);
             self.enter_phase(scope, replication, &next)?;
         } else {
             self.keep_returning_records(replication, time)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the locks that are held at a fenced source from getting a second holder here.
+    fn note_locks(&mut self, layers: &Layers, page: &Page) -> Result<(), RequestError> {
+        for held in &page.locks {
+            let Some(layer) = layers.get(&held.collection_id) else { continue };
+            if let Some(name) = collection_of(&self.transaction, *layer)? {
+                self.await_former_holders(name, held.left_ms)?;
+            }
         }
         Ok(())
     }
@@ -422,6 +436,7 @@ impl Replication {
         self.contact_index = page.index;
         self.source_records = page.source_records;
         self.source_bytes = page.source_bytes;
+        self.source_last_fence = self.source_last_fence.max(page.last_fence);
         if page.cursor.is_none() {
             // Only a copy of a fixed revision has no cursor. Later requests must name the same
             // index.

@@ -26,13 +26,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::stored::{Applied, Cluster, CommitTime, FreezeReason, Layer, Slot};
+use crate::codec::stored::{Applied, Cluster, CommitTime, Counters, FreezeReason, Layer, Slot};
 use crate::kv::View;
 use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
 use crate::proto::internal::v1::wanted_range::Kind;
 use crate::proto::internal::v1::{
-    Clock, Epoch, FeedCursor, Fence, Hold, Page, PageRequest, Replication, Row, SentRange,
-    SourceCollection, WantedRange,
+    Clock, Epoch, FeedCursor, Fence, HeldLocks, Hold, Page, PageRequest, Replication, Row,
+    SentRange, SourceCollection, WantedRange,
 };
 use crate::proto::revision_from;
 use crate::proto::v1::StartReplicationRequest;
@@ -44,6 +44,7 @@ use super::ranges::{ClockOffset, REFINED_SIZE, RangeRead, RangeSum, advance, pag
 use super::{collections_of, find_replication, refused};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
+use crate::state::locks::longest_lock_ms;
 use crate::state::read::ScanBudget;
 use crate::state::read::feed::{FeedEvent, cursor_after, feed, short_hash};
 use crate::state::read::lookup::Value;
@@ -348,6 +349,8 @@ impl Source<'_> {
         let mut time = self.expiry_time(now)?;
         let mut catalog = Vec::new();
         let mut has_mirror = is_mirror(self.view, &self.scope)?;
+        self.header.last_fence =
+            rows::required::<Counters>(self.view, &Key::Counters)?.last_fence.max(index);
         for (name, entry) in collections_of(self.view, &self.scope)? {
             let layer = catalog::layer(self.view, entry.layer)?;
             has_mirror |= layer.frozen.is_some_and(|frozen| frozen.reason == FreezeReason::Mirror);
@@ -361,6 +364,11 @@ impl Source<'_> {
                 time = read_view.time;
             }
             self.collections.insert(entry.collection_id, read_view);
+            if self.header.has_ended
+                && let Some(left_ms) = longest_lock_ms(self.view, &name, now)?
+            {
+                self.header.locks.push(HeldLocks { collection_id: entry.collection_id, left_ms });
+            }
             self.header.source_records += layer.published_counts().records;
             self.header.source_bytes += layer.published_counts().bytes;
             if !self.request.without_files {

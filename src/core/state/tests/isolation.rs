@@ -8,7 +8,7 @@ use crate::state::testing::*;
 use crate::state::{read, rows};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// More than any limit of a client, except that of sessions.
+/// More than any limit of a client, except those of sessions and locks.
 const ROUNDS: usize = 520;
 const VALUE_BYTES: usize = 400_000;
 
@@ -55,6 +55,15 @@ const MEANS: &[Means] = &[
             CreateAccessToken { client, secret_hash, ttl_ms: DAY_MS, grants: Vec::new() }.into()
         },
         count: |view| rows::access_tokens().rows(view).count(),
+    },
+    Means {
+        what: "locks",
+        grant: "default=write",
+        command: |client, round| {
+            let lock = lock_name("c", &format!("{}-{round}", client.name));
+            lock.acquire_request(LockTtl::from_ms(DAY_MS).unwrap()).into()
+        },
+        count: |view| rows::locks().rows(view).count(),
     },
     Means {
         what: "loads",

@@ -1,5 +1,5 @@
-// One collection with its records, tags, commit history and changes, and one record with its
-// history. Keys, values and content types are hostile input. They are only shown as text, whatever
+// One collection with its records, tags, locks, commit history and changes, and one record with
+// its history. Keys, values and content types are hostile input. They are only shown as text, whatever
 // their type claims.
 
 import { Failure, collectionPath, evenIfStale, get, getContent } from "../api.js";
@@ -23,6 +23,7 @@ const BINARY_BYTES_MAX = 4 << 10;
 const TABS = new Map([
     ["records", { title: "Records", render: recordsTab }],
     ["tags", { title: "Tags", render: tagsTab }],
+    ["locks", { title: "Locks", render: locksTab }],
     ["log", { title: "Log", render: logTab }],
     ["diff", { title: "Diff against the source", render: diffTab }],
 ]);
@@ -114,6 +115,23 @@ async function tagsTab({ name }) {
         ["Client", ({ client }) => client],
         ["Expires", ({ expires_unix_ms: ms }) => (ms ? format.time(ms) : "never"), "number"],
     ]);
+}
+
+async function locksTab({ name, cursor }) {
+    const page = await get(`locks/${collectionPath(name)}`, { cursor });
+    if (page.locks.length === 0 && !cursor) return empty("No lock of this collection is held.");
+    const lockName = ({ key, key_base64 }) => (key === "" ? h("i", "all, at the former source")
+        : h("span.data", format.shortened(format.visible(key ?? key_base64), PREVIEW_LENGTH_MAX)));
+    return [
+        h("div.controls", pager("collection", { name, tab: "locks" }, { isFirst: !cursor, next: nextPage(page) })),
+        table("Locks", page.locks, [
+            ["Lock", lockName, "text"],
+            ["Client", ({ client }) => client],
+            ["Fencing token", ({ fence }) => fence || "revoked", "number"],
+            ["Acquired", ({ acquired_unix_ms }) => format.time(acquired_unix_ms), "number"],
+            ["Free unless renewed", ({ expires_unix_ms }) => format.time(expires_unix_ms), "number"],
+        ]),
+    ];
 }
 
 async function logTab({ name, before }) {

@@ -2,6 +2,7 @@
 //! does not check. Source and mirrors are collections of one replica.
 
 mod expiries;
+mod locks;
 
 use bytes::Bytes;
 use prost::Message;
