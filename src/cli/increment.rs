@@ -1,6 +1,7 @@
 //! `increment`: adds to a counter.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -9,15 +10,16 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::parse;
-use ratoon_api::types::Write;
+use ratoon_api::types::{Expiry, Write};
 
 const EXAMPLES: &str = "\
 Prints the new value. A counter is a 64-bit decimal integer; a missing record counts as 0. The
-change is atomic. Content type and expiry remain unchanged.
+change is atomic. Content type and expiry of an existing record remain unchanged.
 
 Examples:
   ratoon increment shop/counters orders
   ratoon increment shop/stock apples --by -3
+  ratoon increment shop/requests alice --ttl 1m    a rate limiter
 
 Exit code 3: the value is not an integer.";
 
@@ -32,6 +34,9 @@ pub struct Arguments {
     /// The amount to add.
     #[arg(long, value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
+    /// If the increment creates the record, that expires after this time.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    ttl: Option<Duration>,
     /// KEY is given in hexadecimal.
     #[arg(long)]
     key_hex: bool,
@@ -40,14 +45,16 @@ pub struct Arguments {
 impl Arguments {
     pub fn into_write(self) -> Result<(Address, Write), CliError> {
         let key = parse::key(&self.key, self.key_hex)?;
-        let write = Write::increment(&self.target.collection, key, self.by);
+        let expiry =
+            self.ttl.map_or(Expiry::Never, |ttl| Expiry::AfterMs(parse::milliseconds(ttl)));
+        let write = Write::increment(&self.target.collection, key, self.by).expires(expiry);
         Ok((self.target, write))
     }
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let Arguments { target, key, by, key_hex } = arguments;
-    let key = parse::key(&key, key_hex)?;
-    let sum = context.client(&target)?.increment(&target.collection, key, by).await?;
+    let (target, write) = arguments.into_write()?;
+    let written = context.client(&target)?.write([write]).await?;
+    let sum = written.sums.first().ok_or_else(|| CliError::defect("the response has no sum"))?;
     context.output.result(json!({"value": sum}), &sum.to_string())
 }

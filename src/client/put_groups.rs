@@ -288,7 +288,8 @@ mod tests {
     async fn writes_that_could_change_the_result_of_others_do_not_join_them() {
         let large = Write { action: Action::put(vec![0; GROUPED_PUT_BYTES_MAX], ""), ..put("c") };
         let elsewhere = Write { collection: "default/other".parse().unwrap(), ..put("d") };
-        let increment = Write { action: Action::Increment { by: 1 }, ..put("e") };
+        let increment =
+            Write { action: Action::Increment { by: 1, expiry: Default::default() }, ..put("e") };
         let writes = vec![put("a"), put("a"), put("b").if_absent(), large, elsewhere, increment];
         assert_eq!(concurrently(&[], writes).await.1, [1; 6]);
     }

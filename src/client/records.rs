@@ -127,6 +127,8 @@ impl Client {
     /// Adds to the value of a key atomically and exactly once, and returns the sum. The value is a decimal
     /// integer; a missing one counts as 0.
     ///
+    /// For a counter that expires, [`write`](Client::write) a [`Write::increment`] with [`Write::expires`].
+    ///
     /// # Errors
     ///
     /// [`Code::NotInteger`] if the value is no integer, or if the sum does not fit into 64 bits.

@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn increments_and_guards_are_sent_together_but_never_pass_a_put() {
-        for action in [Action::Increment { by: 1 }, Action::Check] {
+        for action in [Action::Increment { by: 1, expiry: Default::default() }, Action::Check] {
             let order = Arc::<WriteOrder>::default();
             let commuting = [Write::new(&users(), "a", action)];
             let tickets = [&commuting, &commuting, &[put("a")], &commuting]

@@ -341,7 +341,10 @@ impl<'a> Draw<'a> {
         match self.random.below(20) {
             0..4 => Action::Delete,
             4 => Action::Check,
-            5 => Action::Increment { by: *self.random.pick(&[1, -40, i64::MAX]) },
+            5 => Action::Increment {
+                by: *self.random.pick(&[1, -40, i64::MAX]),
+                expiry: *self.random.pick(&[Expiry::Never, Expiry::AfterMs(1_000)]),
+            },
             6..9 => Action::Patch { patch: self.json(number) },
             9 => Action::Patch { patch: Bytes::from_static(b"{\"a\":") },
             kind => {

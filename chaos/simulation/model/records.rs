@@ -45,7 +45,7 @@ impl Reference {
                 return Err(Code::ConditionFailed);
             }
             existed.push(held.is_some());
-            if let Action::Increment { by } = write.action {
+            if let Action::Increment { by, .. } = write.action {
                 sums.push(sum(held.as_ref(), by)?);
             }
             let era = self.collections[&collection_id].era();
@@ -105,7 +105,13 @@ impl Reference {
                 let merged = merge(before, &patch);
                 updated(merged.to_string(), Some(merged))
             }
-            Action::Increment { by } => updated(sum(held.as_ref(), *by)?.to_string(), None),
+            Action::Increment { by, expiry: when } => {
+                let mut value = updated(sum(held.as_ref(), *by)?.to_string(), None);
+                if held.is_none() {
+                    value.expires = expiry(*when, self.clock())?;
+                }
+                value
+            }
         };
         match value.bytes.len() as u64 > era.value_bytes_max {
             true => Err(Code::ValueTooLarge),

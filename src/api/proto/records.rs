@@ -92,7 +92,9 @@ fn action_from(message: v1::write::Action) -> Result<Action, DecodeError> {
             Action::Put { value, content_type, expiry: expiry_from(expiry)? }
         }
         v1::write::Action::Patch(v1::PatchAction { patch }) => Action::Patch { patch },
-        v1::write::Action::Increment(v1::IncrementAction { by }) => Action::Increment { by },
+        v1::write::Action::Increment(v1::IncrementAction { by, expiry }) => {
+            Action::Increment { by, expiry: expiry_from(expiry)? }
+        }
         v1::write::Action::Delete(v1::DeleteAction {}) => Action::Delete,
         v1::write::Action::Check(v1::CheckAction {}) => Action::Check,
     })
@@ -123,7 +125,9 @@ impl From<&Write> for v1::Write {
                 v1::write::Action::Put(v1::PutAction { value, content_type, expiry })
             }
             Action::Patch { patch } => v1::write::Action::Patch(v1::PatchAction { patch }),
-            Action::Increment { by } => v1::write::Action::Increment(v1::IncrementAction { by }),
+            Action::Increment { by, expiry } => {
+                v1::write::Action::Increment(v1::IncrementAction { by, expiry: expiry_to(expiry) })
+            }
             Action::Delete => v1::write::Action::Delete(v1::DeleteAction {}),
             Action::Check => v1::write::Action::Check(v1::CheckAction {}),
         };

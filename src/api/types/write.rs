@@ -64,7 +64,7 @@ impl Write {
 
     /// Adds to a value that is an integer.
     pub fn increment(collection: &CollectionName, key: impl Into<Bytes>, by: i64) -> Write {
-        Write::new(collection, key, Action::Increment { by })
+        Write::new(collection, key, Action::Increment { by, expiry: Expiry::Never })
     }
 
     /// Removes the value.
@@ -72,9 +72,9 @@ impl Write {
         Write::new(collection, key, Action::Delete)
     }
 
-    /// Sets an expiry. Only affects `Action::Put`.
+    /// Sets an expiry. Only affects a put, and an increment that creates its record.
     pub fn expires(mut self, at: Expiry) -> Write {
-        if let Action::Put { expiry, .. } = &mut self.action {
+        if let Action::Put { expiry, .. } | Action::Increment { expiry, .. } = &mut self.action {
             *expiry = at;
         }
         self
@@ -123,10 +123,12 @@ pub enum Action {
         patch: Bytes,
     },
     /// Adds to a value that is a 64-bit decimal integer; an absent value counts as 0. Content type
-    /// and expiry do not change.
+    /// and expiry of an existing record do not change.
     Increment {
         /// The amount to add; may be negative.
         by: i64,
+        /// When the record expires, if the increment creates it.
+        expiry: Expiry,
     },
     /// Deletes the key.
     Delete,

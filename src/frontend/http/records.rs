@@ -34,6 +34,8 @@ pub(super) struct PutQuery {
 pub(super) struct IncrementQuery {
     /// What to add; by default 1.
     by: Option<i64>,
+    /// If the increment creates the record, that expires after this time, like `30s` or `2h`.
+    ttl: Option<String>,
 }
 
 /// The result of a write. The header `ETag` has the version, too.
@@ -84,7 +86,9 @@ pub(super) async fn patch(call: Call, _: NoQuery, RawValue(patch): RawValue) -> 
 }
 
 pub(super) async fn increment(call: Call, query: IncrementQuery, (): ()) -> Handled<Written> {
-    write(&call, Action::Increment(v1::IncrementAction { by: query.by.unwrap_or(1) })).await
+    let by = query.by.unwrap_or(1);
+    let expiry = parse_expiry(query.ttl.as_deref())?;
+    write(&call, Action::Increment(v1::IncrementAction { by, expiry })).await
 }
 
 pub(super) async fn delete(call: Call, _: NoQuery, (): ()) -> Handled<Written> {
@@ -171,7 +175,7 @@ struct BatchWrite {
     value_base64: Option<String>,
     /// For a put.
     content_type: Option<String>,
-    /// For a put: the record expires after this time, like `30s`.
+    /// For a put, or an increment that creates the record: it expires after this time, like `30s`.
     ttl: Option<String>,
     /// For an increment; by default 1.
     by: Option<i64>,
@@ -256,8 +260,9 @@ impl BatchWrite {
             (Operation::Patch, Some(patch), None) if !has_put_fields => {
                 Action::Patch(v1::PatchAction { patch })
             }
-            (Operation::Increment, None, by) if !has_put_fields => {
-                Action::Increment(v1::IncrementAction { by: by.unwrap_or(1) })
+            (Operation::Increment, None, by) if self.content_type.is_none() => {
+                let expiry = parse_expiry(self.ttl.as_deref())?;
+                Action::Increment(v1::IncrementAction { by: by.unwrap_or(1), expiry })
             }
             (Operation::Delete, None, None) if !has_put_fields => {
                 Action::Delete(v1::DeleteAction {})

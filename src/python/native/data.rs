@@ -252,7 +252,7 @@ impl WriteArgument {
                 expiry: expiry.unwrap_or_default(),
             },
             "patch" => Action::Patch { patch: value },
-            "increment" => Action::Increment { by: self.by },
+            "increment" => Action::Increment { by: self.by, expiry: expiry.unwrap_or_default() },
             "delete" => Action::Delete,
             "check" => Action::Check,
             other => return Err(unknown("action", other)),

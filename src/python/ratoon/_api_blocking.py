@@ -423,9 +423,13 @@ class Collection(CollectionBase[V], Scope[V]):
         version, _, _ = run(self._native.write([write]))
         return version
 
-    def increment(self, key: Key, by: int = 1) -> int:
-        """Adds to a 64-bit integer atomically, and returns the sum. An absent value counts as 0."""
-        _, _, sums = run(self._native.write([self._write("increment", key, by=by)]))
+    def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None) -> int:
+        """Adds to a 64-bit integer atomically, and returns the sum. An absent value counts as 0.
+
+        If this creates the record, that expires after `ttl`. An existing record keeps its expiry.
+        """
+        write = self._write("increment", key, by=by, ttl_ms=optional_milliseconds(ttl))
+        _, _, sums = run(self._native.write([write]))
         return sums[0]
 
     def delete(self, key: Key, *, if_version: int | None = None) -> bool:
@@ -667,9 +671,9 @@ class Batch:
         """See the collection's `patch`."""
         self._add(collection._write("patch", key, if_version, value=JSON.encode(patch)))
 
-    def increment(self, collection: Location[Any], key: Key, by: int = 1) -> None:
+    def increment(self, collection: Location[Any], key: Key, by: int = 1, *, ttl: Duration | None = None) -> None:
         """See the collection's `increment`."""
-        self._add(collection._write("increment", key, by=by))
+        self._add(collection._write("increment", key, by=by, ttl_ms=optional_milliseconds(ttl)))
 
     def delete(self, collection: Location[Any], key: Key, *, if_version: int | None = None) -> None:
         """See the collection's `delete`."""

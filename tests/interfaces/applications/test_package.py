@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support import ROOT, new_client, wait_for
+from support import ROOT, command, new_client, wait_for
 
 import ratoon
 import ratoon.aio
@@ -212,3 +212,13 @@ def test_the_package_and_the_typed_examples_pass_mypy(tmp_path):
     for target in (["-p", "ratoon"], [ROOT / "docs/examples/shop.py", ROOT / "docs/examples/dataset.py"]):
         done = subprocess.run([*mypy, *target], capture_output=True, text=True)
         assert done.returncode == 0, done.stdout
+
+
+def test_an_increment_creates_its_record_with_a_ttl_in_every_interface(ratoon_cluster, admin, db, items):
+    items.increment("python", ttl=60)
+    with db.batch() as batch:
+        batch.increment(items, "python batch", ttl=60)
+    admin.ok(f"POST /v1/increment/{items.name}/http?ttl=1m")
+    admin.ok("POST /v1/batch", {"writes": [{"op": "increment", "collection": items.name, "key": "batch", "ttl": "1m"}]})
+    command(ratoon_cluster, "increment", items.name, "cli", "--ttl=1m")
+    assert [record.expires is not None for record in items.scan()] == [True] * 5

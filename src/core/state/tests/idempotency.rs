@@ -22,7 +22,10 @@ fn run(replica: &mut Replica, client: &str, key: &str, command: Command) -> Outc
 }
 
 fn count_in(name: &str) -> Command {
-    write_to(name, write("n", Condition::Always, Action::Increment { by: 1 }))
+    write_to(
+        name,
+        write("n", Condition::Always, Action::Increment { by: 1, expiry: Default::default() }),
+    )
 }
 
 #[test]

@@ -216,7 +216,7 @@ fn a_batch_reads_a_bounded_number_of_old_bytes() {
 #[test]
 fn increments_return_their_sums_and_keep_the_expiry() {
     let mut replica = Replica::with_collection();
-    let increment = |key, by| write(key, Condition::Always, Action::Increment { by });
+    let increment = |key, by| Write::increment(&collection("c"), key, by);
     let five = Write::put(&collection("c"), "a", "5").expires(Expiry::AfterMs(1_000));
     replica.write(vec![five]).unwrap();
     let reply = replica.write(vec![increment("a", -7), put("b", "x"), increment("c", 1)]);
@@ -226,6 +226,17 @@ fn increments_return_their_sums_and_keep_the_expiry() {
     replica.clock_ms += 1_000;
     let reply = replica.write(vec![increment("a", 1)]);
     assert_eq!(reply, Ok(Reply::Written { existed: vec![false], sums: vec![1] }), "it has expired");
+}
+
+#[test]
+fn the_ttl_of_an_increment_applies_whenever_it_creates_the_record() {
+    let mut replica = Replica::with_collection();
+    let hit = Write::increment(&collection("c"), "user", 1).expires(Expiry::AfterMs(1_000));
+    for expected in ["user=1", "user=2", "user=1", "user=2", "user=1"] {
+        replica.write(vec![hit.clone()]).unwrap();
+        replica.assert_shows("c", expected);
+        replica.clock_ms += 600;
+    }
 }
 
 #[test]

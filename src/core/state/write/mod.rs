@@ -270,9 +270,9 @@ impl Execution<'_> {
                 value: value.clone(),
             },
             Action::Patch { patch } => patched(write, patch, live, settings, &self.work_bytes)?,
-            Action::Increment { by } => {
+            Action::Increment { by, expiry } => {
                 let new = *sum.insert(incremented(write, *by, live)?);
-                updated(live, settings, new.to_string().into())
+                updated(live, settings, new.to_string().into(), self.deadline(*expiry)?)
             }
         };
         if let Effect::Put { value, .. } = &effect
@@ -528,7 +528,7 @@ fn patched(
     }
     let value = merge_patch(document.map(|(_, value)| value.as_slice()), patch, work_bytes)
         .map_err(|problem| Failure::new(Code::NotJson, format!("{}: {problem}", shown(write))))?;
-    Ok(updated(live, settings, value.into()))
+    Ok(updated(live, settings, value.into(), None))
 }
 
 fn incremented(write: &Write, by: i64, live: Option<&Found<OldValue>>) -> Result<i64, Failure> {
@@ -539,14 +539,19 @@ fn incremented(write: &Write, by: i64, live: Option<&Found<OldValue>>) -> Result
 
 /// Stores a value that was computed from the old value. The record keeps its content type and
 /// expiry.
-fn updated(live: Option<&Found<OldValue>>, settings: &Settings, value: Bytes) -> Effect {
+fn updated(
+    live: Option<&Found<OldValue>>,
+    settings: &Settings,
+    value: Bytes,
+    expires_if_new: Option<RunningTime>,
+) -> Effect {
     let document = live.and_then(|old| old.taken.document.as_ref());
     let default = || match settings.content_type.is_empty() {
         true => JSON.to_owned(),
         false => settings.content_type.clone(),
     };
     Effect::Put {
-        expires: live.and_then(|old| old.expires),
+        expires: live.map_or(expires_if_new, |old| old.expires),
         content_type: document.map_or_else(default, |(content_type, _)| content_type.clone()),
         value,
     }

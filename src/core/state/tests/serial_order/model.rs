@@ -81,9 +81,11 @@ impl ClientWrite {
                 let stale = version(key).map_or(1, |current| current - 1);
                 write(key, Condition::Version(stale), item.put())
             }
-            ClientWrite::Increment(key) => {
-                write(key, Condition::Always, Action::Increment { by: 1 })
-            }
+            ClientWrite::Increment(key) => write(
+                key,
+                Condition::Always,
+                Action::Increment { by: 1, expiry: Default::default() },
+            ),
             ClientWrite::Delete(key) => delete(key),
             ClientWrite::Patch(key) => return patch_in("c", key, r#"{"seen":true}"#),
             ClientWrite::DeleteFrom(key) => return delete_range("c", key, ""),
