@@ -24,7 +24,7 @@ const EXAMPLES: &str = "\
 Prints one line for each change, in commit order: index, operation, collection, key
 and value. The changes of one batch or merge have the same index. A record whose TTL runs out
 is reported as `expire`. The operation `enter` announces a collection that already has records,
-such as a clone; they are printed only with --content.
+such as a clone; they are printed only with --content. The operation `ready` ends the initial content.
 
 With --json, each line has a cursor; without it, only the lines of --progress do. The same command
 with --cursor resumes after that line, even in the middle of a batch.

@@ -33,6 +33,7 @@ pub struct WatchOptions {
     /// works beyond the history, from the index of a named watch.
     pub latest: bool,
     /// Return all records as puts: at the beginning, and when a collection with records enters the scope.
+    /// The event [`Ready`](v1::event::Kind::Ready) ends the initial content.
     pub with_content: bool,
     /// Whether the caller already has the content at `from`. Then `with_content` applies only to
     /// collections that enter the scope later.

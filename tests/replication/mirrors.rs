@@ -72,7 +72,7 @@ fn a_named_watch_repeats_its_content_until_all_was_printed() {
         &Cluster::of_one(&[]),
         &format!("{FUNCTIONS} lines a 1 1 9000 >a; write c a; {runs}"),
     );
-    assert_eq!(counts, "1\n9001\n1\n");
+    assert_eq!(counts, "1\n9002\n1\n");
 }
 
 #[test]

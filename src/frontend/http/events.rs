@@ -40,7 +40,7 @@ pub(super) struct WatchQuery {
     prefix: String,
     /// Begin after this revision instead of now: a log index, a time, `-10m`, or a tag.
     from: Option<String>,
-    /// Begin with all records, as puts.
+    /// Begin with all records, as puts. The event `ready` follows them.
     content: bool,
     /// Add to each put, deletion and expiry the record that it replaces.
     previous: bool,
@@ -55,7 +55,7 @@ pub(super) struct WatchQuery {
 #[derive(Serialize, JsonSchema)]
 struct Event {
     /// `put`, `delete`, `expire` or `delete_range`; for a whole collection `create`, `enter`, `drop`, `truncate`,
-    /// `rename` or `configure`.
+    /// `rename` or `configure`; and `ready` after the initial content.
     op: String,
     /// The log index. The changes of one batch or merge have the same.
     index: u64,

@@ -554,7 +554,7 @@ class Collection(CollectionBase[V], Scope[V]):
                 Then `after` and `content` are ignored.
             after: Begin after this revision instead. An index may be that of the last handled event: if
                 several events have it, they are all returned again. ``at(index).watch()`` repeats none.
-            content: Begin with all records, as puts.
+            content: Begin with all records, as puts. An event of the kind ``"ready"`` follows them.
             previous: Add the replaced record to each put, deletion and expiry.
         """
         revision = self._revision if after is None else native_revision(after)

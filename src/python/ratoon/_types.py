@@ -106,7 +106,8 @@ class Event(Generic[V]):
 
     Attributes:
         kind: ``"put"``, ``"delete"``, ``"expire"`` or ``"delete_range"``. For the whole collection:
-            ``"truncate"``, ``"drop"``, ``"rename"``, ``"configure"``, and ``"enter"`` before its content.
+            ``"truncate"``, ``"drop"``, ``"rename"``, ``"configure"``, ``"enter"`` before its content, and
+            ``"ready"`` after the initial content.
         index: The log index. The changes of one batch or merge have the same, and concurrent puts may.
         key: For a range, its first key; None for the whole collection.
         record: The new record of a put.

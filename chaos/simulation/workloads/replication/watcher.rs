@@ -104,7 +104,7 @@ impl Watcher {
             response => response?,
         };
         figures.watch_events += response.events.len() as u64;
-        for event in response.events {
+        for event in response.events.into_iter().filter(|event| event.kind() != Kind::Ready) {
             ensure!(
                 event.index > self.vouched && event.index >= self.index,
                 "{event:?} comes after index {}",

@@ -533,7 +533,9 @@ impl Source<'_> {
             // Before its first publication, a receiver matches collections by name. After a rename,
             // it may have matched the wrong collection.
             Event::Rename if self.request.published_index == 0 => Kind::Compare,
-            Event::Rename | Event::Configure | Event::Drop | Event::Unspecified => return,
+            Event::Rename | Event::Configure | Event::Drop | Event::Ready | Event::Unspecified => {
+                return;
+            }
         };
         let range = WantedRange { start: key, end, ..WantedRange::whole(kind, collection_id) };
         if kind == Kind::Copy {

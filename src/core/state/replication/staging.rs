@@ -236,7 +236,7 @@ impl Execution<'_> {
                 Event::Put | Event::Delete | Event::Expire => (Kind::Copy, key_after(&event.key)),
                 Event::DeleteRange | Event::Truncate => (Kind::Copy, event.end),
                 Event::Create | Event::Enter | Event::Rename => (Kind::Compare, event.end),
-                Event::Configure | Event::Drop | Event::Unspecified => continue,
+                Event::Configure | Event::Drop | Event::Ready | Event::Unspecified => continue,
             };
             let range = WantedRange { start: event.key, end, ..WantedRange::whole(kind, *id) };
             want(&mut replication.wanted, range);

@@ -37,7 +37,7 @@ impl Watch {
         let mut events = Vec::new();
         for _ in 0..1_000 {
             let page = read::watch(&view, &self.scope, &mut cursor, self.is_latest, size)?;
-            assert!(page.events.len() <= rows);
+            assert!(page.events.iter().filter(|event| event.kind() != Kind::Ready).count() <= rows);
             events.extend(page.events);
             if page.caught_up {
                 return Ok((events, cursor));
@@ -109,7 +109,7 @@ fn a_watch_with_content_begins_with_the_records_of_its_revision() {
     replica.run(create_tag("c", "t", Revision::Now)).unwrap();
     replica.edit("c", "a=3");
     let mut watch = Watch::start(&replica, "default/c", Revision::Tag(name("t")), true);
-    assert_eq!(watch.poll(&replica).unwrap(), "Enter c, a=2, b=1, a=3");
+    assert_eq!(watch.poll(&replica).unwrap(), "Enter c, a=2, b=1, Ready c, a=3");
 }
 
 #[test]
@@ -198,7 +198,10 @@ fn a_prefix_selects_the_content_the_writes_and_the_ranges_that_concern_it() {
     for (start, end) in [("a", "b"), ("a", "b0"), ("bz", "d"), ("c", "")] {
         replica.run(delete_range("c", start, end)).unwrap();
     }
-    assert_eq!(watch.poll(&replica).unwrap(), "Enter c, b=1, bb=1, b=2, bb-, a..b0, bz..d");
+    assert_eq!(
+        watch.poll(&replica).unwrap(),
+        "Enter c, b=1, bb=1, Ready c, b=2, bb-, a..b0, bz..d"
+    );
 }
 
 #[test]
@@ -230,7 +233,10 @@ fn every_event_has_a_cursor_that_continues_after_it() {
     replica.write(vec![put("x", "1"), put("y", "1")]).unwrap();
     let kinds: Vec<_> =
         watch.events(&replica).unwrap().iter().map(|event| format!("{:?}", event.kind())).collect();
-    assert_eq!(kinds.join(" "), "Enter Put Put Enter Put Put Expire Expire Put Put Expire Expire");
+    assert_eq!(
+        kinds.join(" "),
+        "Enter Put Put Ready Enter Put Put Expire Expire Put Put Expire Expire"
+    );
 }
 
 #[test]
@@ -243,4 +249,18 @@ fn the_cursor_of_the_last_event_outlasts_the_history_of_that_event() {
     replica.edit("c", "b=1");
     watch.cursor = FeedCursor::decode(event.cursor).unwrap();
     assert_eq!(watch.poll(&replica).unwrap(), "b=1");
+}
+
+#[test]
+fn one_event_ends_the_initial_content_even_if_there_is_none() {
+    for (content, puts) in [("x- y-", 0), ("a=1 b=1", 2)] {
+        let mut replica = Replica::with_collection();
+        replica.edit("c", content);
+        let mut watch = Watch::start(&replica, "default/c", Revision::Now, true);
+        replica.edit("c", "a=2");
+
+        let kinds = Vec::from_iter(watch.events(&replica).unwrap().iter().map(v1::Event::kind));
+        let expected = [vec![Kind::Enter], vec![Kind::Put; puts], vec![Kind::Ready, Kind::Put]];
+        assert_eq!(kinds, expected.concat());
+    }
 }

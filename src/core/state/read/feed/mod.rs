@@ -224,7 +224,9 @@ pub fn watch(
     let options = FeedOptions { is_latest, is_watch: true };
     let page = read_feed(view, scope, cursor, options, size, Spans::load)?;
     let now = read::time(view)?;
+    let content_index = cursor.is_initial.then_some(cursor.index);
     *cursor = page.cursor;
+
     let events = page.events.into_iter().map(|event| {
         let FeedEvent {
             kind,
@@ -253,13 +255,44 @@ pub fn watch(
             cursor,
         }
     });
+    let mut events: Vec<_> = events.collect();
+    if let Some(index) = content_index
+        && !cursor.is_initial
+    {
+        insert_ready(&mut events, scope, index, cursor);
+    }
+
     Ok(v1::WatchResponse {
         start_cursor: Bytes::new(),
-        events: events.collect(),
+        events,
         cursor: prost::Message::encode_to_vec(cursor).into(),
         index: if cursor.is_initial { 0 } else { cursor.index - 1 },
         caught_up: page.caught_up,
     })
+}
+
+/// Inserts the event that ends the initial content, which is the content at `index`. `later` is any
+/// later cursor of the watch.
+fn insert_ready(events: &mut Vec<v1::Event>, scope: &Scope, index: Index, later: &FeedCursor) {
+    let later = FeedCursor { version: 0, key: Bytes::new(), ..later.clone() };
+    let before = FeedCursor { index, collection_id: u64::MAX, is_initial: true, ..later.clone() };
+    let after = FeedCursor { index: index + 1, collection_id: 0, ..later };
+
+    // A reader that resumes after the last record of the content must still get the new event.
+    let position = events.partition_point(|event| event.index <= index);
+    if let Some(last) = events[..position].last_mut() {
+        last.cursor = prost::Message::encode_to_vec(&before).into();
+    }
+
+    let ready = v1::Event {
+        kind: Kind::Ready.into(),
+        index,
+        collection_id: after.scope_id,
+        collection: scope.name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        cursor: prost::Message::encode_to_vec(&after).into(),
+        ..Default::default()
+    };
+    events.insert(position, ready);
 }
 
 /// The events from a cursor on: at most `size.rows`. Only a page with a single event may exceed
