@@ -11,6 +11,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::types::{Failure, Name, Revision};
+use crate::v1::replacement::RemovedMax;
 
 /// Whether a path begins like a URL, with any scheme. One slash suffices, because libraries for paths turn
 /// `s3://bucket` into `s3:/bucket`.
@@ -183,6 +184,20 @@ pub fn require_shallow_toml(text: &str) -> Result<(), String> {
     match text.matches(['{', '[']).count() {
         ..=BRACKETS_MAX => Ok(()),
         count => Err(format!("it has {count} opening brackets, the limit is {BRACKETS_MAX}")),
+    }
+}
+
+/// A number of records, absolute or in percent.
+pub fn removed_max(text: &str) -> Result<RemovedMax, String> {
+    let wrong = || format!("{text:?} is neither a number nor a percentage; write for example 5%");
+    match text.strip_suffix('%') {
+        None => text.parse().map(RemovedMax::Records).map_err(|_| wrong()),
+        Some(percent) => match percent.trim().parse::<f64>() {
+            Ok(percent @ 0.0..=100.0) => {
+                Ok(RemovedMax::PartsPerMillion((percent * 10_000.0).round() as u32))
+            }
+            _ => Err(wrong()),
+        },
     }
 }
 

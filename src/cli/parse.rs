@@ -6,11 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER_PERMISSIVE;
-use ratoon_client::import::RemovedMax;
 
 use super::failure::CliError;
 use ratoon_api::limits::{BULK_RATE_MIN, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX};
-pub use ratoon_api::parse::{byte_count, duration, duration_or_none, milliseconds};
+pub use ratoon_api::parse::{byte_count, duration, duration_or_none, milliseconds, removed_max};
 use ratoon_api::proto::check_address;
 use ratoon_api::types::{Code, Name, NodeId, unescape};
 
@@ -140,20 +139,6 @@ pub fn byte_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A number of records, absolute or in percent.
-pub fn removed_max(text: &str) -> Result<RemovedMax, String> {
-    let wrong = || format!("{text:?} is neither a number nor a percentage; write for example 5%");
-    match text.strip_suffix('%') {
-        None => text.parse().map(RemovedMax::Records).map_err(|_| wrong()),
-        Some(percent) => match percent.trim().parse::<f64>() {
-            Ok(percent @ 0.0..=100.0) => {
-                Ok(RemovedMax::PartsPerMillion((percent * 10_000.0).round() as u32))
-            }
-            _ => Err(wrong()),
-        },
-    }
-}
-
 /// The first key after all keys with `prefix`; empty if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     ratoon_api::types::KeyBounds::of_prefix(prefix.to_vec()).end
@@ -163,6 +148,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
+    use ratoon_client::import::RemovedMax;
 
     use super::*;
 

@@ -10,8 +10,9 @@ use ratoon_api::diff::CollectionChanges;
 use ratoon_api::types::{Code, parse_watch_cursor};
 use ratoon_client::import::Options;
 use ratoon_client::{
-    Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
-    Name, Profile, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
+    Client, CloneCollection, CollectionName, Consistency, Dependants, Failure, File,
+    HistoryOptions, KeyBounds, Name, Profile, ScanOptions, ScanShow, Scope, SettingsChange,
+    WatchOptions,
 };
 
 use crate::call::Call;
@@ -27,6 +28,7 @@ use crate::watch;
 pub struct Connection {
     profile_path: PathBuf,
     timeout: Duration,
+    consistency: Consistency,
     client: Mutex<ProcessLocal<Client>>,
 }
 
@@ -56,11 +58,13 @@ impl Bounds {
 fn connect(
     profile_path: &std::path::Path,
     timeout: Duration,
+    consistency: Consistency,
 ) -> Result<ProcessLocal<Client>, Failure> {
     let _entered = runtime().enter();
     let options =
         ratoon_client::ClientOptions { timeout, outage_timeout: timeout, ..Default::default() };
-    Ok(ProcessLocal::new(Client::connect_with(&Profile::read(profile_path)?, options)?))
+    let client = Client::connect_with(&Profile::read(profile_path)?, options)?;
+    Ok(ProcessLocal::new(client.with_consistency(consistency)))
 }
 
 fn namespace(text: &str) -> Result<Name, Failure> {
@@ -73,7 +77,7 @@ impl Connection {
     fn client(&self) -> Result<Client, Failure> {
         let mut client = self.client.lock();
         if client.get().is_err() {
-            *client = connect(&self.profile_path, self.timeout)?;
+            *client = connect(&self.profile_path, self.timeout, self.consistency)?;
         }
         client.get().cloned()
     }
@@ -124,6 +128,7 @@ impl Connection {
         profile: &str,
         config_directory: Option<PathBuf>,
         timeout_ms: u64,
+        is_stale: bool,
     ) -> PyResult<Connection> {
         let open = || {
             let profile_path = match profile.contains('/') || profile.ends_with(".toml") {
@@ -139,10 +144,16 @@ impl Connection {
             // The process may change its directory before it forks.
             let profile_path = std::path::absolute(&profile_path).unwrap_or(profile_path);
             let timeout = Duration::from_millis(timeout_ms);
+            let consistency = if is_stale {
+                Consistency::Stale { min_index: 0 }
+            } else {
+                Consistency::Linearizable
+            };
             Ok(Connection {
-                client: Mutex::new(connect(&profile_path, timeout)?),
+                client: Mutex::new(connect(&profile_path, timeout, consistency)?),
                 profile_path,
                 timeout,
+                consistency,
             })
         };
         open().map_err(|failure| exception(py, &failure))
@@ -171,9 +182,11 @@ impl Connection {
         note: NoteArgument,
     ) -> Call {
         let sorter = input.take();
-        let options =
-            Options { replace: replace.map(Into::into), note: note.into(), ..Options::default() };
-        self.call_on(collection, move |client, name| load::import(client, name, options, sorter))
+        self.call_on(collection, move |client, name| async move {
+            let replace = replace.map(ReplacementArgument::parse).transpose()?;
+            let options = Options { replace, note: note.into(), ..Options::default() };
+            load::import(client, name, options, sorter).await
+        })
     }
 
     fn cancel_merge(&self, collection: &str) -> Call {

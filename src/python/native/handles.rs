@@ -111,6 +111,10 @@ impl Lock {
     }
 
     fn release(&self) -> Call {
+        // A child process leaves the lock to its parent.
+        if self.0.get().is_err() {
+            return Call::new(async { Ok(false) });
+        }
         call_with(&self.0, |lock| async move { lock.release().await })
     }
 }

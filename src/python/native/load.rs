@@ -6,7 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use ratoon_client::import::{Options, RecordRef, RemovedMax, Replacement, Sorter};
+use ratoon_api::parse;
+use ratoon_client::import::{Options, RecordRef, Replacement, Sorter};
 use ratoon_client::{Client, Code, CollectionName, Failure};
 
 use crate::call::Call;
@@ -19,15 +20,15 @@ pub struct Input(Arc<Mutex<Sorter>>);
 
 /// The prefix, the limit of removals, and whether the input may be empty.
 #[derive(FromPyObject)]
-pub struct ReplacementArgument(Vec<u8>, Option<u64>, bool);
+pub struct ReplacementArgument(Vec<u8>, Option<String>, bool);
 
-impl From<ReplacementArgument> for Replacement {
-    fn from(ReplacementArgument(prefix, removed_max, allow_empty): ReplacementArgument) -> Self {
-        Replacement {
-            prefix: prefix.into(),
-            removed_max: removed_max.map(RemovedMax::Records),
-            allow_empty,
-        }
+impl ReplacementArgument {
+    pub fn parse(self) -> Result<Replacement, Failure> {
+        let ReplacementArgument(prefix, removed_max, allow_empty) = self;
+        let removed_max = removed_max.as_deref().map(parse::removed_max).transpose();
+        let removed_max =
+            removed_max.map_err(|problem| Failure::new(Code::InvalidArgument, problem))?;
+        Ok(Replacement { prefix: prefix.into(), removed_max, allow_empty })
     }
 }
 

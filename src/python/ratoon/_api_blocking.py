@@ -15,7 +15,7 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from . import _types
-from ._errors import AlreadyExists, ConditionFailed, NotFound, invalid
+from ._errors import AlreadyExists, ConditionFailed, NotFound, PermissionDenied, invalid
 from ._io_blocking import CollectionBase, run, sleep
 from ._location import Connection, Location
 from ._native import Input
@@ -60,6 +60,7 @@ def connect(
     config_dir: str | os.PathLike[str] | None = None,
     namespace: str | None = None,
     timeout: Duration = 30,
+    stale: bool = False,
 ) -> Client:
     """A client of a cluster. It connects on its first call. One is enough for all threads and forks.
 
@@ -69,6 +70,7 @@ def connect(
         config_dir: Where the profiles are. By default ``$RATOON_CONFIG_DIR``, or ``~/.config/ratoon``.
         namespace: What a collection name without a slash belongs to. By default ``$RATOON_NAMESPACE``, or ``default``.
         timeout: The time for one call with all its retries and failovers. A write is executed once.
+        stale: Read the state of any node that responds, even without a quorum. It may lack recent writes.
 
     Raises:
         InvalidArgument: The profile is missing or malformed.
@@ -77,7 +79,7 @@ def connect(
     if "://" in chosen:
         raise invalid("connect takes a profile, not a URL", "`ratoon client create NAME` writes a profile")
     namespace = namespace or os.environ.get("RATOON_NAMESPACE") or "default"
-    connection = Connection(chosen, config_dir, milliseconds(timeout))
+    connection = Connection(chosen, config_dir, milliseconds(timeout), stale)
     connection.has_default_profile = not profile and not config_dir
     return Client(connection, namespace)
 
@@ -366,9 +368,20 @@ class Collection(CollectionBase[V], Scope[V]):
         return self.name
 
     def create(self, *, history: Duration | None = None) -> Collection[V]:
-        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour."""
-        with suppress(AlreadyExists):
+        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour.
+
+        Only a collection that is missing needs the grant ``own``.
+        """
+        try:
             run(self._native.create_collection(self._changeable_name(), optional_milliseconds(history)))
+        except AlreadyExists:
+            pass
+        except PermissionDenied as refusal:
+            try:
+                # Any read tells whether the collection exists.
+                self.record(b"\0")
+            except NotFound:
+                raise refusal from None
         return self
 
     def drop(self, *, detach_clones: bool = False, purge: bool = False) -> None:
@@ -465,7 +478,7 @@ class Collection(CollectionBase[V], Scope[V]):
         *,
         prefix: Key = "",
         replace: bool = False,
-        max_removed: int | None = None,
+        max_removed: int | str | None = None,
         allow_empty: bool = False,
         message: str = "",
         author: str = "",
@@ -477,7 +490,8 @@ class Collection(CollectionBase[V], Scope[V]):
                 if they raise an exception.
             prefix: It is added to each key.
             replace: Remove all other records with the prefix.
-            max_removed: Fail with the code ``too_many_removed`` rather than remove more records.
+            max_removed: Fail with the code ``too_many_removed`` rather than remove more records: a number, or
+                a share like ``"5%"`` of the records with the prefix.
             allow_empty: Replace even if there are no `records`. Otherwise that fails with ``empty_input``.
 
         Raises:
@@ -493,7 +507,8 @@ class Collection(CollectionBase[V], Scope[V]):
         collected = Input()
         while page := list(islice(encoded, _LOAD_PAGE_RECORDS)):
             run(collected.add(page, self._codec.content_type))
-        replacement = (start, max_removed, allow_empty) if replace else None
+        limit = None if max_removed is None else str(max_removed)
+        replacement = (start, limit, allow_empty) if replace else None
         counts = run(self._native.load(name, collected, replacement, (message, author)))
         return Loaded(*counts)
 

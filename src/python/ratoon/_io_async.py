@@ -95,6 +95,7 @@ class AsyncFileWriter:
     def __init__(self, connection: _native.Connection, writer: _native.Writer, put: Write) -> None:
         self._connection, self._writer, self._put = connection, writer, put
         self._is_closed = False
+        self._closing = asyncio.Lock()
 
     async def write(self, data: bytes) -> None:
         """If this is cancelled, the upload is aborted, and `close` raises."""
@@ -105,16 +106,13 @@ class AsyncFileWriter:
             raise
 
     async def close(self) -> None:
-        if self._is_closed:
-            return
-        self._is_closed = True
-        try:
+        """Returns only if the file is stored. After a failure or a cancellation, open and write it again."""
+        async with self._closing:
+            if self._is_closed:
+                return
             value, content_type = await run(self._writer.finish())
             await run(self._connection.write([self._put._replace(value=value, content_type=content_type)]))
-        except asyncio.CancelledError:
-            # The file may be missing, so another call must fail.
-            self._is_closed = False
-            raise
+            self._is_closed = True
 
     async def __aenter__(self) -> AsyncFileWriter:
         return self

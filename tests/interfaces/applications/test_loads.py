@@ -31,6 +31,15 @@ def test_a_refused_load_changes_nothing(prices, records, code):
     assert prices.count() == 4
 
 
+def test_the_limit_of_removals_may_be_a_share(prices):
+    kept = list(prices.items())[:2]
+    for limit, code in [("49%", "too_many_removed"), ("half", "invalid_argument")]:
+        with pytest.raises(ratoon.Error) as refused:
+            prices.load(kept, replace=True, max_removed=limit)
+        assert refused.value.code == code
+    assert prices.load(kept, replace=True, max_removed="50%").removed == 2
+
+
 def test_an_input_that_raises_is_not_taken_for_a_whole_one(prices):
     def failing():
         for number in range(6_000):

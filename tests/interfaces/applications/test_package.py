@@ -222,3 +222,47 @@ def test_an_increment_creates_its_record_with_a_ttl_in_every_interface(ratoon_cl
     admin.ok("POST /v1/batch", {"writes": [{"op": "increment", "collection": items.name, "key": "batch", "ttl": "1m"}]})
     command(ratoon_cluster, "increment", items.name, "cli", "--ttl=1m")
     assert [record.expires is not None for record in items.scan()] == [True] * 5
+
+
+def test_an_asyncio_close_returns_only_if_the_file_is_stored(ratoon_cluster, items):
+    async def main():
+        files = ratoon.aio.connect(config_dir=ratoon_cluster.config_dir)[items.name]
+        first, second = await files.open("f", "xb"), await files.open("f", "xb")
+
+        closing = asyncio.ensure_future(first.close())
+        await asyncio.sleep(0)
+        await first.close()
+        assert "f" in items
+        await closing
+
+        for failure in [ratoon.ConditionFailed, ratoon.InvalidArgument]:
+            with pytest.raises(failure):
+                await second.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_child_that_leaves_the_lock_block_of_its_parent_leaves_the_lock_alone(items):
+    with items.lock("job") as lock:
+        child = multiprocessing.get_context("fork").Process(target=lock.__exit__, args=(None, None, None))
+        child.start()
+        child.join()
+        assert child.exitcode == 0 and items.try_lock("job") is None
+
+
+def test_a_writer_may_call_create_on_a_collection_that_exists(ratoon_cluster, db, items):
+    name, _ = new_client(ratoon_cluster, f"{db.namespace}=write")
+    writer = ratoon.connect(f"{ratoon_cluster.config_dir}/{name}.toml", namespace=db.namespace)
+    writer["items"].create()["k"] = 1
+    with pytest.raises(ratoon.PermissionDenied):
+        writer["missing"].create()
+
+
+def test_stale_reads_need_no_quorum():
+    with ratoon.dev.cluster(nodes=2) as cluster:
+        cluster.connect()["demo"]["k"] = 1
+        stale = ratoon.connect(config_dir=cluster.config_dir, stale=True)["demo"]
+        wait_for(lambda: "k" in stale)
+        cluster.kill(2)
+        assert stale["k"] == pickle.loads(pickle.dumps(stale))["k"] == 1
