@@ -51,8 +51,8 @@ prepare: ## Install what a build needs. Then plain cargo and rust-analyzer work.
 
 # ---- Run and build
 
-demo: binary ## Show how a node joins over a link that fails. Arguments: ARGS='--data DIR'.
-	"$(BIN)/ratoon" chaos demo --report "$(TARGET)/demo.html" $(ARGS)
+demo: binary ## Show how a node joins over a link that fails. Arguments: ARGS='--import DIR'.
+	"$(BIN)/ratoon" dev chaos demo --report "$(TARGET)/demo.html" $(ARGS)
 
 dev: binary ## Run a temporary cluster until Ctrl-C. Arguments: ARGS='--nodes 3'.
 	"$(BIN)/ratoon" dev $(ARGS)

@@ -125,7 +125,7 @@ class Cluster(Ratoon):
 
     def verify(self, nodes: int) -> None:
         """So many nodes, with the receiver among them, must have the same content."""
-        command = [*self.command, "--json", "digest"]
+        command = [*self.command, "--json", "cluster", "digest"]
         answers = json.loads(run(*command, check=False))["digests"]
         digests = [answer["digest"] for answer in answers if not answer["error"]]
         if len(digests) != nodes or len(set(digests)) != 1:
@@ -230,7 +230,7 @@ def longest_pause(samples: list[tuple[float, int]]) -> float:
 def limited_join(cluster: Cluster, members: int) -> float:
     cluster.start_with(members)
     for node in range(1, members + 1):
-        cluster.call(f"transfer limit {SOURCE_RATE} --node {node}")
+        cluster.call(f"cluster transfer limit {SOURCE_RATE} --node {node}")
     cluster.network.link.set_shape(Shape(mbit_per_second=200, round_trip_ms=10))
     seconds = cluster.join()
     cluster.verify(nodes=members + 1)

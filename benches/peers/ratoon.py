@@ -31,7 +31,7 @@ class Ratoon(System):
         run(*self.command, "init", *self._flags(first))
         first.start(self.program, "start", *self._flags(first))
         for member in others:
-            token = self.call("token create")["token"]
+            token = self.call("node add")["token"]
             member.start(self.program, "start", *self._flags(member), "--join", token)
         wait_until("all members are voters", lambda: self._voters() == len(self.members))
         self.call("collection create default/bench")
@@ -54,7 +54,7 @@ class Ratoon(System):
         wait_until("the logs are compacted", compact)
 
     def admit_receiver(self) -> None:
-        self.join_token = self.call("token create --learner")["token"]
+        self.join_token = self.call("node add --learner")["token"]
 
     def start_receiver(self) -> None:
         flags = self._flags(self.receiver)

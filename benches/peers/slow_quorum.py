@@ -75,7 +75,7 @@ class RatoonPair(Ratoon):
     def start_voters(self) -> None:
         self.members = self.members[:1]
         self.start_members()
-        self.join_token = self.call("token create")["token"]
+        self.join_token = self.call("node add")["token"]
         self.start_receiver()
         wait_until("both nodes are voters", lambda: self._voters() == 2)
         self.call("client create other --grant default=write")
@@ -275,10 +275,12 @@ async def measure(pair: Pair, cell: Cell) -> list[str]:
 
 
 def put_large_value(pair: RatoonPair) -> str:
-    path = pair.directory / "large"
-    path.write_bytes(os.urandom(LARGE_PUT_BYTES))
+    # `put` would store this much as a file, whose content bypasses the Raft log.
+    path = pair.directory / "values"
+    path.mkdir(exist_ok=True)
+    (path / "large").write_bytes(os.urandom(LARGE_PUT_BYTES))
     term, log_bytes, began = pair.term(), pair.log_bytes(0), time.monotonic()
-    pair.call(f"put {COLLECTION} large --file {path} --timeout 10m")
+    pair.call(f"import {path} {COLLECTION} --values --non-atomic --timeout 10m")
 
     took = time.monotonic() - began
     growth = (pair.log_bytes(0) - log_bytes) / LARGE_PUT_BYTES

@@ -192,7 +192,7 @@ async fn backups(
     let back_up = async |(cluster, name): (&Cluster, &str)| {
         let content: Vec<u8> = std::iter::repeat_with(rand::random).take(100_000).collect();
         std::fs::write(path("file"), content)?;
-        command(cluster, &["file", "put", &collection(0).to_string(), "file", &path("file")])
+        command(cluster, &["put", &collection(0).to_string(), "file", "--file", &path("file")])
             .await?;
         command(cluster, &["backup", "create", &path(name), "--key-file", &path("key")]).await
     };

@@ -157,7 +157,7 @@ impl Node {
         self.data.join("REMOVED").exists()
     }
 
-    /// The flags that `init`, `join` and `start` have in common.
+    /// The flags that `init` and `start` have in common.
     pub fn flags(&self) -> Vec<String> {
         let Addresses { raft, raft_advertised, bulk, bulk_advertised, api, http } = self.addresses;
         let mut flags = vec!["--data".to_owned(), self.data.display().to_string()];

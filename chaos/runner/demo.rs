@@ -78,10 +78,10 @@ async fn join(controls: &Controls<'_>) -> Result<()> {
     controls.add(link, Role::Learner).await?;
 
     // A cut outlasts the idle timeout, even on a busy machine, so it breaks the connections.
-    step(controls, "cut 4 --at 15% --for 4.5s").await?;
-    step(controls, "kill 4 --at 30% --for 1.5s").await?;
-    step(controls, "cut 4 --at 50% --for 4.5s").await?;
-    step(controls, "kill source --at 70% --for 1.5s").await?;
+    step(controls, "cut 4 --at-progress 15% --for 4.5s").await?;
+    step(controls, "kill 4 --at-progress 30% --for 1.5s").await?;
+    step(controls, "cut 4 --at-progress 50% --for 4.5s").await?;
+    step(controls, "kill source --at-progress 70% --for 1.5s").await?;
     step(controls, "wait").await?;
     expect_stored(&mut *controls.cluster().await, Method::Files).await
 }
@@ -128,7 +128,7 @@ async fn step(controls: &Controls<'_>, text: &str) -> Result<Done> {
     controls.run(&step).await.with_context(|| format!("`{text}`"))
 }
 
-/// Waits until this many bytes of key ranges have arrived. A step's `--at` would also count the
+/// Waits until this many bytes of key ranges have arrived. A step's `--at-progress` would also count the
 /// ranges that are equal.
 async fn wait_for_ranges(cluster: &mut ChaosCluster, bytes: u64) -> Result<()> {
     let arrival = cluster.wait_for("key ranges", async |cluster| {

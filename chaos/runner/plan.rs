@@ -298,9 +298,9 @@ mod tests {
         }
         for (step, problem) in [
             ("kill 5", "no node 5"),
-            ("cut 1 --from 5", "no node 5"),
-            ("cut 1 --from 1", "itself"),
-            ("kill 4 --at 5", "percentage"),
+            ("cut 1 --link-to 5", "no node 5"),
+            ("cut 1 --link-to 1", "itself"),
+            ("kill 4 --at-progress 5", "percentage"),
         ] {
             let error = parse(&format!("steps = [\n'add',\n'{step}',\n]")).err().unwrap();
             assert!(error.line == 3 && error.problem.contains(problem), "{step}: {error}");

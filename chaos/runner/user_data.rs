@@ -57,7 +57,7 @@ pub async fn check_import(cluster: &ChaosCluster, data: &UserData) -> Finding {
 pub async fn check_copies(cluster: &mut ChaosCluster) -> Finding {
     let scrubbed = async {
         wait_for_packs(cluster).await?;
-        let scrub = &run(cluster, &["scrub", "--now"].map(OsStr::new)).await?["scrub"];
+        let scrub = &run(cluster, &["cluster", "scrub", "--now"].map(OsStr::new)).await?["scrub"];
         let is_intact =
             scrub["corrupt_packs"] == 0 && scrub["corrupt_nodes"] == Value::Array(Vec::new());
         ensure!(is_intact, "a scrub has found and repaired corruption: {scrub}");

@@ -1,4 +1,4 @@
-//! `ratoon-chaos`: runs the scenarios of `ratoon chaos` against any build, and the scenarios that
+//! `ratoon-chaos`: runs the scenarios of `ratoon dev chaos` against any build, and the scenarios that
 //! need root, FUSE or failpoints. None of this is in the binary `ratoon`.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 

@@ -6,7 +6,7 @@ include!("../../proto/compile.rs");
 const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
 
 /// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: [(&str, &[(&str, &str)]); 47] = [
+const JSON: [(&str, &[(&str, &str)]); 46] = [
     ("AccessToken", &[]),
     ("Addresses", &[]),
     ("AuditEntry", &[]),
@@ -30,7 +30,6 @@ const JSON: [(&str, &[(&str, &str)]); 47] = [
     ("HealthCondition", &[("severity", r#"serialize_with = "crate::proto::json::severity""#)]),
     ("Integrity", &[]),
     ("Job", &[("state", r#"serialize_with = "crate::proto::json::job_state""#)]),
-    ("LayerSpace", &[]),
     ("Hold", &[("id", r#"rename = "hold""#)]),
     ("Replication", &[("state", r#"serialize_with = "crate::proto::json::replication_state""#)]),
     ("LogEntry", &[("kind", r#"serialize_with = "crate::proto::json::log_kind""#)]),

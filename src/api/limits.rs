@@ -61,8 +61,6 @@ pub const LINEAGE_LISTED_MAX: usize = 64;
 pub const HISTORY_PAGE_VERSIONS_MAX: usize = 256;
 /// Collections in one page of a list.
 pub const COLLECTIONS_PAGE_MAX: usize = 1_000;
-/// Keys that one page of a space measurement reads; each needs a lookup in every layer.
-pub const SPACE_PAGE_KEYS_MAX: usize = 10_000;
 /// Range tombstones of one layer.
 pub const RANGES_PER_LAYER_MAX: u64 = 1_000;
 /// Total size of the start and end keys of a layer's range tombstones. Every reader of the layer

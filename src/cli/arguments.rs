@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 
 use clap::{Parser, Subcommand};
 
+use super::failure::CliError;
 use super::global_flags::GlobalFlags;
-use super::node_commands::{
-    ChaosArguments, DevArguments, InitArguments, JoinArguments, RecoverArguments, StartArguments,
-};
+use super::node_commands::{DevArguments, InitArguments, StartArguments};
 use super::{
-    access_token, audit, backup, ca, client, clock, clone, collection, completions, console,
-    delete, diff, du, export, fetch, file, get, history, hold, import, increment, log, mirror,
-    namespace, node, patch, profile, put, scan, scrub, snapshot, status, tag, token, transfer,
-    upgrade, watch,
+    access_token, audit, backup, client, clone, cluster, collection, completions, copy, delete,
+    diff, du, export, fetch, get, history, hold, import, increment, log, mirror, namespace, node,
+    patch, profile, put, scan, status, tag, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -21,7 +19,7 @@ Examples:
   ratoon dev                                a temporary cluster to try things
   ratoon init --data /var/lib/ratoon        create a cluster of one node
   ratoon start --data /var/lib/ratoon       run it
-  ratoon token create                       print the join command for a new node
+  ratoon node add                           print the join command for a new node
   ratoon put prod/users alice '{\"age\": 7}'  write a record
   ratoon get prod/users alice               read the record
   ratoon clone prod/users lab/users         clone a collection for experiments
@@ -55,7 +53,7 @@ Exit codes:
   128+ killed by a signal: 130 by Ctrl-C, 141 by a closed pipe
 
 A command that has made its change succeeds even if it cannot print the confirmation. The exception
-is `token create`, because it prints the only copy of the token.
+is `node add`, because it prints the only copy of the token.
 
 An empty environment variable counts as unset.";
 
@@ -79,46 +77,39 @@ pub struct CommandLine {
 pub enum Verb {
     /// Run a temporary local cluster for development and tests.
     Dev(DevArguments),
-    /// Create a single-node cluster.
+    /// Create a single-node cluster, or a new node of a cluster.
     Init(InitArguments),
     /// Run a node until SIGTERM or Ctrl-C.
     Start(StartArguments),
-    /// Enrol this machine as a node of a cluster, then exit.
-    Join(JoinArguments),
-    /// Recover a cluster from a surviving node after quorum loss.
-    Recover(RecoverArguments),
     /// Show health, nodes and transfers, or recent events.
     Status(status::Arguments),
     /// Show disk usage by namespace, collection, files and history.
     Du(du::Arguments),
-    /// Print a sign-in URL for the web console.
-    Console(console::Arguments),
-    /// Run a chaos test on a temporary cluster, optionally with your app.
-    Chaos(ChaosArguments),
-    /// Write a record.
+    /// Write a record, a file of any size, or a directory.
     Put(put::Arguments),
     /// Apply a JSON merge patch (RFC 7396) to a record.
     Patch(patch::Arguments),
     /// Increment a counter atomically.
     Increment(increment::Arguments),
-    /// Read one or more records.
+    /// Read records, a file, or a directory.
     Get(get::Arguments),
-    /// Delete a record, or a range of keys.
+    /// Delete a record, a directory, or a range of keys.
     Delete(delete::Arguments),
-    /// List records in key order.
+    /// List records and files in key order.
     Scan(scan::Arguments),
+    /// Copy a record, file or directory. A copy of a file takes no space.
+    #[command(after_help = copy::COPY_EXAMPLES)]
+    Copy(copy::Arguments),
+    /// Move a record, file or directory. Each key moves atomically.
+    Move(copy::Arguments),
     /// Show the versions of a record, newest first.
     History(history::Arguments),
     /// Clone a collection or namespace instantly, at any retained revision.
     Clone(clone::Arguments),
-    /// Change when a clone expires.
-    Expire(clone::ExpireArguments),
     /// Compare two collections, namespaces or revisions, record by record.
     Diff(diff::Arguments),
-    /// Merge the changes of a clone into its source.
+    /// Merge the changes of a clone into its source, or back.
     Merge(diff::merge::MergeArguments),
-    /// Update a clone with the latest changes of its source.
-    Update(diff::merge::UpdateArguments),
     /// Undo one merge, import or reset, keeping later changes.
     Revert(diff::revert::Arguments),
     /// Show the commit history: tags, merges, resets and imports.
@@ -135,36 +126,20 @@ pub enum Verb {
     Import(import::Arguments),
     /// Export a collection to a directory tree or a file.
     Export(export::Arguments),
-    /// Check that all nodes have the same content at one index.
-    Digest,
-    /// Check all replicas for corruption, and repair them.
-    Scrub(scrub::Arguments),
-    /// Upload, download and manage files of any size.
-    #[command(subcommand)]
-    File(file::Verb),
     /// Create, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::Verb),
-    /// Manage join tokens, which admit new nodes.
-    #[command(subcommand)]
-    Token(token::Verb),
-    /// Manage the nodes of the cluster and its leadership.
+    /// Add, list, configure and remove nodes.
     #[command(subcommand)]
     Node(node::Verb),
+    /// Maintain, inspect, upgrade and recover the cluster.
+    #[command(subcommand)]
+    Cluster(cluster::Verb),
     /// Show the audit log: which client changed what.
     Audit(audit::Arguments),
     /// Manage clients, their permissions and their credentials.
     #[command(subcommand)]
     Client(client::Verb),
-    /// Rotate the certificate authority of the cluster.
-    #[command(subcommand)]
-    Ca(ca::Verb),
-    /// Confirm a large forward jump of the cluster's clock.
-    #[command(subcommand)]
-    Clock(clock::Verb),
-    /// Check and finalise a rolling upgrade.
-    #[command(subcommand)]
-    Upgrade(upgrade::Verb),
     /// Manage namespaces, which group collections.
     #[command(subcommand)]
     Namespace(namespace::Verb),
@@ -186,12 +161,6 @@ pub enum Verb {
     /// Manage mirrors: read-only replicas across clusters, with failover.
     #[command(subcommand)]
     Mirror(mirror::Verb),
-    /// List, create and verify the Raft snapshots on the nodes.
-    #[command(subcommand)]
-    Snapshot(snapshot::Verb),
-    /// List, cancel and rate-limit snapshot transfers between nodes.
-    #[command(subcommand)]
-    Transfer(transfer::Verb),
     /// Manage profiles: this machine's cluster addresses and credentials.
     #[command(subcommand)]
     Profile(profile::Verb),
@@ -200,6 +169,15 @@ pub enum Verb {
 }
 
 impl Verb {
+    /// The verb that does the work: `put` and `get` of a directory are an import and an export.
+    pub fn resolve(self) -> Result<Verb, CliError> {
+        match self {
+            Verb::Put(put) if put.is_directory() => put.into_import().map(Verb::Import),
+            Verb::Get(get) if get.recursive => get.into_export().map(Verb::Export),
+            verb => Ok(verb),
+        }
+    }
+
     /// Whether the verb accepts `--stale`.
     pub fn reads(&self) -> bool {
         match self {
@@ -207,7 +185,7 @@ impl Verb {
                 true
             }
             Verb::Watch(_) | Verb::Diff(_) | Verb::Log(_) | Verb::Du(_) => true,
-            Verb::File(verb) => verb.reads(),
+            Verb::Cluster(verb) => matches!(verb, cluster::Verb::Storage),
             Verb::Slot(verb) => matches!(verb, watch::SlotVerb::List),
             Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
             Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
@@ -225,37 +203,29 @@ impl Verb {
     pub fn only_confirms(&self) -> bool {
         match self {
             Verb::Init(_)
-            | Verb::Recover(_)
             | Verb::Start(_)
-            | Verb::Join(_)
             | Verb::Put(_)
             | Verb::Patch(_)
             | Verb::Increment(_)
             | Verb::Delete(_)
+            | Verb::Copy(_)
+            | Verb::Move(_)
             | Verb::Merge(_)
-            | Verb::Update(_)
             | Verb::Revert(_)
             | Verb::Fetch(_)
             | Verb::Push(_)
             | Verb::Clone(_)
-            | Verb::Expire(_)
             | Verb::Import(_)
-            | Verb::Export(_)
-            | Verb::Ca(_)
-            | Verb::Clock(_) => true,
+            | Verb::Export(_) => true,
             Verb::Dev(_)
             | Verb::Status(_)
             | Verb::Du(_)
-            | Verb::Console(_)
-            | Verb::Chaos(_)
             | Verb::Get(_)
             | Verb::Scan(_)
             | Verb::History(_)
             | Verb::Watch(_)
             | Verb::Diff(_)
             | Verb::Log(_)
-            | Verb::Digest
-            | Verb::Scrub(_)
             | Verb::Audit(_)
             | Verb::Completions(_) => false,
             Verb::Namespace(_)
@@ -263,20 +233,16 @@ impl Verb {
             | Verb::Tag(_)
             | Verb::Hold(_)
             | Verb::Slot(_)
-            | Verb::File(_)
             | Verb::Remote(_)
             | Verb::Mirror(_) => !self.reads(),
-            // `token create` prints the only copy of its token.
-            Verb::Token(verb) => matches!(verb, token::Verb::Revoke { .. }),
-            Verb::Node(verb) => !matches!(verb, node::Verb::List),
-            Verb::Upgrade(verb) => matches!(verb, upgrade::Verb::Finalize),
+            // `node add` prints the only copy of its token.
+            Verb::Node(verb) => !matches!(verb, node::Verb::List | node::Verb::Add(_)),
+            Verb::Cluster(verb) => verb.only_confirms(),
             Verb::Client(client::Verb::Token(verb)) => {
                 matches!(verb, access_token::Verb::Revoke { .. })
             }
             Verb::Client(verb) => !matches!(verb, client::Verb::List | client::Verb::S3Key { .. }),
             Verb::Backup(verb) => !matches!(verb, backup::Verb::List { .. }),
-            Verb::Snapshot(verb) => matches!(verb, snapshot::Verb::Create(_)),
-            Verb::Transfer(verb) => !matches!(verb, transfer::Verb::List { .. }),
             Verb::Profile(verb) => !matches!(verb, profile::Verb::List),
         }
     }
@@ -333,38 +299,39 @@ mod tests {
         "start --data d --join TOKEN --log-level debug --log-format json",
         "start --data d --peer a:7400 --peer [::1]:7400",
         "init --data d --from /b --key-file k --take-over --force --allow-missing",
-        "recover --data d --take-over --force --dry-run",
-        "join TOKEN --data d",
-        "join --data d --join-file -",
+        "cluster recover --data d --take-over --force --dry-run",
+        "init --join TOKEN --data d",
+        "init --data d --join-file -",
         "start --data d --join-file f",
-        "token create --host b",
-        "token list",
-        "token revoke 0011223344556677",
-        "token create --ttl 1h --learner --json",
+        "node add --host b",
+        "node remove 0011223344556677",
+        "node add --ttl 1h --learner --json",
         "status --watch",
         "status --watch=500ms",
         "node list",
-        "node promote 4",
+        "node set 4 --voter",
         "node remove 4",
         "node replace --data d",
         "node replace 4 --data d --advertise-raft h:1",
         "node transfer-leader 2",
-        "node priority 3 -1",
+        "node set 3 --priority -1",
         "client create shop --grant prod=write --grant operate --output f",
         "client list",
         "audit --since 1d --stale",
         "client set shop --grant prod=read",
-        "client disable shop",
-        "client enable shop",
+        "client set shop --disabled true",
+        "client set shop --disabled false --grant a=read",
         "client renew shop",
         "client drop shop",
-        "ca rotate --grace 7d",
+        "cluster ca rotate --grace 7d",
         "profile renew",
-        "clock confirm",
-        "upgrade status",
-        "upgrade finalize",
+        "cluster clock confirm",
+        "cluster upgrade",
+        "cluster upgrade --finalize",
         "namespace create prod --if-not-exists",
         "namespace list --stale",
+        "namespace set lab-* --quota 1GiB",
+        "namespace set prod --protected true --file-store nodes --ttl never",
         "namespace drop prod",
         "collection create prod/users --if-not-exists",
         "collection list prod",
@@ -376,7 +343,7 @@ mod tests {
         "put prod/users 00ff --key-hex --file f --content-type a/b --if-version 7",
         "get prod/users key --stale --endpoint a:1 --endpoint b:2",
         "delete prod/users key",
-        "scan prod/users@-10m --prefix a --from b --to c --limit 5 --keys-only --cursor 00",
+        "scan prod/users@-10m --prefix a --range b c --limit 5 --keys-only --cursor 00",
         "scan prod/users --reverse --limit 1",
         "scan prod/users@7 --count",
         "put prod/users key value --ttl 10m",
@@ -402,7 +369,7 @@ mod tests {
         "collection materialize prod/users --cancel",
         "collection undrop prod/users --id 7",
         "collection list prod --dropped",
-        "collection describe prod/users --space --stale",
+        "collection describe prod/users --stale",
         "tag create prod/users@7 good",
         "tag list prod/users",
         "tag drop prod/users good",
@@ -414,18 +381,18 @@ mod tests {
         "import dir prod/users --create --skip-too-large",
         "import a b c prod/users --key user.id --prefix p/",
         "export prod/users out --format jsonl --force",
-        "digest",
-        "scrub --collection prod/users --now",
-        "scrub --trust 2",
-        "snapshot list",
-        "snapshot create --node 2",
-        "snapshot verify aabb",
-        "transfer list",
-        "transfer cancel 4",
-        "transfer limit 20MiB --node 4",
-        "chaos cuts --duration 30s",
-        "chaos mine.toml --data d -- pytest --help",
-        "dev cut 4 --at 50% --for 5s",
+        "cluster digest",
+        "cluster scrub --collection prod/users --now",
+        "cluster scrub --trust 2",
+        "cluster snapshot list",
+        "cluster snapshot create --node 2",
+        "cluster snapshot verify aabb",
+        "cluster transfer list",
+        "cluster transfer cancel 4",
+        "cluster transfer limit 20MiB --node 4",
+        "dev chaos cuts --duration 30s",
+        "dev chaos mine.toml --import d -- pytest --help",
+        "dev cut 4 --at-progress 50% --for 5s",
         "profile list",
         "profile create --data d --profile alice",
         "completions bash",
@@ -459,19 +426,25 @@ mod tests {
             "scan prod/users --count --limit 1",
             "clone prod/users lab/users@7",
             "collection create prod/",
-            "collection reset prod/users@7 --prefix a --to b",
+            "collection reset prod/users@7 --prefix a --range a b",
             "collection drop prod/users --detach --cascade",
             "collection drop prod/users --detach --materialize",
             "collection materialize prod/users --wait --cancel",
             "tag create prod/users 7",
             "hold close 0",
             "import prod/users",
-            "node promote zero",
-            "node promote 0",
+            "node set zero --voter",
+            "node set 0 --voter",
+            "node set 1",
+            "namespace set prod",
+            "client set shop",
+            "init --data d --join-file f --from /b --key-file k --take-over",
+            "get prod/users dir -r",
+            "delete prod/users --prefix a -r",
             "start --data d --join x --join-file f",
             "start --data d --peer a",
-            "token create --ttl 0s",
-            "transfer limit fast",
+            "node add --ttl 0s",
+            "cluster transfer limit fast",
             "--endpoint nowhere status",
             "--timeout soon status",
             "--profile ../x status",
@@ -479,6 +452,23 @@ mod tests {
             let error = parse(arguments).map(|_| arguments).unwrap_err();
             assert_eq!(error.exit_code(), 2, "{arguments}");
         }
+    }
+
+    #[test]
+    fn a_flag_takes_the_same_kind_of_value_in_every_command() {
+        fn check(verb: &clap::Command) {
+            for argument in verb.get_arguments() {
+                let expected = match argument.get_long() {
+                    Some("at") => "REVISION",
+                    Some("from") => "URL",
+                    Some("data") => "DIR",
+                    _ => continue,
+                };
+                assert_eq!(argument.get_value_names().unwrap(), [expected], "{verb}");
+            }
+            verb.get_subcommands().for_each(check);
+        }
+        check(&CommandLine::command());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `ca rotate`.
+//! `cluster ca rotate`.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ certificates automatically. Other clients must renew theirs before they open a n
 --grace gives them time for that.
 
 Examples:
-  ratoon ca rotate
-  ratoon ca rotate --grace 7d";
+  ratoon cluster ca rotate
+  ratoon cluster ca rotate --grace 7d";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {

@@ -1,9 +1,9 @@
-//! `client create|list|set|disable|enable|renew|drop`: the applications and people that may use the
+//! `client create|list|set|renew|drop`: the applications and people that may use the
 //! cluster, and their permissions.
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 
 use super::context::{Context, api_endpoints};
@@ -34,6 +34,11 @@ Examples:
   ratoon client create backup --grant prod=read --output backup.toml
   kubectl exec ratoon-0 -- ratoon client create bob --grant admin --output - >bob.toml";
 
+const SET_HELP: &str = "\
+Examples:
+  ratoon client set shop --grant prod=read --grant stock=read
+  ratoon client set alice --disabled true";
+
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Register a client, and write a profile for it.
@@ -53,29 +58,20 @@ pub enum Verb {
     },
     /// List the clients. Without the admin grant, you see only your own.
     List,
-    /// Replace the grants of a client. It keeps the access that `clone --grant` gave it.
-    #[command(after_help = GRANTS)]
+    /// Change the grants of a client, or disable it.
+    #[command(after_help = format!("{GRANTS}\n\n{SET_HELP}"))]
+    #[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
     Set {
         /// Name of the client.
         #[arg(value_parser = parse::client)]
         name: Name,
-        /// A permission that the client has from now on; may be repeated.
-        #[arg(long = "grant", value_name = "GRANT", required = true)]
-        grants: Vec<String>,
-    },
-    /// Reject all requests of a client from now on, including those in flight.
-    ///
-    /// This revokes its access tokens and its S3 key.
-    Disable {
-        /// Name of the client.
-        #[arg(value_parser = parse::client)]
-        name: Name,
-    },
-    /// Re-enable a disabled client.
-    Enable {
-        /// Name of the client.
-        #[arg(value_parser = parse::client)]
-        name: Name,
+        /// Replace its grants; may be repeated. It keeps the access that `clone --grant` gave it.
+        #[arg(long = "grant", group = "setting", value_name = "GRANT")]
+        grants: Option<Vec<String>>,
+        /// Whether to reject all its requests, including those in flight. Disabling a client revokes
+        /// its access tokens and its S3 key.
+        #[arg(long, group = "setting", value_name = "BOOL")]
+        disabled: Option<bool>,
     },
     /// Rotate a client's key, and write a profile with the new one. The old key stops working.
     ///
@@ -158,19 +154,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 text::table(&["CLIENT", "GRANTS", "AS GUEST", "STATE"], &[], rows.collect());
             context.output.result(json!({"clients": clients}), &table)
         }
-        Verb::Set { name, grants } => {
-            let grants = Grants::parse(&grants)?;
-            let request =
-                v1::UpdateClientRequest { grants: Some((&grants).into()), ..update(&name) };
-            let index = client.update_client(request).await?.index;
-            note_missing_namespaces(context, &client, &grants).await;
-            note_guest_grants(context, &client, &name).await;
-            let document =
-                json!({"client": name.as_str(), "grants": grants.to_texts(), "index": index});
-            context.output.result(document, &format!("the client {name} has the grants: {grants}"))
+        Verb::Set { name, grants, disabled } => {
+            let grants = grants.as_deref().map(Grants::parse).transpose()?;
+            set(context, &client, &name, grants, disabled).await
         }
-        Verb::Disable { name } => set_disabled(context, &client, &name, true).await,
-        Verb::Enable { name } => set_disabled(context, &client, &name, false).await,
         Verb::Renew { name, output } => {
             let new = NewProfile::stage(context, &client, &name, output, true).await?;
             let certificate_request = new.request.clone().into();
@@ -240,17 +227,34 @@ fn update(name: &Name) -> v1::UpdateClientRequest {
     v1::UpdateClientRequest { name: name.to_string(), ..Default::default() }
 }
 
-async fn set_disabled(
+async fn set(
     context: &Context,
     client: &Client,
     name: &Name,
-    disabled: bool,
+    grants: Option<Grants>,
+    disabled: Option<bool>,
 ) -> Result<(), CliError> {
-    let request = v1::UpdateClientRequest { disabled: Some(disabled), ..update(name) };
+    let request = v1::UpdateClientRequest {
+        grants: grants.as_ref().map(Into::into),
+        disabled,
+        ..update(name)
+    };
     let index = client.update_client(request).await?.index;
-    let state = if disabled { "disabled" } else { "enabled" };
-    let document = json!({"client": name.as_str(), "disabled": disabled, "index": index});
-    context.output.result(document, &format!("{state} client {name} at index {index}"))
+
+    let mut document = json!({"client": name.as_str(), "index": index});
+    let mut lines = Vec::new();
+    if let Some(grants) = grants {
+        note_missing_namespaces(context, client, &grants).await;
+        note_guest_grants(context, client, name).await;
+        document["grants"] = json!(grants.to_texts());
+        lines.push(format!("the client {name} has the grants: {grants}"));
+    }
+    if let Some(disabled) = disabled {
+        let state = if disabled { "disabled" } else { "enabled" };
+        document["disabled"] = disabled.into();
+        lines.push(format!("{state} client {name} at index {index}"));
+    }
+    context.output.result(document, &lines.join("\n"))
 }
 
 /// Prints a note for each granted namespace that does not exist. It may be created later, but more

@@ -1,4 +1,4 @@
-//! `clock confirm`.
+//! `cluster clock confirm`.
 
 use clap::Subcommand;
 use serde_json::json;

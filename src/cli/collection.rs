@@ -10,7 +10,8 @@ use super::failure::CliError;
 use super::materialize;
 use super::settings_flags::SettingsFlags;
 use super::{diff, parse, text};
-use ratoon_api::types::{Code, Dependants, Name, SettingsChange};
+use ratoon_api::types::{Code, Dependants, Name};
+use ratoon_api::v1;
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -23,7 +24,7 @@ pub enum Verb {
     /// List collections with their record counts and sizes.
     List(ListArguments),
     /// Show one collection: its settings, lineage, tags, retention holds and clones.
-    Describe(DescribeArguments),
+    Describe(Target),
     /// Rename a collection, in the same namespace or into another.
     Rename(RenameArguments),
     /// Delete all records of a collection atomically. Its history and its clones keep them.
@@ -88,6 +89,10 @@ pub struct SetArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
     pub target: Address,
+    /// For a clone: purge it after this time, counted from now, or `never`. A purged clone cannot be
+    /// restored. Renaming it removes its TTL.
+    #[arg(long, value_name = "DURATION", value_parser = parse::clone_ttl_ms)]
+    ttl: Option<u64>,
     #[command(flatten)]
     settings: SettingsFlags,
 }
@@ -100,17 +105,6 @@ pub struct ListArguments {
     /// List dropped collections, which `collection undrop` can restore.
     #[arg(long)]
     dropped: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct DescribeArguments {
-    /// The collection.
-    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
-    /// Also read all keys, to compute the bytes that the collection shares with others, and the
-    /// bytes that are retained only for this collection.
-    #[arg(long)]
-    space: bool,
 }
 
 #[derive(Debug, Args)]
@@ -153,16 +147,22 @@ pub struct UndropArguments {
 }
 
 impl SetArguments {
-    /// The change of settings that the flags ask for. Fails if they change nothing.
-    pub fn change(&self) -> Result<SettingsChange, CliError> {
-        if self.settings == SettingsFlags::default() {
+    /// Fails if the flags change nothing.
+    pub fn request(&self) -> Result<v1::ConfigureCollectionRequest, CliError> {
+        if self.settings == SettingsFlags::default() && self.ttl.is_none() {
             return Err(CliError::usage(
                 "no setting given",
                 "`ratoon collection set --help` lists the settings, and `ratoon collection describe` \
                  shows their values",
             ));
         }
-        Ok(self.settings.change())
+
+        Ok(v1::ConfigureCollectionRequest {
+            collection: Some((&self.target.collection).into()),
+            settings: Some(self.settings.change()),
+            ttl_ms: self.ttl,
+            session: None,
+        })
     }
 }
 
@@ -209,7 +209,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 )
                 .await
         }
-        Verb::Describe(arguments) => describe_one(context, arguments).await,
+        Verb::Describe(Target { target }) => {
+            let found = context.client(&target)?.describe_collection(&target.collection).await?;
+            output.result(describe::details_document(&found), &describe::details_text(&found))
+        }
         Verb::Rename(RenameArguments { from, to }) => {
             context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
             let client = context.client(&from)?;
@@ -282,26 +285,9 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
 }
 
 async fn set(context: &Context, arguments: SetArguments) -> Result<(), CliError> {
-    let settings = arguments.change()?;
-    let target = arguments.target;
-    let client = context.client(&target)?;
-    let index = client.configure_collection(&target.collection, &settings).await?;
-    changed(context, &target, index, "changed collection")
-}
-
-async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result<(), CliError> {
-    let DescribeArguments { target, space } = arguments;
-    let client = context.client(&target)?;
-    let found = client.describe_collection(&target.collection).await?;
-    let space = match space {
-        true => {
-            let client = context.patient(&client);
-            Some(client.measure_space(&target.collection, true).await?)
-        }
-        false => None,
-    };
-    let document = describe::details_document(&found, space.as_ref());
-    context.output.result(document, &describe::details_text(&found, space.as_ref()))
+    let request = arguments.request()?;
+    let index = context.client(&arguments.target)?.configure_collection_with(request).await?;
+    changed(context, &arguments.target, index, "changed collection")
 }
 
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {

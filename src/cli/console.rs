@@ -1,4 +1,4 @@
-//! `console`: prints a sign-in URL for the cluster's web console.
+//! `cluster console`: prints a sign-in URL for the cluster's web console.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ The URL contains a new access token that can read everything your client can, so
 By default, nodes listen for HTTP only on loopback; reach it with `ssh -L 7403:127.0.0.1:7403 HOST`.
 
 Examples:
-  ratoon console
-  ratoon console --url https://ratoon.example.com --ttl 1h";
+  ratoon cluster console
+  ratoon cluster console --url https://ratoon.example.com --ttl 1h";
 
 /// The grants of a read-only access token. Access tokens work only over HTTP, where the grant
 /// `operate` is read-only.

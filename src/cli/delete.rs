@@ -12,9 +12,12 @@ use super::parse;
 use ratoon_api::types::{Condition, DeleteRange, KeyBounds, Write};
 
 const EXAMPLES: &str = "\
+Deleting a directory, a prefix or a range is atomic, and needs the grant NS=own.
+
 Examples:
   ratoon delete prod/users alice
   ratoon delete prod/users alice --if-version 41
+  ratoon delete lab/models v1 -r                   the directory v1/
   ratoon delete prod/users --prefix test/          all keys with this prefix
   ratoon delete prod/users --prefix t --dry-run    only count and list them
   ratoon delete prod/users --range alice bob       from alice to before bob
@@ -35,6 +38,9 @@ pub struct Arguments {
     pub target: Address,
     /// The key.
     key: Option<OsString>,
+    /// KEY is a directory: delete all keys below it.
+    #[arg(long, short, conflicts_with_all = ["prefix", "range", "if_version"])]
+    recursive: bool,
     /// Delete all keys with this prefix.
     #[arg(long)]
     prefix: Option<OsString>,
@@ -59,6 +65,9 @@ impl Arguments {
         let collection = self.target.collection.clone();
         let bound = |text| parse::key_bound(text, self.key_hex);
         let KeyBounds { start, end } = match (&self.key, &self.prefix, &self.range[..]) {
+            (Some(key), _, _) if self.recursive => {
+                KeyBounds::of_prefix(parse::directory(key, self.key_hex)?)
+            }
             (Some(key), _, _) => {
                 let write = Write::delete(&collection, parse::key(key, self.key_hex)?);
                 let condition = self.if_version.map_or(Condition::Always, Condition::Version);
@@ -85,7 +94,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         Deletion::One(write) => {
             let written = client.write([write.clone()]).await?;
             if written.existed != [true] {
-                return Err(CliError::record_not_found(&write.collection, &write.key));
+                let mut error = CliError::record_not_found(&write.collection, &write.key);
+                error.hint += "; if this is a directory, add --recursive";
+                return Err(error);
             }
             context.output.result(json!({"existed": true, "index": written.version}), "deleted")
         }

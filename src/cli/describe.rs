@@ -1,4 +1,4 @@
-//! Text and JSON output for collections: settings, lineage, tags and retention holds, space.
+//! Text and JSON output for collections: settings, lineage, tags and retention holds.
 
 use serde_json::{Value, json};
 
@@ -89,34 +89,18 @@ pub fn dropped_table(dropped: &[v1::DroppedCollection]) -> String {
     text::table(&header, &[1, 2, 3], rows.collect())
 }
 
-pub fn details_document(
-    found: &v1::DescribeCollectionResponse,
-    space: Option<&v1::MeasureSpaceResponse>,
-) -> Value {
+pub fn details_document(found: &v1::DescribeCollectionResponse) -> Value {
     let mut whole = document(&found.collection.clone().unwrap_or_default());
     whole["index"] = found.index.into();
     whole["lineage"] = json!(found.lineage);
     whole["tags"] = found.tags.into();
     whole["holds"] = found.holds.into();
     whole["clones"] = json!(found.clones);
-    if let Some(space) = space {
-        whole["space"] = json!({
-            "own": space.own,
-            "below": space.below,
-            "shared_bytes": space.shared_bytes,
-            "retained_bytes": space.retained_bytes,
-            "keys_read": space.keys_read,
-            "index": space.index,
-        });
-    }
     whole
 }
 
 /// One collection as lines of name and value.
-pub fn details_text(
-    found: &v1::DescribeCollectionResponse,
-    space: Option<&v1::MeasureSpaceResponse>,
-) -> String {
+pub fn details_text(found: &v1::DescribeCollectionResponse) -> String {
     let collection = found.collection.clone().unwrap_or_default();
     let settings = collection.settings.clone().unwrap_or_default();
     let name = full_name(collection.name.as_ref());
@@ -160,29 +144,12 @@ pub fn details_text(
         lines.push(("materializing", format!("{records} copied, {}", text::size(bytes))));
     }
     lines.extend(found.clones.iter().map(|clone| ("cloned by", full_name(Some(clone)))));
-    lines.extend(space.into_iter().flat_map(space_lines));
     // A label or type that is not set.
     lines.retain(|(_, text)| !text.is_empty());
     // Escape line breaks, so that a label cannot forge another field.
     let line =
         |(name, value): (&str, String)| format!("{name:<14} {}", text::printable(value.as_bytes()));
     lines.into_iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-fn space_lines(space: &v1::MeasureSpaceResponse) -> Vec<(&'static str, String)> {
-    let shown = |layer: &v1::LayerSpace| {
-        let of = match &layer.collection {
-            Some(name) => format!(" of {}", full_name(Some(name))),
-            None => " of a dropped or truncated collection".to_owned(),
-        };
-        format!("{} in {}{of}", text::size(layer.bytes), text::counted(layer.versions, "version"))
-    };
-    let mut lines = Vec::new();
-    lines.extend(space.own.iter().map(|own| ("own layer", shown(own))));
-    lines.extend(space.below.iter().map(|below| ("reads through", shown(below))));
-    lines.push(("shares", text::size(space.shared_bytes)));
-    lines.push(("retains", text::size(space.retained_bytes)));
-    lines
 }
 
 pub fn revision(index: u64, unix_ms: u64) -> String {
@@ -199,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_is_described_with_its_source_settings_and_space() {
+    fn a_clone_is_described_with_its_source_and_settings() {
         let from = v1::Origin { name: name("c"), collection_id: 5, index: 8, unix_ms: 1_000 };
         let settings = v1::CollectionSettings {
             history_ms: Some(3_600_000),
@@ -221,24 +188,17 @@ mod tests {
             clones: name("e").into_iter().collect(),
             ..Default::default()
         };
-        let own = v1::LayerSpace { versions: 2, bytes: 7, ..Default::default() };
-        let space =
-            v1::MeasureSpaceResponse { own: Some(own), shared_bytes: 3, ..Default::default() };
-        let shown = details_text(&found, Some(&space));
+        let shown = details_text(&found);
         for line in [
             "contains       not counted: run `ratoon scan lab/d --count`",
             "history        1h",
             "cloned from    lab/c as of index 8, 1970-01-01T00:00:01Z",
             "cloned by      lab/e",
-            "own layer      7 B in 2 versions of a dropped or truncated collection",
-            "shares         3 B",
         ] {
             assert!(shown.lines().any(|shown| shown == line), "no {line:?} in\n{shown}");
         }
-        assert!(!details_text(&found, None).contains("shares"));
-        let document = details_document(&found, Some(&space));
+        let document = details_document(&found);
         assert_eq!(document["origin"]["collection"], "lab/c");
-        assert_eq!(document["space"]["own"]["bytes"], 7);
         let listed = table(&[collection]);
         assert!(
             listed.contains("  ~1  ") && listed.contains("lab/c\n~ may include expired"),

@@ -1,4 +1,4 @@
-//! `digest`: compares the content of all nodes at one index.
+//! `cluster digest`: compares the content of all nodes at one index.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use super::text;
 use ratoon_api::types::{Code, Failure};
 use ratoon_api::v1;
 
-/// Runs `digest`. The exit code is 1 if nodes differ, and 4 if some nodes could not be compared.
+/// Runs `cluster digest`. The exit code is 1 if nodes differ, and 4 if some nodes could not be compared.
 pub async fn run(context: &Context) -> Result<(), CliError> {
     let response = context.for_long_calls(&context.default_client()?).digest().await?;
     context.output.result(document(&response), &table(&response))?;
@@ -17,7 +17,7 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
         Comparison::Different => Err(CliError::negative(
             "content_differs",
             format!("nodes have different content at index {}", response.index),
-            "`ratoon scrub --now` repairs the node that differs from the majority",
+            "`ratoon cluster scrub --now` repairs the node that differs from the majority",
         )),
         Comparison::Incomplete => Err(Failure::new(
             Code::Unavailable,

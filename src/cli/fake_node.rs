@@ -395,14 +395,10 @@ impl Collections for FakeNode {
         truncate_collection: TruncateCollectionRequest => TruncateCollectionResponse;
         list_dropped: ListDroppedRequest => ListDroppedResponse;
         undrop_collection: UndropCollectionRequest => UndropCollectionResponse;
-        clone_collection: CloneCollectionRequest => CloneCollectionResponse;
-        clone_namespace: CloneNamespaceRequest => CloneNamespaceResponse;
+        create_clone: CreateCloneRequest => CreateCloneResponse;
         materialize_collection: MaterializeCollectionRequest => MaterializeCollectionResponse;
-        measure_space: MeasureSpaceRequest => MeasureSpaceResponse;
         measure_usage: MeasureUsageRequest => Usage;
-        set_ttl: SetTtlRequest => SetTtlResponse;
-        set_quota: SetQuotaRequest => SetQuotaResponse;
-        set_protection: SetProtectionRequest => SetProtectionResponse;
+        configure_namespace: ConfigureNamespaceRequest => ConfigureNamespaceResponse;
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         list_tags: ListTagsRequest => ListTagsResponse;

@@ -76,7 +76,7 @@ pub enum RemoteVerb {
         /// Address at which this cluster's nodes reach the remote's API, instead of the profile's
         /// endpoints.
         #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse::endpoint)]
-        at: Vec<String>,
+        via: Vec<String>,
         /// Replace the profile of an existing remote. Replication with it continues.
         #[arg(long)]
         replace: bool,
@@ -158,10 +158,10 @@ pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliEr
     let client = context.default_client()?;
     let output = context.output;
     let (name, index, done) = match verb {
-        RemoteVerb::Add { name, file, at, replace } => {
+        RemoteVerb::Add { name, file, via, replace } => {
             let profile = Profile::read(&file)?;
             let profile =
-                if at.is_empty() { profile } else { Profile { endpoints: at, ..profile } };
+                if via.is_empty() { profile } else { Profile { endpoints: via, ..profile } };
             (name.clone(), client.set_remote(&name, &profile, replace).await?, "added")
         }
         RemoteVerb::Drop { name } => (name.clone(), client.drop_remote(&name).await?, "dropped"),

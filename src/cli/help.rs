@@ -6,24 +6,17 @@ use clap::Command;
 
 /// The groups with their commands. Everyday commands come first.
 pub const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["dev", "status", "console", "chaos"]),
+    ("Get started", &["dev", "status"]),
     (
         "Records and files",
-        &["put", "get", "delete", "scan", "patch", "increment", "history", "watch", "file"],
+        &["put", "get", "delete", "scan", "patch", "increment", "copy", "move", "watch", "history"],
     ),
     ("Collections", &["collection", "namespace", "import", "export", "du"]),
-    ("Clones and revisions", &["clone", "diff", "merge", "update", "revert", "log", "tag"]),
+    ("Clones and revisions", &["clone", "diff", "merge", "revert", "log", "tag", "hold", "slot"]),
     ("Backups and other clusters", &["backup", "mirror", "remote", "fetch", "push"]),
-    (
-        "Run a cluster",
-        &["init", "start", "token", "node", "transfer", "upgrade", "scrub", "recover"],
-    ),
-    ("Access control", &["client", "profile", "audit", "ca"]),
+    ("Run a cluster", &["init", "start", "node", "cluster"]),
+    ("Access and setup", &["client", "profile", "audit", "completions"]),
 ];
-
-/// Rarely used commands, which the help lists by name only.
-pub const ADVANCED: [&str; 8] =
-    ["clock", "completions", "digest", "expire", "hold", "join", "slot", "snapshot"];
 
 pub(crate) fn with_groups(grammar: Command) -> Command {
     let heading = *grammar.get_styles().get_header();
@@ -38,10 +31,8 @@ pub(crate) fn with_groups(grammar: Command) -> Command {
         }
         list.push('\n');
     }
-    let advanced = ADVANCED.join(", ");
     grammar.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{list}\
-         {heading}Advanced:{heading:#}\n  {advanced}\n\n\
          {heading}Global options:{heading:#}\n{{options}}{{after-help}}"
     ))
 }
@@ -56,7 +47,7 @@ mod tests {
     #[test]
     fn every_command_is_listed_once() {
         let grouped = GROUPS.iter().flat_map(|(_, names)| names.iter());
-        let mut listed: Vec<&str> = grouped.chain(&ADVANCED).copied().collect();
+        let mut listed: Vec<&str> = grouped.copied().collect();
         listed.sort_unstable();
         let grammar = CommandLine::command();
         let mut commands: Vec<&str> = grammar.get_subcommands().map(Command::get_name).collect();
@@ -68,8 +59,7 @@ mod tests {
     fn the_first_screen_has_the_everyday_commands() {
         let help = crate::grammar().render_help().to_string();
         let screen: Vec<&str> = help.lines().take(24).collect();
-        for name in ["dev", "status", "put", "get", "delete", "scan", "watch", "file", "collection"]
-        {
+        for name in ["dev", "status", "put", "get", "delete", "scan", "watch", "collection"] {
             assert!(screen.iter().any(|line| line.starts_with(&format!("  {name} "))), "{name}");
         }
     }

@@ -9,7 +9,7 @@ use super::arguments::Verb;
 use super::context::Context;
 use super::end::interrupted;
 use super::failure::CliError;
-use super::{backup, collection, mirror};
+use super::{backup, cluster, collection, mirror};
 
 /// Timeout of a cancellation. It is shorter than the grace period in `end.rs`, so that the command
 /// can still report the outcome.
@@ -24,7 +24,6 @@ pub fn cancels(verb: &Verb) -> bool {
         verb,
         Verb::Import(_)
             | Verb::Merge(_)
-            | Verb::Update(_)
             | Verb::Revert(_)
             | Verb::Collection(collection::Verb::Reset(_))
     )
@@ -83,7 +82,9 @@ pub fn hint(verb: &Verb) -> Option<String> {
         Verb::Collection(collection::Verb::Materialize(arguments)) if !arguments.cancel => {
             ("copying", "`ratoon collection describe` shows it, and --cancel ends it")
         }
-        Verb::Scrub(_) => ("scrub", "it changes no records, and `ratoon status` shows it"),
+        Verb::Cluster(cluster::Verb::Scrub(_)) => {
+            ("scrub", "it changes no records, and `ratoon status` shows it")
+        }
         Verb::Backup(backup::Verb::Create(_) | backup::Verb::Schedule { .. }) => {
             ("backup", "`ratoon backup list` shows it")
         }

@@ -15,16 +15,19 @@ mod client;
 mod client_key;
 mod clock;
 mod clone;
+mod cluster;
 mod clusters;
 mod collection;
 mod completions;
 pub mod console;
 mod content;
 pub mod context;
+mod copy;
 mod delete;
 pub mod describe;
 mod diff;
 mod digest;
+mod download;
 mod dry_run;
 mod du;
 pub mod end;
@@ -35,7 +38,6 @@ pub mod failure;
 #[allow(clippy::unwrap_used)]
 mod fake_node;
 mod fetch;
-mod file;
 mod file_lines;
 mod format;
 #[cfg(test)]
@@ -75,9 +77,9 @@ mod scrub;
 mod settings_flags;
 mod snapshot;
 mod status;
+mod storage;
 mod tag;
 pub mod text;
-mod token;
 mod transfer;
 mod upgrade;
 pub mod waiting;
@@ -274,15 +276,16 @@ fn usage_report(error: &clap::Error) -> CliError {
 }
 
 fn run_verb(context: &Context, verb: Verb, clusters: &BTreeSet<String>) -> Result<(), CliError> {
+    let verb = verb.resolve()?;
     if context.global.stale && !verb.reads() {
         return Err(CliError::usage(
-            "--stale only works with get, scan, history, export, watch, diff, du, reads of files, `collection \
+            "--stale only works with get, scan, history, export, watch, diff, du, `collection \
              describe`, and the lists of namespaces, collections, tags, holds, slots and mirrors",
             "run the command without it",
         ));
     }
     #[cfg(target_os = "linux")]
-    if matches!(verb, Verb::File(_) | Verb::Import(_) | Verb::Export(_)) {
+    if matches!(verb, Verb::Put(_) | Verb::Get(_) | Verb::Import(_) | Verb::Export(_)) {
         // Transparent huge pages, if always on, would add 20% to the memory use of a transfer.
         let _refused = nix::sys::prctl::set_thp_disable(true);
     }
@@ -330,32 +333,26 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
     match verb {
         Verb::Dev(arguments) => context.run(NodeCommand::Dev(arguments)).boxed_local(),
         Verb::Init(arguments) => context.run(NodeCommand::Init(arguments)).boxed_local(),
-        Verb::Recover(arguments) => context.run(NodeCommand::Recover(arguments)).boxed_local(),
         Verb::Start(arguments) => context.run(NodeCommand::Start(arguments)).boxed_local(),
-        Verb::Join(arguments) => context.run(NodeCommand::Join(arguments)).boxed_local(),
         Verb::Status(arguments) => status::run(context, arguments).boxed_local(),
         Verb::Du(arguments) => du::run(context, arguments).boxed_local(),
-        Verb::Console(arguments) => console::run(context, arguments).boxed_local(),
-        Verb::Chaos(arguments) => context.run(NodeCommand::Chaos(arguments)).boxed_local(),
         Verb::Put(arguments) => put::run(context, arguments).boxed_local(),
         Verb::Get(arguments) => get::run(context, arguments).boxed_local(),
         Verb::Patch(arguments) => patch::run(context, arguments).boxed_local(),
         Verb::Increment(arguments) => increment::run(context, arguments).boxed_local(),
         Verb::Delete(arguments) => delete::run(context, arguments).boxed_local(),
         Verb::Scan(arguments) => scan::run(context, arguments).boxed_local(),
+        Verb::Copy(arguments) => copy::run(context, arguments, copy::Mode::Copy).boxed_local(),
+        Verb::Move(arguments) => copy::run(context, arguments, copy::Mode::Move).boxed_local(),
         Verb::History(arguments) => history::run(context, arguments).boxed_local(),
         Verb::Clone(arguments) => clone::run(context, arguments).boxed_local(),
-        Verb::Expire(arguments) => clone::expire(context, arguments).boxed_local(),
         Verb::Import(arguments) => import::run(context, arguments).boxed_local(),
         Verb::Export(arguments) => export::run(context, arguments).boxed_local(),
         Verb::Watch(arguments) => watch::run(context, arguments).boxed_local(),
         Verb::Diff(arguments) => diff::run(context, arguments).boxed_local(),
         Verb::Merge(arguments) => {
-            async move { diff::merge::merge(context, arguments.into_merge(context)?).await }
+            async move { diff::merge::merge(context, arguments.into_merge(context).await?).await }
                 .boxed_local()
-        }
-        Verb::Update(arguments) => {
-            async move { diff::merge::merge(context, arguments.into_merge()?).await }.boxed_local()
         }
         Verb::Revert(arguments) => diff::revert::run(context, arguments).boxed_local(),
         Verb::Log(arguments) => log::run(context, arguments).boxed_local(),
@@ -364,23 +361,15 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Mirror(verb) => mirror::run(context, verb).boxed_local(),
         Verb::Remote(verb) => fetch::run_remote(context, verb).boxed_local(),
         Verb::Slot(verb) => watch::run_slot(context, verb).boxed_local(),
-        Verb::File(verb) => file::run(context, verb).boxed_local(),
         Verb::Backup(verb) => backup::run(context, verb).boxed_local(),
-        Verb::Scrub(arguments) => scrub::run(context, arguments).boxed_local(),
-        Verb::Digest => digest::run(context).boxed_local(),
-        Verb::Token(verb) => token::run(context, verb).boxed_local(),
         Verb::Node(verb) => node::run(context, verb).boxed_local(),
+        Verb::Cluster(verb) => cluster::run(context, verb).boxed_local(),
         Verb::Audit(arguments) => audit::run(context, arguments).boxed_local(),
         Verb::Client(verb) => client::run(context, verb).boxed_local(),
-        Verb::Ca(verb) => async move { ca::run(context, &verb).await }.boxed_local(),
-        Verb::Clock(verb) => async move { clock::run(context, &verb).await }.boxed_local(),
-        Verb::Upgrade(verb) => async move { upgrade::run(context, &verb).await }.boxed_local(),
         Verb::Namespace(verb) => namespace::run(context, verb).boxed_local(),
         Verb::Collection(verb) => collection::run(context, verb).boxed_local(),
         Verb::Tag(verb) => tag::run(context, verb).boxed_local(),
         Verb::Hold(verb) => hold::run(context, verb).boxed_local(),
-        Verb::Snapshot(verb) => snapshot::run(context, verb).boxed_local(),
-        Verb::Transfer(verb) => transfer::run(context, verb).boxed_local(),
         Verb::Profile(verb) => async move { profile::run(context, &verb).await }.boxed_local(),
         Verb::Completions(arguments) => {
             async move { completions::run(context.output, &arguments) }.boxed_local()
@@ -409,7 +398,7 @@ mod tests {
 
     #[test]
     fn usage_errors_are_one_sentence_in_json() {
-        let report = report("node promote zero --json");
+        let report = report("node transfer-leader zero --json");
         assert_eq!((report.exit, report.code), (2, "usage"));
         assert!(report.message.contains("invalid value 'zero'"), "{}", report.message);
         assert!(!report.message.contains('\n') && !report.message.starts_with("error"));

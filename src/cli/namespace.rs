@@ -1,6 +1,8 @@
-//! `namespace create|list|quota|protect|unprotect|drop`.
+//! `namespace create|list|set|drop`.
 
-use clap::{Args, Subcommand};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 
 use super::context::Context;
@@ -10,14 +12,30 @@ use ratoon_api::types::{Code, Failure, Name, NamespacePattern};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
-const QUOTA_EXAMPLES: &str = "\
-Writes beyond the quota fail with quota_exceeded. A pattern limits the sum of all namespaces that it
-matches.
+/// Default timeout of `set`. A node needs a while to find out that an object store is down.
+const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const SET_EXAMPLES: &str = "\
+Owners may set --ttl. The other settings are only for administrators. `ratoon namespace list` shows
+them all.
+
+A quota includes history and files, and writes beyond it fail with quota_exceeded. It may be set
+before the namespace exists. For a pattern, it limits the sum of all namespaces that match.
+
+In a protected namespace, all changes but merges and reverts fail with read_only, even for owners
+and administrators, and tags are kept. Protecting it removes the TTL of the namespace and of the
+cloned collections in it; records still expire.
+
+For a file store, every node needs the store's credentials in its environment. Each keeps a local
+cache, whose size is the setting files.cache_bytes. Existing files stay where they are, and so does
+content that the cluster already has.
 
 Examples:
-  ratoon namespace quota lab 20GiB
-  ratoon namespace quota 'lab-*' 100GiB
-  ratoon namespace quota lab none";
+  ratoon namespace set lab --quota 20GiB
+  ratoon namespace set 'lab-*' --quota 100GiB
+  ratoon namespace set shop --protected true
+  ratoon namespace set media --file-store s3://company-media/ratoon
+  ratoon namespace set pr-17 --ttl 2d";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -30,43 +48,50 @@ pub enum Verb {
         #[arg(long)]
         if_not_exists: bool,
     },
-    /// List all namespaces.
+    /// List all namespaces with their settings.
     List,
-    /// Set the storage quota of a namespace, which includes its history and its files.
-    #[command(after_help = QUOTA_EXAMPLES)]
-    Quota {
-        /// Name of the namespace, or a prefix followed by `*`. The namespace need not exist yet.
-        #[arg(value_parser = pattern)]
-        name: NamespacePattern,
-        /// A size such as 20GiB, or `none`.
-        #[arg(value_parser = quota_limit)]
-        limit: u64,
-    },
-    /// Protect a namespace: only merges and reverts may change it, and its tags are kept.
-    #[command(after_help = PROTECT_EXAMPLES)]
-    Protect {
-        /// Name of the namespace.
-        #[arg(value_parser = parse::namespace)]
-        name: Name,
-    },
-    /// Remove the protection of a namespace, allowing all changes again.
-    Unprotect {
-        /// Name of the namespace.
-        #[arg(value_parser = parse::namespace)]
-        name: Name,
-    },
+    /// Change the quota, protection, file store or TTL of a namespace.
+    #[command(after_help = SET_EXAMPLES)]
+    Set(SetArguments),
     /// Drop a namespace.
     #[command(after_help = DROP_EXAMPLES)]
     Drop(DropArguments),
 }
 
-const PROTECT_EXAMPLES: &str = "\
-All other changes fail with read_only, even for owners and administrators. Only an administrator can
-protect and unprotect a namespace. Protecting it removes the TTL of the namespace and of the cloned
-collections in it; records still expire.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
+pub struct SetArguments {
+    /// Name of the namespace; for a quota, also a prefix followed by `*`.
+    #[arg(value_parser = pattern)]
+    name: NamespacePattern,
+    /// Limit what it may store: a size such as 20GiB, or `none`.
+    #[arg(long, group = "setting", value_name = "SIZE", value_parser = quota_limit)]
+    quota: Option<u64>,
+    /// Whether only merges and reverts may change it.
+    #[arg(long, group = "setting", value_name = "BOOL")]
+    protected: Option<bool>,
+    /// Where new files go: s3://BUCKET/PREFIX, gs://..., az://..., a directory that all nodes share,
+    /// or `nodes`.
+    #[arg(long, group = "setting", value_name = "URL", value_parser = file_store)]
+    file_store: Option<String>,
+    /// For a clone: purge it after this time, counted from now, or `never`. A purged clone cannot be
+    /// restored.
+    #[arg(long, group = "setting", value_name = "DURATION", value_parser = parse::clone_ttl_ms)]
+    ttl: Option<u64>,
+}
 
-Examples:
-  ratoon namespace protect shop";
+impl SetArguments {
+    pub fn into_request(self) -> v1::ConfigureNamespaceRequest {
+        v1::ConfigureNamespaceRequest {
+            namespace: self.name.to_string(),
+            quota_bytes: self.quota,
+            is_protected: self.protected,
+            file_store: self.file_store,
+            ttl_ms: self.ttl,
+            session: None,
+        }
+    }
+}
 
 const DROP_EXAMPLES: &str = "\
 Clones of its collections in other namespaces keep their records.
@@ -121,41 +146,60 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let document = json!({"namespace": name.as_str(), "index": index});
             output.result(document, &format!("{done} namespace {name}"))
         }
-        Verb::Quota { name, limit } => {
-            let index = context.default_client()?.set_quota(name.clone(), limit).await?;
-            let text = match limit {
-                0 => format!("{} has no quota", name.described()),
-                limit => format!("{} may store {}", name.described(), text::size(limit)),
-            };
-            output.result(
-                json!({"namespace": name.to_string(), "bytes_max": limit, "index": index}),
-                &text,
-            )
-        }
-        Verb::Protect { name } => set_protection(context, &name, true).await,
-        Verb::Unprotect { name } => set_protection(context, &name, false).await,
-        Verb::List => {
-            let namespaces = context.default_client()?.list_namespaces().await?;
-            let rows = namespaces.iter().map(|namespace| {
-                vec![
-                    namespace.name.clone(),
-                    text::time(namespace.created_unix_ms),
-                    quota_text(namespace.quota.as_ref()),
-                    namespace.source.clone().unwrap_or_default(),
-                    namespace.expires_unix_ms.map(text::time).unwrap_or_default(),
-                    if namespace.is_protected { "yes".to_owned() } else { String::new() },
-                ]
-            });
-            let table = text::table(
-                &["NAMESPACE", "CREATED", "QUOTA", "CLONE OF", "EXPIRES", "PROTECTED"],
-                &[],
-                rows.collect(),
-            );
-            context
-                .list_result(namespaces.is_empty(), json!({"namespaces": namespaces}), &table)
-                .await
+        Verb::Set(arguments) => set(context, arguments.into_request()).await,
+        Verb::List => list(context).await,
+    }
+}
+
+async fn set(context: &Context, request: v1::ConfigureNamespaceRequest) -> Result<(), CliError> {
+    let name = request.namespace.clone();
+    let has_store = request.file_store.as_ref().is_some_and(|url| !url.is_empty());
+    let mut client = context.default_client()?;
+    if has_store {
+        client = client.with_timeout(context.global.timeout.unwrap_or(STORE_PROBE_TIMEOUT));
+    }
+
+    let index = client.configure_namespace(request).await?;
+    if has_store {
+        context.output.note("the store has the only copy of new files, and it is not encrypted");
+    }
+    let shown = format!("changed namespace {name}");
+    context.output.result(json!({"namespace": name, "index": index}), &shown)
+}
+
+async fn list(context: &Context) -> Result<(), CliError> {
+    let client = context.default_client()?;
+    let namespaces = client.list_namespaces().await?;
+    let quotas = client.list_quotas().await?;
+
+    let rows = namespaces.iter().map(|namespace| {
+        vec![
+            namespace.name.clone(),
+            text::time(namespace.created_unix_ms),
+            quota_text(namespace.quota.as_ref()),
+            namespace.source.clone().unwrap_or_default(),
+            namespace.expires_unix_ms.map(text::time).unwrap_or_default(),
+            if namespace.is_protected { "yes".to_owned() } else { String::new() },
+            namespace.file_store.clone().unwrap_or_default(),
+        ]
+    });
+    let header =
+        ["NAMESPACE", "CREATED", "QUOTA", "CLONE OF", "EXPIRES", "PROTECTED", "FILE STORE"];
+    let mut shown = text::table(&header, &[], rows.collect());
+
+    // A row has only the tightest quota of its namespace, and a quota may match no namespace at all.
+    for (pattern, quota) in &quotas {
+        let has_row = namespaces.iter().any(|namespace| {
+            let tightest = namespace.quota.as_ref();
+            tightest.is_some_and(|it| it.pattern.as_ref().unwrap_or(&namespace.name) == pattern)
+        });
+        if !has_row {
+            shown += &format!("\n{pattern} has a quota of {}", text::size(quota.bytes_max));
         }
     }
+
+    let document = json!({"namespaces": namespaces, "quotas": quotas});
+    context.list_result(namespaces.is_empty(), document, &shown).await
 }
 
 /// Names the clients that would get access to a new namespace with this name. The cluster shows other
@@ -173,18 +217,6 @@ pub async fn remaining_grants(client: &Client, name: &Name) -> Result<Option<Str
     }))
 }
 
-async fn set_protection(
-    context: &Context,
-    name: &Name,
-    is_protected: bool,
-) -> Result<(), CliError> {
-    let index = context.default_client()?.set_protection(name, is_protected).await?;
-    let state = if is_protected { "protected" } else { "not protected" };
-    let document =
-        json!({"namespace": name.as_str(), "is_protected": is_protected, "index": index});
-    context.output.result(document, &format!("namespace {name} is {state}"))
-}
-
 /// Formats a quota as `1.50 GiB of 20.00 GiB for lab-*`; empty if there is none.
 pub fn quota_text(quota: Option<&v1::Quota>) -> String {
     let Some(quota) = quota else { return String::new() };
@@ -200,6 +232,11 @@ pub fn quota_text(quota: Option<&v1::Quota>) -> String {
 
 fn pattern(text: &str) -> Result<NamespacePattern, String> {
     text.parse().map_err(|failure: Failure| failure.message)
+}
+
+/// Parses the URL of a file store. `nodes` becomes the empty URL, as in the API.
+fn file_store(text: &str) -> Result<String, String> {
+    if text == "nodes" { Ok(String::new()) } else { parse::store_url(text) }
 }
 
 /// Parses the size of a quota. `none` becomes 0, which means no limit.

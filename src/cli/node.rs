@@ -1,8 +1,9 @@
-//! `node list|promote|remove|replace|transfer-leader|priority`.
+//! `node add|list|set|remove|replace|transfer-leader`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 
 use super::context::Context;
@@ -10,112 +11,225 @@ use super::failure::CliError;
 use super::node_commands::{NodeCommand, ReplaceArguments};
 use super::status::best_informed;
 use super::{parse, text};
-use ratoon_api::types::{Name, NodeId};
+use ratoon_api::types::{JoinToken, Name, NodeId, TokenId};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
-#[derive(Debug, Subcommand)]
-pub enum Verb {
-    /// List the nodes with their roles and addresses.
-    List,
-    /// Promote a learner to a voter; it must be close to the commit index.
-    Promote(Target),
-    /// Remove a node from the cluster permanently.
-    #[command(
-        after_help = "The node's data cannot be used afterwards. To return, the machine must join \
-                      again. In your profile, the endpoints of the other nodes replace the \
-                      endpoint of the removed node."
-    )]
-    Remove {
-        #[command(flatten)]
-        target: Target,
-        /// Remove the node even if it has file content that is not on a majority of the other
-        /// voters.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Replace this machine's stopped node, whose data is corrupt or lost, with a new one.
-    Replace(Box<ReplaceArguments>),
-    /// Transfer leadership to a voter.
-    TransferLeader(Target),
-    /// Set a node's leader priority, to prefer or avoid it as the leader.
-    #[command(after_help = PRIORITY_EXAMPLES)]
-    Priority {
-        #[command(flatten)]
-        target: Target,
-        /// From -100 to 100. The default is 0.
-        #[arg(allow_negative_numbers = true)]
-        priority: i32,
-    },
-}
+/// The command that is printed for the new machine. It needs no further flags: missing addresses
+/// are determined on the machine. In a file, the token appears neither in the process list nor in
+/// the shell history.
+const JOIN_COMMAND: &str = "ratoon start --data /var/lib/ratoon --join-file token.txt";
 
-const PRIORITY_EXAMPLES: &str = "\
+const ADD_EXAMPLES: &str = "\
+The join token admits one machine and contains the cluster's endpoints. Keep it secret. Until it is
+used, `ratoon node list` shows it, and `ratoon node remove` revokes it.
+
+Examples:
+  ratoon node add
+  ratoon node add --ttl 10m --learner";
+
+const SET_EXAMPLES: &str = "\
 The leader hands over to a voter with a higher priority, once that voter has been able to lead for
 ten seconds without a break. A priority is only a preference: any voter can lead while no voter with
 a higher priority is able to.
 
 Examples:
-  ratoon node priority 3 -1        node 3 is behind a slow link
-  ratoon node priority 1 10        node 1 is next to the application";
+  ratoon node set 4 --voter
+  ratoon node set 3 --priority -1        node 3 is behind a slow link
+  ratoon node set 1 --priority 10        node 1 is next to the application";
+
+const REMOVE_HELP: &str = "\
+The node's data cannot be used afterwards. To return, the machine must join again. In your profile,
+the endpoints of the other nodes replace the endpoint of the removed node.";
+
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Create a single-use join token, and print the command that starts the new node with it.
+    #[command(after_help = ADD_EXAMPLES)]
+    Add(AddArguments),
+    /// List the nodes with their roles and addresses, and the unused join tokens.
+    List,
+    /// Promote a learner to a voter, or set a node's leader priority.
+    #[command(after_help = SET_EXAMPLES)]
+    Set(SetArguments),
+    /// Remove a node from the cluster permanently, or revoke an unused join token.
+    #[command(after_help = REMOVE_HELP)]
+    Remove(RemoveArguments),
+    /// Replace this machine's stopped node, whose data is corrupt or lost, with a new one.
+    Replace(Box<ReplaceArguments>),
+    /// Transfer leadership to a voter.
+    TransferLeader {
+        /// Id of the node, as `ratoon node list` shows it.
+        #[arg(value_name = "NODE", value_parser = parse::node_id)]
+        node: NodeId,
+    },
+}
 
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct AddArguments {
+    /// Lifetime of the join token; at most 7 days.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse::duration)]
+    ttl: Duration,
+    /// The node remains a learner until `ratoon node set ID --voter`.
+    #[arg(long)]
+    learner: bool,
+    /// Only a node that advertises this host can join with the token.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    host: String,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
+pub struct SetArguments {
     /// Id of the node, as `ratoon node list` shows it.
     #[arg(value_name = "NODE", value_parser = parse::node_id)]
-    pub node: NodeId,
+    node: NodeId,
+    /// Promote a learner to a voter; it must be close to the commit index.
+    #[arg(long, group = "setting")]
+    voter: bool,
+    /// Prefer or avoid it as the leader: from -100 to 100. The default is 0.
+    #[arg(long, group = "setting", allow_negative_numbers = true)]
+    priority: Option<i32>,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveArguments {
+    /// Id of the node or of the join token, as `ratoon node list` shows it; or the token itself.
+    #[arg(value_name = "NODE")]
+    target: String,
+    /// Remove the node even if it has file content that is not on a majority of the other voters.
+    #[arg(long)]
+    pub force: bool,
+}
+
+pub enum Removal {
+    Node(NodeId),
+    Token(TokenId),
+}
+
+impl RemoveArguments {
+    /// Clap does not parse the argument, because its errors would echo the secret of a token.
+    pub fn removal(&self) -> Result<Removal, CliError> {
+        let text = &self.target;
+        if let Ok(token) = text.parse::<JoinToken>() {
+            return Ok(Removal::Token(token.id()));
+        }
+        // The id of a token has 16 digits, which may all be decimal.
+        if let Ok(id) = text.parse() {
+            return Ok(Removal::Token(id));
+        }
+        parse::node_id(text).map(Removal::Node).map_err(|_| {
+            let message = "this is neither the id of a node, nor a join token or its id";
+            CliError::usage(message, "`ratoon node list` shows the ids")
+        })
+    }
 }
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let output = context.output;
     let client = context.default_client()?;
     match verb {
+        Verb::Add(arguments) => add(context, &client, arguments).await,
         Verb::List => {
-            let nodes = best_informed(&client).await?.list_nodes().await?;
-            output.result(json!({"nodes": nodes}), &nodes_text(&nodes))
+            let client = best_informed(&client).await?;
+            let nodes = client.list_nodes().await?;
+            let tokens = client.list_tokens().await?;
+            let shown = nodes_text(&nodes) + &tokens_text(&tokens);
+            output.result(json!({"nodes": nodes, "tokens": tokens}), &shown)
         }
-        Verb::Promote(Target { node }) => {
-            let index = client.promote_node(node).await?;
-            let document = json!({"node": node.0, "index": index});
-            output.result(document, &format!("node {node} is a voter"))
-        }
-        Verb::Remove { target: Target { node }, force } => {
-            let api = |node: v1::Node| (node.id, node.addresses.unwrap_or_default().api);
-            let mut endpoints: BTreeMap<u64, String> =
-                client.list_nodes().await?.into_iter().map(api).collect();
-            let clients = client.list_clients().await?;
-            let removed = endpoints.remove(&node.0);
-            let endpoints: Vec<String> = endpoints.into_values().collect();
-            let client = with_fallback(context, &client, &endpoints)?;
-            let index = if force {
-                client.remove_node_by_force(node).await?
-            } else {
-                client.remove_node(node).await?
-            };
-            let local = Name::of_local_administrator(node);
-            if clients.iter().any(|client| client.name == local.as_str() && !client.disabled) {
-                output.note(&format!(
-                    "the administrator {local}, created on that node, still has access"
-                ));
+        Verb::Set(arguments) => set(context, &client, arguments).await,
+        Verb::Remove(arguments) => match arguments.removal()? {
+            Removal::Node(node) => remove(context, &client, node, arguments.force).await,
+            Removal::Token(id) => {
+                let index = client.revoke_token(id).await?;
+                let document = json!({"token": id.to_string(), "index": index});
+                output.result(document, &format!("revoked token {id}"))
             }
-            if output.is_watched() {
-                output
-                    .note("if others may read the disk of that node, also run `ratoon ca rotate`");
-            }
-            context.learn_endpoints(&endpoints, removed.as_deref());
-            let document = json!({"node": node.0, "index": index});
-            output.result(document, &format!("node {node} has left the cluster"))
-        }
+        },
         Verb::Replace(arguments) => context.run(NodeCommand::Replace(*arguments)).await,
-        Verb::Priority { target: Target { node }, priority } => {
-            let index = client.set_priority(node, priority).await?;
-            let document = json!({"node": node.0, "priority": priority, "index": index});
-            output.result(document, &format!("node {node} has the priority {priority}"))
-        }
-        Verb::TransferLeader(Target { node }) => {
+        Verb::TransferLeader { node } => {
             let leader = client.transfer_leader(node).await?;
             output.result(json!({"leader": leader.0}), &format!("node {leader} leads"))
         }
     }
+}
+
+async fn add(context: &Context, client: &Client, arguments: AddArguments) -> Result<(), CliError> {
+    let AddArguments { ttl, learner, host } = arguments;
+    let created = client.create_token(parse::milliseconds(ttl), learner, &host).await?;
+
+    let document = json!({
+        "token": created.token,
+        "id": created.id,
+        "host": host,
+        "command": JOIN_COMMAND,
+        "expires_unix_ms": created.expires_unix_ms,
+        "learner": learner,
+        "ca_fingerprint": created.ca_fingerprint,
+        "endpoints": created.endpoints,
+    });
+    let shown = format!(
+        "token    {}\nid       {}\nexpires  {}\n\n\
+         on the new machine, save the token in token.txt, readable only by you, and run:\n\n  \
+         {JOIN_COMMAND}\n\n\
+         if others reach that machine by a name, add --advertise NAME:7400",
+        created.token,
+        created.id,
+        text::time(created.expires_unix_ms),
+    );
+    context.output.result(document, &shown)
+}
+
+async fn set(context: &Context, client: &Client, arguments: SetArguments) -> Result<(), CliError> {
+    let SetArguments { node, voter, priority } = arguments;
+    let request = v1::ConfigureNodeRequest { id: node.0, promote: voter, priority };
+    let index = client.configure_node(request).await?;
+
+    let mut lines = Vec::new();
+    if voter {
+        lines.push(format!("node {node} is a voter"));
+    }
+    if let Some(priority) = priority {
+        lines.push(format!(
+            "node {node} has the priority {priority}; leadership moves to a voter with a higher \
+             priority than the leader's, once it has been able to lead for ten seconds"
+        ));
+    }
+    context.output.result(json!({"node": node.0, "index": index}), &lines.join("\n"))
+}
+
+async fn remove(
+    context: &Context,
+    client: &Client,
+    node: NodeId,
+    force: bool,
+) -> Result<(), CliError> {
+    let api = |node: v1::Node| (node.id, node.addresses.unwrap_or_default().api);
+    let mut endpoints: BTreeMap<u64, String> =
+        client.list_nodes().await?.into_iter().map(api).collect();
+    let clients = client.list_clients().await?;
+    let removed = endpoints.remove(&node.0);
+    let endpoints: Vec<String> = endpoints.into_values().collect();
+
+    let client = with_fallback(context, client, &endpoints)?;
+    let index = if force {
+        client.remove_node_by_force(node).await?
+    } else {
+        client.remove_node(node).await?
+    };
+    context.learn_endpoints(&endpoints, removed.as_deref());
+
+    let output = context.output;
+    let local = Name::of_local_administrator(node);
+    if clients.iter().any(|client| client.name == local.as_str() && !client.disabled) {
+        output.note(&format!("the administrator {local}, created on that node, still has access"));
+    }
+    if output.is_watched() {
+        output
+            .note("if others may read the disk of that node, also run `ratoon cluster ca rotate`");
+    }
+    let document = json!({"node": node.0, "index": index});
+    output.result(document, &format!("node {node} has left the cluster"))
 }
 
 /// A client that tries the `remaining` nodes after the endpoints of `client`. Those endpoints may
@@ -151,4 +265,23 @@ fn nodes_text(nodes: &[v1::Node]) -> String {
         ]
     });
     text::table(&["NODE", "ROLE", "API", "RAFT", "BULK", "PRIORITY"], &[0, 5], rows.collect())
+}
+
+/// A second table, unless there are no tokens.
+fn tokens_text(tokens: &[v1::Token]) -> String {
+    if tokens.is_empty() {
+        return String::new();
+    }
+
+    let rows = tokens.iter().map(|token| {
+        vec![
+            token.id.clone(),
+            if token.learner { "learner" } else { "voter" }.to_owned(),
+            text::time(token.expires_unix_ms),
+            token.client.clone(),
+            token.host.clone(),
+        ]
+    });
+    let header = ["JOIN TOKEN", "ROLE", "EXPIRES", "CREATED BY", "HOST"];
+    format!("\n\n{}", text::table(&header, &[], rows.collect()))
 }

@@ -86,6 +86,12 @@ pub fn key(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
     Ok(bytes)
 }
 
+/// The prefix of the keys in a directory: like a key, and it ends with a slash.
+pub fn directory(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
+    let key = key(text, hex)?;
+    Ok(if key.ends_with(b"/") { key } else { [&key, &b"/"[..]].concat().into() })
+}
+
 /// A prefix or bound of keys: like a key, but may be empty.
 pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
     let bytes = match hex {
@@ -152,6 +158,11 @@ pub fn removed_max(text: &str) -> Result<RemovedMax, String> {
             _ => Err(wrong()),
         },
     }
+}
+
+/// Parses the TTL of a clone to milliseconds. `never` is 0, as in the API.
+pub fn clone_ttl_ms(text: &str) -> Result<u64, String> {
+    if text == "never" { Ok(0) } else { duration(text).map(milliseconds) }
 }
 
 /// The first key after all keys with `prefix`; empty if there is none.

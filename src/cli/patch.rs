@@ -6,8 +6,9 @@ use serde_json::json;
 use super::address::Address;
 use super::context::Context;
 use super::failure::CliError;
-use super::record::RecordArguments;
-use ratoon_api::types::{Action, Condition, Write};
+use super::record::{RecordArguments, read_head};
+use ratoon_api::limits::VALUE_BYTES_MAX;
+use ratoon_api::types::{Action, Code, Failure, Write};
 
 const EXAMPLES: &str = "\
 Fields of the patch replace those of the record, objects are merged, and null removes a field (JSON
@@ -31,13 +32,20 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub fn into_write(self) -> Result<(Address, Write), CliError> {
-        self.record.into_write(Condition::Always, |patch| Action::Patch { patch })
+    pub async fn into_write(self, context: &Context) -> Result<(Address, Write), CliError> {
+        let patch = read_head(&mut self.record.open(context)?, VALUE_BYTES_MAX).await?;
+        if patch.len() > VALUE_BYTES_MAX {
+            let failure = Failure::new(Code::ValueTooLarge, "the patch is larger than 4 MiB");
+            return Err(failure.hint("split it into several patches").into());
+        }
+
+        let write = self.record.write(Action::Patch { patch })?;
+        Ok((self.record.target, write))
     }
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let (target, write) = arguments.into_write()?;
+    let (target, write) = arguments.into_write(context).await?;
     let written = context.client(&target)?.write([write]).await?;
     let version = written.version;
     let document = json!({"version": version, "existed": written.existed == [true]});

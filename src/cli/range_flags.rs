@@ -1,4 +1,4 @@
-//! Flags that select a range of keys, in the spellings of both `scan` and `delete`.
+//! Flags that select a range of keys.
 
 use std::ffi::OsString;
 
@@ -12,15 +12,9 @@ use ratoon_api::types::KeyBounds;
 #[command(next_help_heading = "Range of keys")]
 pub struct RangeFlags {
     /// Only keys with this prefix.
-    #[arg(long, conflicts_with_all = ["from", "to", "range"])]
+    #[arg(long, conflicts_with = "range")]
     prefix: Option<OsString>,
-    /// Start of the key range, inclusive.
-    #[arg(long, value_name = "KEY", conflicts_with = "range")]
-    from: Option<OsString>,
-    /// End of the key range, exclusive.
-    #[arg(long, value_name = "KEY", conflicts_with = "range")]
-    to: Option<OsString>,
-    /// The same as --from and --to; either may be empty.
+    /// Only keys from FROM up to TO, exclusive; either may be empty.
     #[arg(long, num_args = 2, value_names = ["FROM", "TO"], action = ArgAction::Set)]
     range: Vec<OsString>,
     /// Keys are given in hexadecimal.
@@ -31,15 +25,11 @@ pub struct RangeFlags {
 impl RangeFlags {
     /// The selected range of keys; `None` if no flag names a range.
     pub fn bounds(&self) -> Result<Option<KeyBounds>, CliError> {
-        let bound = |text: Option<&OsString>| {
-            parse::key_bound(&text.cloned().unwrap_or_default(), self.key_hex)
-        };
-        let from = self.from.as_ref().or(self.range.first());
-        let to = self.to.as_ref().or(self.range.last());
-        let bounds = match (self.prefix.as_ref(), from, to) {
-            (None, None, None) => return Ok(None),
-            (None, from, to) => KeyBounds { start: bound(from)?, end: bound(to)? },
-            (prefix, _, _) => KeyBounds::of_prefix(bound(prefix)?),
+        let bound = |text| parse::key_bound(text, self.key_hex);
+        let bounds = match (&self.prefix, &self.range[..]) {
+            (Some(prefix), _) => KeyBounds::of_prefix(bound(prefix)?),
+            (None, [from, to]) => KeyBounds { start: bound(from)?, end: bound(to)? },
+            (None, _) => return Ok(None),
         };
         // An unset variable in a script must not widen the range to all keys.
         if bounds == KeyBounds::default() {
@@ -74,14 +64,13 @@ mod tests {
         let expected = Ok(Some(KeyBounds { start: "a".into(), end: "b".into() }));
         assert_eq!(bounds(&["--prefix", "a"]), expected);
         assert_eq!(bounds(&["--prefix", "61", "--key-hex"]), expected);
-        assert_eq!(bounds(&["--from", "a", "--to", "b"]), expected);
         assert_eq!(bounds(&["--range", "a", "b"]), expected);
     }
 
     #[test]
     fn all_keys_are_selected_only_by_omitting_the_flags() {
         assert_eq!(bounds(&[]), Ok(None));
-        for flags in [&["--prefix", ""][..], &["--from", ""], &["--range", "", ""]] {
+        for flags in [&["--prefix", ""][..], &["--range", "", ""]] {
             assert!(bounds(flags).is_err(), "{flags:?}");
         }
     }

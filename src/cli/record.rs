@@ -1,16 +1,20 @@
-//! Arguments of `put` and `patch`: a key, and a value from the command line, stdin, or a file.
+//! Arguments of `put` and `patch`: a key, and content from the command line, stdin, a file or a URL.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::address::{self, Address};
+use super::content::{self, Content, ExpectedDigest};
+use super::context::Context;
 use super::failure::CliError;
+use super::location::{self, Location};
 use super::parse;
 use ratoon_api::limits::VALUE_BYTES_MAX;
 use ratoon_api::types::{Action, Condition, Write};
@@ -20,52 +24,56 @@ use ratoon_api::types::{Action, Condition, Write};
 pub struct RecordArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
+    pub target: Address,
     /// The key, 1 B to 4 KiB.
-    key: OsString,
-    /// The value, at most 4 MiB; `-` reads it from stdin.
+    pub key: OsString,
+    /// The value; `-` reads it from stdin.
     value: Option<OsString>,
-    /// Read the value from this file.
-    #[arg(long, value_name = "PATH")]
-    file: Option<PathBuf>,
+    /// Read the content from this path, or from an https, http, s3, gs or az URL.
+    #[arg(long, value_name = "PATH", value_parser = location::readable())]
+    pub file: Option<Location>,
+    /// Write nothing unless the content of --file has this digest: sha256:HEX or blake3:HEX.
+    #[arg(long, conflicts_with = "value", value_parser = content::expected_digest)]
+    pub digest: Option<ExpectedDigest>,
     /// KEY is given in hexadecimal.
     #[arg(long)]
-    key_hex: bool,
+    pub key_hex: bool,
     /// Write only if the record has this version (compare-and-swap).
     #[arg(long, value_name = "VERSION")]
-    if_version: Option<u64>,
+    pub if_version: Option<u64>,
 }
 
 impl RecordArguments {
-    /// Builds the write from the arguments. `--if-version` overrides `condition`.
-    pub fn into_write(
-        self,
-        condition: Condition,
-        action: impl FnOnce(Bytes) -> Action,
-    ) -> Result<(Address, Write), CliError> {
+    /// A write of the key, with the precondition of `--if-version`.
+    pub fn write(&self, action: Action) -> Result<Write, CliError> {
         let key = parse::key(&self.key, self.key_hex)?;
-        let action = action(value(self.file, self.value)?);
-        let condition = self.if_version.map_or(condition, Condition::Version);
-        let write = Write { condition, ..Write::new(&self.target.collection, key, action) };
-        Ok((self.target, write))
+        let condition = self.if_version.map_or(Condition::Always, Condition::Version);
+        Ok(Write { condition, ..Write::new(&self.target.collection, key, action) })
+    }
+
+    pub fn open(&self, context: &Context) -> Result<Content, CliError> {
+        match (&self.file, &self.value) {
+            (Some(file), _) => content::open(context, file, self.digest.clone()),
+            (None, Some(value)) if value == "-" => {
+                content::open(context, &Location::Local(value.into()), None)
+            }
+            (None, Some(value)) => {
+                Ok(stream::iter([Ok(Bytes::copy_from_slice(value.as_bytes()))]).boxed())
+            }
+            (None, None) => unreachable!("clap requires a value or a file"),
+        }
     }
 }
 
-fn value(file: Option<PathBuf>, value: Option<OsString>) -> Result<Bytes, CliError> {
-    let value = match (file, value) {
-        (Some(path), _) => read_file(&path)?,
-        (None, Some(value)) if value == OsStr::new("-") => read_value(io::stdin().lock())
-            .map_err(CliError::file("could not read the value from stdin"))?,
-        (None, Some(value)) => Some(value.into_vec()),
-        (None, None) => unreachable!("clap requires a value or a file"),
-    };
-    value.map(Bytes::from).ok_or_else(|| {
-        CliError::refused(
-            "value_too_large",
-            "the value is larger than 4 MiB",
-            "`ratoon file put` stores files of any size",
-        )
-    })
+/// Reads until the content ends, or until it has read more than `bytes_max`.
+pub async fn read_head(content: &mut Content, bytes_max: usize) -> Result<Bytes, CliError> {
+    let mut head = Vec::new();
+    while head.len() <= bytes_max
+        && let Some(data) = content.try_next().await?
+    {
+        head.extend_from_slice(&data);
+    }
+    Ok(head.into())
 }
 
 /// Reads a file; None if it is larger than the value limit.

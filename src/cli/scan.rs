@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use data_encoding::HEXLOWER;
 use serde_json::json;
 
@@ -10,18 +10,23 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::{parse, record_json, text};
-use ratoon_api::types::{Record, ScanOptions, ScanShow};
-use ratoon_client::Pages;
+use ratoon_api::documents::set_key;
+use ratoon_api::types::{CollectionName, Record, ScanOptions, ScanShow};
+use ratoon_client::{Client, Pages};
+
+/// Records in the first page after a directory was skipped. The next key may begin another one.
+const PAGE_AFTER_DIRECTORY: u64 = 16;
 
 const EXAMPLES: &str = "\
-Prints key, size of the value in bytes, version and content type, separated by tabs. Unprintable
+Prints key, size of the value or file in bytes, version and content type, separated by tabs. Unprintable
 bytes are written \\xNN. Every command accepts a key in this form, in single quotes. With --json,
 prints one record per line, with its value. If --limit leaves out records, the last line is
 {\"cursor\": ...}.
 
 Examples:
   ratoon scan prod/users --prefix a
-  ratoon scan prod/users --from alice --to bob --keys-only
+  ratoon scan prod/users --range alice bob --keys-only
+  ratoon scan lab/models --prefix v2/ --directories like ls
   ratoon scan prod/users --reverse --limit 1        the last record
   ratoon scan prod/users@-10m --prefix a --count    number of records ten minutes ago
   ratoon scan prod/users --limit 100 --json";
@@ -35,12 +40,12 @@ pub struct Arguments {
     /// Only keys with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// Start of the key range, inclusive.
-    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    from: OsString,
-    /// End of the key range, exclusive.
-    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    to: OsString,
+    /// Only keys from FROM up to TO, exclusive; either may be empty.
+    #[arg(long, num_args = 2, value_names = ["FROM", "TO"], action = ArgAction::Set)]
+    range: Vec<OsString>,
+    /// List one level below --prefix: the keys that have a further slash appear as one directory.
+    #[arg(long, conflicts_with_all = ["limit", "cursor", "reverse", "count"])]
+    directories: bool,
     /// Print at most this many records, then a cursor.
     #[arg(long, value_name = "RECORDS", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -50,7 +55,7 @@ pub struct Arguments {
     /// Continue the scan that printed this cursor, at the same index.
     #[arg(long)]
     cursor: Option<String>,
-    /// --prefix, --from and --to are given in hexadecimal.
+    /// --prefix and --range are given in hexadecimal.
     #[arg(long)]
     key_hex: bool,
     /// Scan in descending key order.
@@ -62,11 +67,11 @@ pub struct Arguments {
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let bound = |text| parse::key_bound(text, arguments.key_hex);
+    let bound = |text: &OsString| parse::key_bound(text, arguments.key_hex);
     let options = ScanOptions {
         prefix: bound(&arguments.prefix)?,
-        start: bound(&arguments.from)?,
-        end: bound(&arguments.to)?,
+        start: arguments.range.first().map(&bound).transpose()?.unwrap_or_default(),
+        end: arguments.range.last().map(&bound).transpose()?.unwrap_or_default(),
         cursor: arguments.cursor.as_deref().map(parse::cursor).transpose()?.unwrap_or_default(),
         show: match (arguments.count, arguments.keys_only) {
             (true, _) => ScanShow::Count,
@@ -79,6 +84,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     };
     let client = context.client(&arguments.target)?;
     let collection = &arguments.target.collection;
+    if arguments.directories {
+        return print_level(context, &client, collection, options).await;
+    }
+
     let mut pages = client.scan_pages(collection, options);
     let printed = match arguments.count {
         true => count(context, &mut pages).await,
@@ -113,6 +122,48 @@ async fn print(
                 }
                 false => Ok(()),
             };
+        }
+    }
+    Ok(())
+}
+
+/// Prints records and directories. To skip a directory that extends beyond the page, it starts a
+/// new scan after that directory.
+async fn print_level(
+    context: &Context,
+    client: &Client,
+    collection: &CollectionName,
+    options: ScanOptions,
+) -> Result<(), CliError> {
+    let depth = options.prefix.len();
+    let keys_only = options.show == ScanShow::Keys;
+    let mut pages = client.scan_pages(collection, options.clone());
+    let mut limit = PAGE_AFTER_DIRECTORY;
+    while let Some(page) = pages.next(limit).await? {
+        let mut last = None;
+        for record in &page.records {
+            let slash = memchr::memchr(b'/', &record.key[depth..]);
+            let directory = slash.map(|slash| record.key.slice(..=depth + slash));
+            match &directory {
+                Some(_) if directory == last => {}
+                Some(key) => {
+                    let mut document = json!({});
+                    set_key(&mut document, "directory", key);
+                    context.output.result(document, &text::escape(key))?;
+                }
+                None => context.output.line(&line(context.output.json, record, keys_only))?,
+            }
+            last = directory;
+        }
+
+        limit = u64::MAX;
+        if let Some(start) = last.map(|directory| parse::prefix_end(&directory)) {
+            pages.close().await;
+            if !options.end.is_empty() && start >= options.end {
+                break;
+            }
+            pages = client.scan_pages(collection, ScanOptions { start, ..options.clone() });
+            limit = PAGE_AFTER_DIRECTORY;
         }
     }
     Ok(())

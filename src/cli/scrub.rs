@@ -1,4 +1,4 @@
-//! `scrub`: compares what all nodes store, and follows their repairs.
+//! `cluster scrub`: compares what all nodes store, and follows their repairs.
 
 use std::time::{Duration, Instant};
 
@@ -25,10 +25,10 @@ scrub. The exit codes are then:
   4  a node or an object store could not be read
 
 Examples:
-  ratoon scrub                      in the background; `ratoon status` shows the progress
-  ratoon scrub --now
-  ratoon scrub --collection prod/users --now
-  ratoon scrub --trust 2            only after an alarm";
+  ratoon cluster scrub              in the background; `ratoon status` shows the progress
+  ratoon cluster scrub --now
+  ratoon cluster scrub --collection prod/users --now
+  ratoon cluster scrub --trust 2    only after an alarm";
 
 const POLL: Duration = Duration::from_millis(200);
 /// How long to wait for a repair that has failed, or whose node is unreachable, to recover.
@@ -87,7 +87,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         return Err(CliError::negative("replicas_differ", scrub.disputed, PAGE));
     }
     require_repaired(&status)?;
-    if let Some(lost) = status.files.as_ref().and_then(super::file::corruption) {
+    if let Some(lost) = status.files.as_ref().and_then(super::storage::corruption) {
         return Err(CliError::negative("not_repaired", lost, PAGE));
     }
     if scrub.unread_packs > 0 {

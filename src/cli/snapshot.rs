@@ -1,4 +1,4 @@
-//! `snapshot list|create|verify`: snapshots stored on the nodes.
+//! `cluster snapshot list|create|verify`: snapshots stored on the nodes.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub struct OneNode {
 
 #[derive(Debug, Args)]
 pub struct VerifyArguments {
-    /// Id of the snapshot, as `ratoon snapshot list` shows it, or a prefix of it.
+    /// Id of the snapshot, as `ratoon cluster snapshot list` shows it, or a prefix of it.
     id: String,
     #[command(flatten)]
     one: OneNode,
@@ -207,7 +207,7 @@ impl Verdict {
             return Err(CliError::negative(
                 "snapshot_corrupt",
                 format!("snapshot {id} is corrupt"),
-                "check the disks of the nodes with a corrupt copy; `ratoon snapshot create` \
+                "check the disks of the nodes with a corrupt copy; `ratoon cluster snapshot create` \
                  builds a new snapshot",
             ));
         }

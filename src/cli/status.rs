@@ -84,7 +84,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let mut report = shown(&status);
         let has_corruption = status.files.as_ref().is_some_and(|files| files.corrupt_packs > 0);
         if has_corruption && status.leader != 0 && !arguments.jobs {
-            report += &super::file::corrupt::preview(&client).await;
+            report += &super::storage::preview_corrupt(&client).await;
         }
         context.output.result(status_document(&status), &report)?;
         return if arguments.check {
@@ -144,7 +144,7 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
     let mut lines = vec![format!("cluster  {}", status.cluster_id), format!("leader   {leader}")];
     lines.push(format!("health   {}", health_summary(&status.conditions)));
     let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
-    lines.extend(files.map(|it| format!("files    {}", super::file::storage_text(it))));
+    lines.extend(files.map(|it| format!("files    {}", super::storage::summary(it))));
     lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
     let tables = [
         health::list(&status.conditions),

@@ -1,4 +1,4 @@
-//! `transfer list|cancel|limit`: snapshot transfers between nodes.
+//! `cluster transfer list|cancel|limit`: snapshot transfers between nodes.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -34,9 +34,9 @@ Snapshots, files, repairs and replication between clusters share the limit. Raft
 limited. The limit lasts until the node restarts.
 
 Examples:
-  ratoon transfer limit 20MiB
-  ratoon transfer limit 500KB --node 4
-  ratoon transfer limit none";
+  ratoon cluster transfer limit 20MiB
+  ratoon cluster transfer limit 500KB --node 4
+  ratoon cluster transfer limit none";
 
 #[derive(Debug, Args)]
 pub struct LimitArguments {

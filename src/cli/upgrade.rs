@@ -1,6 +1,6 @@
-//! `upgrade status|finalize`.
+//! `cluster upgrade`: follows and finalises a rolling upgrade.
 
-use clap::Subcommand;
+use clap::Args;
 use ratoon_api::types::FeatureLevel;
 use ratoon_api::v1::NodeStatus;
 use serde_json::json;
@@ -10,7 +10,7 @@ use super::failure::CliError;
 use super::text;
 
 const FINALIZE_HELP: &str = "\
-This cannot be undone, so make a backup first.
+--finalize cannot be undone, so make a backup first.
 
 Until you finalise, the cluster behaves as with the old release, and each node can be rolled back to
 it. Afterwards, the old release can read neither the nodes' data nor any backup made from then on.
@@ -18,13 +18,12 @@ it. Afterwards, the old release can read neither the nodes' data nor any backup 
 Every node must be up and run the new release. Otherwise the command lists the nodes that are not
 ready, and changes nothing.";
 
-#[derive(Debug, Subcommand)]
-pub enum Verb {
-    /// Show the release of each node, the feature level of the cluster, and the next step.
-    Status,
+#[derive(Debug, Args)]
+#[command(after_help = FINALIZE_HELP)]
+pub struct Arguments {
     /// Raise the feature level to enable the new release's formats, once all nodes run it.
-    #[command(after_help = FINALIZE_HELP)]
-    Finalize,
+    #[arg(long)]
+    pub finalize: bool,
 }
 
 /// The progress of an upgrade.
@@ -39,11 +38,8 @@ struct Progress {
     has_one_release: bool,
 }
 
-pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
-    match verb {
-        Verb::Status => status(context).await,
-        Verb::Finalize => finalize(context).await,
-    }
+pub async fn run(context: &Context, arguments: &Arguments) -> Result<(), CliError> {
+    if arguments.finalize { finalize(context).await } else { status(context).await }
 }
 
 async fn status(context: &Context) -> Result<(), CliError> {
@@ -114,7 +110,7 @@ impl Progress {
             format!("next: restart {} with the new release, one at a time", listed(&self.old))
         } else if self.can_finalize() {
             format!(
-                "next: `ratoon upgrade finalize` raises it to {available}; until then, the old \
+                "next: `ratoon cluster upgrade --finalize` raises it to {available}; until then, the old \
                  release can return"
             )
         } else if !self.has_one_release {

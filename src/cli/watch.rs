@@ -34,7 +34,7 @@ change: if one is no longer stored, it fails with below_gc_horizon.
 
 Examples:
   ratoon watch prod/users                     every version from now on
-  ratoon watch prod --from -10m --json        a whole namespace
+  ratoon watch prod --after -10m --json       a whole namespace
   ratoon watch prod/users --prefix a          only keys that begin with a
   ratoon watch prod/users --content           all records, then their changes
   ratoon watch prod --slot search --no-follow what has changed since the last run";
@@ -46,9 +46,9 @@ pub struct Arguments {
     #[arg(value_name = "NS[/NAME]", value_parser = address::scope)]
     target: Scoped,
     /// Start after this revision: an index, a time, -10m, or a tag.
-    #[arg(long, value_name = "REVISION", allow_hyphen_values = true, value_parser = address::bare_revision)]
+    #[arg(long = "after", value_name = "REVISION", allow_hyphen_values = true, value_parser = address::bare_revision)]
     from: Option<Revision>,
-    /// Resume after the line that had this cursor. It overrides --from.
+    /// Resume after the line that had this cursor. It overrides --after.
     #[arg(long, conflicts_with = "slot")]
     cursor: Option<String>,
     /// Print each changed key with its newest value, instead of every version.

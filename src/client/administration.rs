@@ -53,10 +53,10 @@ impl Client {
         Ok(self.call(Kind::Read, request, rpc::cluster::list_audit).await?.entries)
     }
 
-    /// The join tokens that can still be used, by expiry.
+    /// The join tokens that can still be used, by expiry. Only an administrator sees any.
     pub async fn list_tokens(&self) -> Result<Vec<v1::Token>, Failure> {
-        let request = v1::ListTokensRequest {};
-        Ok(self.call(Kind::Read, request, rpc::cluster::list_tokens).await?.tokens)
+        let request = v1::ListNodesRequest {};
+        Ok(self.call(Kind::Read, request, rpc::cluster::list_nodes).await?.tokens)
     }
 
     /// Revokes an unused join token. Returns the log index.
@@ -65,8 +65,8 @@ impl Client {
     ///
     /// [`Code::TokenUnknown`] if there is no unused token with this id.
     pub async fn revoke_token(&self, id: TokenId) -> Result<Index, Failure> {
-        let request = v1::RevokeTokenRequest { id: id.to_string() };
-        Ok(self.call_in_order(Kind::Once, request, rpc::cluster::revoke_token).await?.index)
+        let request = v1::RemoveNodeRequest { token: id.to_string(), ..Default::default() };
+        Ok(self.call(Kind::Once, request, rpc::cluster::remove_node).await?.index)
     }
 
     /// Redeems a join token. The profile needs no client certificate. If the outcome is unknown,
@@ -193,26 +193,29 @@ impl Client {
         self.call_in_order(Kind::Once, request, rpc::cluster::rotate_authority).await
     }
 
-    /// Makes a learner a voter. Returns the log index.
+    /// Makes a learner a voter, or sets a node's leader priority. Returns the log index.
     ///
     /// # Errors
     ///
     /// [`Code::NotCaughtUp`] if the learner is not near the commit index yet.
-    pub async fn promote_node(&self, node: NodeId) -> Result<Index, Failure> {
-        let request = v1::PromoteNodeRequest { id: node.0 };
-        Ok(self.call(Kind::Once, request, rpc::cluster::promote_node).await?.index)
+    pub async fn configure_node(
+        &self,
+        request: v1::ConfigureNodeRequest,
+    ) -> Result<Index, Failure> {
+        // The request is idempotent.
+        Ok(self.call_in_order(Kind::Session, request, rpc::cluster::configure_node).await?.index)
     }
 
     /// Removes a node from the cluster permanently. Returns the log index, also if the node was
     /// removed before. A node that removes itself may stop before it responds; then the call fails
     /// over to another endpoint.
     pub async fn remove_node(&self, node: NodeId) -> Result<Index, Failure> {
-        self.remove(v1::RemoveNodeRequest { id: node.0, force: false }).await
+        self.remove(v1::RemoveNodeRequest { id: node.0, ..Default::default() }).await
     }
 
     /// Like [`remove_node`](Client::remove_node), even if content of files is lost with the node.
     pub async fn remove_node_by_force(&self, node: NodeId) -> Result<Index, Failure> {
-        self.remove(v1::RemoveNodeRequest { id: node.0, force: true }).await
+        self.remove(v1::RemoveNodeRequest { id: node.0, force: true, ..Default::default() }).await
     }
 
     async fn remove(&self, request: v1::RemoveNodeRequest) -> Result<Index, Failure> {
@@ -224,15 +227,6 @@ impl Client {
     pub async fn transfer_leader(&self, to: NodeId) -> Result<NodeId, Failure> {
         let request = v1::TransferLeaderRequest { to: to.0 };
         Ok(NodeId(self.call(Kind::Once, request, rpc::cluster::transfer_leader).await?.leader))
-    }
-
-    /// Sets a node's leader priority, from -100 to 100; the default is 0. A leader hands over to a
-    /// voter with a higher priority. Returns the log index.
-    ///
-    /// Fails with `node_not_found`.
-    pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<Index, Failure> {
-        let request = v1::SetPriorityRequest { id: node.0, priority };
-        Ok(self.call_in_order(Kind::Session, request, rpc::cluster::set_priority).await?.index)
     }
 
     /// Confirms that the clock of the cluster is correct after a large forward jump. Until then,
@@ -317,8 +311,8 @@ impl Client {
 
     /// Snapshot transfers in progress in the cluster, and the last finished ones.
     pub async fn list_transfers(&self) -> Result<Vec<v1::Transfer>, Failure> {
-        let request = v1::ListTransfersRequest {};
-        Ok(self.call(Kind::Read, request, rpc::snapshots::list_transfers).await?.transfers)
+        let nodes = self.status(false).await?.nodes;
+        Ok(nodes.into_iter().flat_map(|node| node.transfers).collect())
     }
 
     /// Cancels the transfer to `receiver`.

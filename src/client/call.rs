@@ -154,7 +154,7 @@ impl Troubles {
         let hint = match self.are_refused() {
             true => "start the node with `ratoon start`, or name another one with --endpoint",
             false if self.0.values().any(|trouble| trouble.source == Source::Untrusted) => {
-                "either the node has not applied the last `ratoon ca rotate` yet, or the profile has \
+                "either the node has not applied the last `ratoon cluster ca rotate` yet, or the profile has \
                  missed more than 6 rotations or trusts a rival takeover: then copy ca_pem from a profile that works"
             }
             false => CHECK_ENDPOINT,

@@ -1,23 +1,18 @@
 //! Namespaces and collections: settings, clones, drops, tags, retention holds, disk space.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{
-    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Name, NamespacePattern,
-    Note, OpenHold, Revision, Scope, SettingsChange,
+    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Name, Note, OpenHold,
+    Revision, Scope, SettingsChange,
 };
 use ratoon_api::v1;
 
 use super::Client;
 use super::call::{Kind, missing};
 use super::rpc;
-
-/// Converts a TTL for a request, in which 0 means that it never expires.
-fn ttl_ms(ttl: Option<Duration>) -> u64 {
-    ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
-}
 
 impl Client {
     /// Creates an empty namespace. Returns the log index.
@@ -54,31 +49,23 @@ impl Client {
         Ok(self.call(Kind::Read, request, rpc::collections::list_namespaces).await?.namespaces)
     }
 
-    /// Limits the bytes that a namespace may store, or all that match a pattern together; 0 removes the limit.
-    /// Writes beyond it fail with `quota_exceeded`. Only for administrators. Returns the log index of the change.
-    pub async fn set_quota(
-        &self,
-        namespaces: impl Into<NamespacePattern>,
-        bytes_max: u64,
-    ) -> Result<Index, Failure> {
-        let namespace = namespaces.into().to_string();
-        let request = v1::SetQuotaRequest { namespace, bytes_max, session: None };
-        Ok(self.write_in_session(request, rpc::collections::set_quota).await?.index)
+    /// All quotas, by their namespace or pattern. Only an administrator sees any.
+    pub async fn list_quotas(&self) -> Result<BTreeMap<String, v1::Quota>, Failure> {
+        let request = v1::ListNamespacesRequest { consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, rpc::collections::list_namespaces).await?.quotas)
     }
 
-    /// Protects a namespace, or removes the protection. Only merges and reverts may change a
-    /// protected namespace, and its tags are kept. Only for administrators. Returns the log index.
-    pub async fn set_protection(
+    /// Changes the quota, protection, file store or TTL of a namespace, atomically. Returns the log
+    /// index.
+    pub async fn configure_namespace(
         &self,
-        namespace: &Name,
-        is_protected: bool,
+        request: v1::ConfigureNamespaceRequest,
     ) -> Result<Index, Failure> {
-        let request = v1::SetProtectionRequest {
-            namespace: namespace.to_string(),
-            is_protected,
-            session: None,
-        };
-        Ok(self.write_in_session(request, rpc::collections::set_protection).await?.index)
+        // The node first tries a new file store, which may take long.
+        let has_store = request.file_store.is_some();
+        let limit = if has_store { self.options.timeout } else { self.attempt_max(Kind::Session) };
+        let method = rpc::collections::configure_namespace;
+        Ok(self.write_in_session_within(limit, request, method).await?.index)
     }
 
     /// The disk usage of the called node, in one namespace or in all that the client may see. Sizes
@@ -96,36 +83,14 @@ impl Client {
         source: &Name,
         target: &Name,
         revision: &Revision,
-    ) -> Result<v1::CloneNamespaceResponse, Failure> {
-        self.clone_namespace_with(source, target, revision, None, &[]).await
-    }
-
-    /// Like [`clone_namespace`](Client::clone_namespace). The clone is purged after `ttl`. `grants`
-    /// gives other clients permissions in it, like `app=write`, which are dropped with it.
-    pub async fn clone_namespace_with(
-        &self,
-        source: &Name,
-        target: &Name,
-        revision: &Revision,
-        ttl: Option<Duration>,
-        grants: &[String],
-    ) -> Result<v1::CloneNamespaceResponse, Failure> {
-        let request = v1::CloneNamespaceRequest {
+    ) -> Result<v1::CreateCloneResponse, Failure> {
+        let request = v1::CreateCloneRequest {
             source: source.to_string(),
             target: target.to_string(),
             revision: revision.into(),
-            ttl_ms: ttl_ms(ttl),
-            grants: grants.to_vec(),
-            session: None,
+            ..Default::default()
         };
-        self.write_in_session(request, rpc::collections::clone_namespace).await
-    }
-
-    /// Lets a cloned collection or namespace expire after `ttl` from now on, or never. Returns the log index.
-    pub async fn set_ttl(&self, clone: &Scope, ttl: Option<Duration>) -> Result<Index, Failure> {
-        let request =
-            v1::SetTtlRequest { scope: clone.to_string(), ttl_ms: ttl_ms(ttl), session: None };
-        Ok(self.write_in_session(request, rpc::collections::set_ttl).await?.index)
+        self.create_clone(request).await
     }
 
     /// Creates an empty collection with default settings in an existing namespace.
@@ -165,8 +130,17 @@ impl Client {
         let request = v1::ConfigureCollectionRequest {
             collection: Some(collection.into()),
             settings: Some(settings.clone()),
-            session: None,
+            ..Default::default()
         };
+        self.configure_collection_with(request).await
+    }
+
+    /// Like [`configure_collection`](Client::configure_collection), and can also set the TTL of a
+    /// clone.
+    pub async fn configure_collection_with(
+        &self,
+        request: v1::ConfigureCollectionRequest,
+    ) -> Result<Index, Failure> {
         Ok(self.write_in_session(request, rpc::collections::configure_collection).await?.index)
     }
 
@@ -317,18 +291,16 @@ impl Client {
     pub async fn clone_collection(
         &self,
         clone: &CloneCollection,
-    ) -> Result<v1::CloneCollectionResponse, Failure> {
-        self.clone_collection_with(clone, None).await
+    ) -> Result<v1::CreateCloneResponse, Failure> {
+        self.create_clone(clone.into()).await
     }
 
-    /// Like [`clone_collection`](Client::clone_collection). The clone is purged after `ttl`, unless it is renamed.
-    pub async fn clone_collection_with(
+    /// Clones a collection or a namespace with all options, such as a TTL.
+    pub async fn create_clone(
         &self,
-        clone: &CloneCollection,
-        ttl: Option<Duration>,
-    ) -> Result<v1::CloneCollectionResponse, Failure> {
-        let request = v1::CloneCollectionRequest { ttl_ms: ttl_ms(ttl), ..clone.into() };
-        self.write_in_session(request, rpc::collections::clone_collection).await
+        request: v1::CreateCloneRequest,
+    ) -> Result<v1::CreateCloneResponse, Failure> {
+        self.write_in_session(request, rpc::collections::create_clone).await
     }
 
     /// Starts to copy all records that a clone reads from its source into the clone, in the
@@ -344,42 +316,6 @@ impl Client {
             session: None,
         };
         self.write_in_session(request, rpc::collections::materialize_collection).await
-    }
-
-    /// The disk space of a collection before compression, in bytes.
-    ///
-    /// With `read_keys`, the node also reads all keys. It then reports how many bytes the
-    /// collection shares with others, and how many bytes of others are kept only because of this
-    /// collection.
-    pub async fn measure_space(
-        &self,
-        collection: &CollectionName,
-        read_keys: bool,
-    ) -> Result<v1::MeasureSpaceResponse, Failure> {
-        let mut shared_bytes = 0;
-        let mut retained_bytes = 0;
-        let mut keys_read = 0;
-        let mut cursor = Bytes::new();
-        let mut consistency = self.consistency;
-        loop {
-            let request = v1::MeasureSpaceRequest {
-                collection: Some(collection.into()),
-                read_keys,
-                cursor,
-                consistency: Some(consistency.into()),
-            };
-            let page = self.call(Kind::Read, request, rpc::collections::measure_space).await?;
-            shared_bytes += page.shared_bytes;
-            retained_bytes += page.retained_bytes;
-            keys_read += page.keys_read;
-            if page.cursor.is_empty() {
-                let sums =
-                    v1::MeasureSpaceResponse { shared_bytes, retained_bytes, keys_read, ..page };
-                return Ok(sums);
-            }
-            consistency = consistency.not_before(page.index);
-            cursor = page.cursor;
-        }
     }
 
     /// Tags a revision of a collection, which stays readable until the tag is removed.

@@ -180,17 +180,6 @@ impl Client {
         Ok((Action::Put { value, content_type, expiry }, version))
     }
 
-    /// Stores the new files of a namespace in an object store, or on the nodes if `url` is empty.
-    pub async fn set_file_store(&self, namespace: &Name, url: &str) -> Result<Index, Failure> {
-        let request =
-            v1::SetFileStoreRequest { namespace: namespace.to_string(), url: url.to_owned() };
-        // The node first tries the store, which may take long.
-        let limit = self.options.timeout;
-        let setting =
-            self.call_in_order_within(Kind::Session, limit, request, rpc::files::set_file_store);
-        Ok(setting.await?.index)
-    }
-
     /// How much space files take, and where.
     pub async fn file_storage(&self) -> Result<v1::FileStorage, Failure> {
         let request = v1::DescribeFileStorageRequest { consistency: Some(self.consistency.into()) };
@@ -201,7 +190,7 @@ impl Client {
     pub async fn check_packs(&self) -> Result<(), Failure> {
         let mut cursor = Bytes::new();
         loop {
-            let request = v1::CorruptionRequest { cursor };
+            let request = v1::CheckPacksRequest { cursor };
             cursor = self.call_long(Kind::Read, request, rpc::files::check_packs).await?.cursor;
             if cursor.is_empty() {
                 return Ok(());
@@ -209,18 +198,13 @@ impl Client {
         }
     }
 
-    /// A page of the files with lost content. The cursor is empty before the first page and after the last.
-    pub async fn corrupt_files(
+    /// A page of the files, or of the chunks, whose content is lost. The cursor is empty before the
+    /// first page and after the last.
+    pub async fn list_losses(
         &self,
-        cursor: Bytes,
-    ) -> Result<v1::ListCorruptFilesResponse, Failure> {
-        self.call_long(Kind::Read, v1::CorruptionRequest { cursor }, rpc::files::list_corrupt_files)
-            .await
-    }
-
-    /// Like [`Client::corrupt_files`], for the lost chunks of all versions.
-    pub async fn lost_chunks(&self, cursor: Bytes) -> Result<v1::ListLostChunksResponse, Failure> {
-        self.call(Kind::Read, v1::CorruptionRequest { cursor }, rpc::files::list_lost_chunks).await
+        request: v1::ListLossesRequest,
+    ) -> Result<v1::ListLossesResponse, Failure> {
+        self.call_long(Kind::Read, request, rpc::files::list_losses).await
     }
 
     /// Stores the bytes of lost chunks again. Together they must be smaller than 4 MiB.

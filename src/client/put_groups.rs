@@ -26,7 +26,7 @@ use ratoon_api::v1;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use super::call::{Failed, missing, unknown};
+use super::call::{Failed, Kind, missing, unknown};
 use super::endpoints::Choice;
 use super::status::{failure_in_status, failure_to_status};
 use super::write_order::{Places, Ticket};
@@ -150,8 +150,11 @@ impl Client {
             }
         };
         let request = v1::BatchRequest { writes, session: None };
+        let limit = self.attempt_max(Kind::Session);
         let answer = self
-            .write_in_session_at(request, |choice, request| Box::pin(attempt(choice, request)))
+            .write_in_session_at(limit, request, |choice, request| {
+                Box::pin(attempt(choice, request))
+            })
             .await;
         // Release the places before responding, so that no caller mistakes its put for an orphan.
         drop(places);

@@ -181,9 +181,12 @@ impl Client {
 
     pub(super) async fn send_batch(&self, writes: Vec<v1::Write>) -> Result<Written, Failure> {
         let request = v1::BatchRequest { writes, session: None };
-        self.write_in_session_at(request, |choice, request| self.multiplex(choice, request).boxed())
-            .await
-            .map_err(|failed| failed.failure)
+        let limit = self.attempt_max(Kind::Session);
+        self.write_in_session_at(limit, request, |choice, request| {
+            self.multiplex(choice, request).boxed()
+        })
+        .await
+        .map_err(|failed| failed.failure)
     }
 
     /// The records of a collection in key order, all read at the same revision. `options.limit`

@@ -162,9 +162,22 @@ impl Client {
         message: Message,
         method: Method<Message, Answer>,
     ) -> Result<Answer, Failure> {
+        self.write_in_session_within(self.attempt_max(Kind::Session), message, method).await
+    }
+
+    /// Like `write_in_session`, with this timeout for an attempt.
+    pub(super) async fn write_in_session_within<
+        Message: WriteRequest + Clone + Sync,
+        Answer: Send + 'static,
+    >(
+        &self,
+        limit: Duration,
+        message: Message,
+        method: Method<Message, Answer>,
+    ) -> Result<Answer, Failure> {
         let client = self.after_earlier_writes(self.write_order.orphans_ended()).await?;
         client
-            .write_in_session_at(message, |choice, request| method(choice.channel, request))
+            .write_in_session_at(limit, message, |choice, request| method(choice.channel, request))
             .await
             .map_err(|failed| failed.failure)
     }
@@ -177,17 +190,6 @@ impl Client {
         message: Message,
         method: Method<Message, Answer>,
     ) -> Result<Answer, Failure> {
-        self.call_in_order_within(kind, self.attempt_max(kind), message, method).await
-    }
-
-    /// Like `call_in_order`, with this timeout for an attempt.
-    pub(super) async fn call_in_order_within<Message: Clone + Sync, Answer: Send + 'static>(
-        &self,
-        kind: Kind,
-        limit: Duration,
-        message: Message,
-        method: Method<Message, Answer>,
-    ) -> Result<Answer, Failure> {
         let client = self.after_earlier_writes(self.write_order.orphans_ended()).await?;
         let start = |choice: Choice, mut request: Request<()>, position: SessionSequence| {
             let text = format!("{}/{}", position.session, position.sequence);
@@ -196,7 +198,7 @@ impl Client {
         };
         // A node makes a new secret for each attempt of some of these writes. Under one number, the
         // session would refuse the second as another command.
-        let attempts = Attempts { kind, limit, are_numbered: true };
+        let attempts = Attempts { kind, limit: self.attempt_max(kind), are_numbered: true };
         let answer = client.retry_in_session(attempts, &start).await;
         answer.map(AnyAnswer::downcast).map_err(|failed| failed.failure)
     }
@@ -220,6 +222,7 @@ impl Client {
         Answer: Send + 'static,
     >(
         &self,
+        limit: Duration,
         message: Message,
         send: impl Fn(Choice, Request<Message>) -> Sending<'a, Answer> + Sync,
     ) -> Result<Answer, Failed> {
@@ -228,8 +231,7 @@ impl Client {
             *message.session_mut() = Some(sequence);
             AnyAnswer::of(send(choice, request.map(|()| message)))
         };
-        let kind = Kind::Session;
-        let attempts = Attempts { kind, limit: self.attempt_max(kind), are_numbered: false };
+        let attempts = Attempts { kind: Kind::Session, limit, are_numbered: false };
         Ok(self.retry_in_session(attempts, &start).await?.downcast())
     }
 

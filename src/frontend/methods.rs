@@ -138,13 +138,10 @@ const CLUSTER: &[Row] = &[
     ("Status", Operator, Nothing),
     ("ListNodes", Client, Nothing),
     ("CreateToken", Administrator, Administration),
-    ("ListTokens", Administrator, Nothing),
-    ("RevokeToken", Administrator, Administration),
     ("ListAudit", Administrator, Nothing),
-    ("PromoteNode", Administrator, Administration),
+    ("ConfigureNode", Administrator, Administration),
     ("RemoveNode", Administrator, Administration),
     ("TransferLeader", Operator, Administration),
-    ("SetPriority", Administrator, Administration),
     ("Digest", Operator, Nothing),
     ("StartScrub", Operator, Administration),
     ("TrustNode", Administrator, Administration),
@@ -157,8 +154,7 @@ const COLLECTIONS: &[Row] = &[
     ("CreateNamespace", Client, Administration),
     ("DropNamespace", Client, Administration),
     ("ListNamespaces", Client, Nothing),
-    ("SetQuota", Administrator, Administration),
-    ("SetProtection", Administrator, Administration),
+    ("ConfigureNamespace", Client, Administration),
     ("CreateCollection", Client, Administration),
     ("DropCollection", Client, Administration),
     ("ListCollections", Client, Nothing),
@@ -168,11 +164,8 @@ const COLLECTIONS: &[Row] = &[
     ("TruncateCollection", Client, Administration),
     ("ListDropped", Client, Nothing),
     ("UndropCollection", Client, Administration),
-    ("CloneCollection", Client, Administration),
-    ("CloneNamespace", Client, Administration),
-    ("SetTtl", Client, Administration),
+    ("CreateClone", Client, Administration),
     ("MaterializeCollection", Client, Administration),
-    ("MeasureSpace", Client, Nothing),
     ("MeasureUsage", Client, Nothing),
     ("CreateTag", Client, Administration),
     ("DropTag", Client, Administration),
@@ -197,12 +190,10 @@ const FILES: &[Row] = &[
     ("FindChunks", Client, Nothing),
     ("PutChunks", Client, Data),
     ("ReadChunks", Client, Nothing),
-    ("SetFileStore", Administrator, Administration),
     ("DescribeFileStorage", Operator, Nothing),
     ("CreateS3Key", Administrator, Administration),
     ("CheckPacks", Administrator, Nothing),
-    ("ListCorruptFiles", Administrator, Nothing),
-    ("ListLostChunks", Administrator, Nothing),
+    ("ListLosses", Administrator, Nothing),
     ("RepairChunks", Administrator, Data),
 ];
 
@@ -243,7 +234,6 @@ const SNAPSHOTS: &[Row] = &[
     ("CreateSnapshot", Operator, Administration),
     ("VerifySnapshot", Operator, Nothing),
     ("CompactLog", Operator, Administration),
-    ("ListTransfers", Operator, Nothing),
     ("CancelTransfer", Operator, Administration),
     ("LimitTransfers", Operator, Administration),
 ];
@@ -275,8 +265,7 @@ const LONG: [&str; 4] = ["Digest", "CreateSnapshot", "VerifySnapshot", "CompactL
 const UPLOADS: [&str; 4] = ["PushCollection", "PutFile", "PutChunks", "WritePages"];
 
 /// Methods that wait for changes or for other nodes, or that read much.
-const WAITING: [&str; 6] =
-    ["Status", "ListTransfers", "ReadPages", "PollPush", "Push", "MeasureUsage"];
+const WAITING: [&str; 5] = ["Status", "ReadPages", "PollPush", "Push", "MeasureUsage"];
 
 pub(super) fn service_names() -> impl Iterator<Item = &'static str> {
     SERVICES.iter().map(|(name, _)| *name)
@@ -364,12 +353,12 @@ mod tests {
     #[test]
     fn every_write_without_a_session_is_ordered_by_a_header_or_needs_no_order() {
         // `tests/data/cancellation/order.rs` tries each.
-        let by_header = "ConfirmClock CreateAccessToken CreateClient CreateS3Key CreateToken \
-            DropClient RevokeAccessToken RevokeToken RotateAuthority SetBackup SetFileStore \
-            SetPriority SetSlot UpdateClient";
+        let by_header = "ConfigureNode ConfirmClock CreateAccessToken CreateClient CreateS3Key \
+            CreateToken DropClient RevokeAccessToken RotateAuthority SetBackup SetSlot \
+            UpdateClient";
         let not_replicated = "AnnounceTakeOver CancelTransfer CompactLog CreateSnapshot \
             LimitTransfers TransferLeader TrustNode";
-        let undoes_no_later_write = "FinalizeUpgrade Join OpenSession PromoteNode PutChunks \
+        let undoes_no_later_write = "FinalizeUpgrade Join OpenSession PutChunks \
             RemoveNode RenewLock RepairChunks RequestToken StartScrub";
         let of_replications = "PollPush Push ReadPages WritePages";
         let not_sent_by_our_libraries = "PushCollection PutFile";

@@ -279,9 +279,9 @@ async fn call_raw(
 ) -> Result<Response<v1::PutResponse>, Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.unwrap();
-    let codec = tonic_prost::ProstCodec::<v1::PromoteNodeRequest, v1::PutResponse>::default();
+    let codec = tonic_prost::ProstCodec::<v1::TrustNodeRequest, v1::PutResponse>::default();
     let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-    grpc.unary(Request::new(v1::PromoteNodeRequest { id: 5 }), path, codec).await
+    grpc.unary(Request::new(v1::TrustNodeRequest { id: 5 }), path, codec).await
 }
 
 #[tokio::test]

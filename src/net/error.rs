@@ -12,7 +12,7 @@ use ratoon_core::types::{ClusterId, Code, Failure, NodeId, Retry};
 #[derive(Debug, Error)]
 pub enum NetError {
     /// The operator: this machine was never enrolled, or its identity was deleted.
-    #[error("{} is missing; run `ratoon init` or `ratoon join` first", path.display())]
+    #[error("{} is missing; run `ratoon init` first", path.display())]
     IdentityMissing { path: PathBuf },
     /// The operator: the identity cannot be used; enrol the machine as a new node.
     #[error("{} is corrupt: {problem}", path.display())]

@@ -218,6 +218,13 @@ impl Handle {
         status::nodes(&self.shared)
     }
 
+    /// The join tokens that can still be used. The list is empty if this node cannot read its state,
+    /// so that the list of nodes is available even then.
+    pub fn join_tokens(&self) -> Vec<v1::Token> {
+        let state = self.current_view(Consistency::Stale { min_index: 0 });
+        state.and_then(|state| Ok(read::tokens(&*state.view)?)).unwrap_or_default()
+    }
+
     /// Content digests of all nodes at one index.
     pub async fn digest(&self) -> Result<v1::DigestResponse, Failure> {
         let handle = self.clone();
@@ -283,12 +290,6 @@ impl Handle {
             }),
             other => Err(other.unexpected()),
         }
-    }
-
-    /// Pulls in progress on any node, and the last finished pulls.
-    pub async fn transfers(&self) -> Result<Vec<v1::Transfer>, Failure> {
-        let cluster = status::cluster(&self.shared, v1::StatusRequest::default()).await;
-        Ok(cluster.nodes.into_iter().flat_map(|node| node.transfers).collect())
     }
 
     /// Cancels the pull of `receiver`.

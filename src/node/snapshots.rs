@@ -264,14 +264,14 @@ impl Snapshots {
     pub async fn verify(&self, id: &str) -> Result<v1::VerifySnapshotResponse, Failure> {
         let id: SnapshotId = id.parse().map_err(|error| {
             Failure::new(Code::InvalidArgument, format!("{error}"))
-                .hint("`ratoon snapshot list` shows the ids")
+                .hint("`ratoon cluster snapshot list` shows the ids")
         })?;
         if self.store.metadata(id).is_none() {
             return Err(Failure::new(
                 Code::SnapshotNotFound,
                 format!("this node has no snapshot {id}"),
             )
-            .hint("`ratoon snapshot list` shows the ids"));
+            .hint("`ratoon cluster snapshot list` shows the ids"));
         }
         let store = self.store.clone();
         let verified = self.verifications.run(id, move |turn| {

@@ -691,7 +691,7 @@ fn report_clock(state: &State, logger: &Logger) {
     let ahead_ms = state.clock_unconfirmed_ms();
     if ahead_ms > 0 {
         slog::warn!(logger, "the clock went ahead earlier: nothing expires because of that for 24 \
-            hours. If the clock is right: `ratoon clock confirm`. If not: correct it";
+            hours. If the clock is right: `ratoon cluster clock confirm`. If not: correct it";
             "by" => %ShownDuration(ahead_ms));
     }
 }

@@ -40,7 +40,8 @@ fn is_skipped(directory: &Path, name: &str) -> bool {
 fn with_advice(error: StoreError) -> StoreError {
     match error {
         StoreError::SharedFileCorrupt(name) => {
-            let advice = "it is corrupt, and the live state shares it: run `ratoon scrub --now`";
+            let advice =
+                "it is corrupt, and the live state shares it: run `ratoon cluster scrub --now`";
             StoreError::io(format!("reading part {name}"), io::Error::other(advice))
         }
         other => other,

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `rewrite` | a node that still has the log open | all that the node has acknowledged |
 //! | `replace_by_empty` | a node that starts, and will be refilled | nothing |
-//! | `salvage` | `ratoon recover` | the entries before the corruption |
+//! | `salvage` | `ratoon cluster recover` | the entries before the corruption |
 
 use std::path::Path;
 

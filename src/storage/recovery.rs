@@ -1,4 +1,4 @@
-//! The directories of `ratoon recover`. It builds a new node beside the old node, and then swaps
+//! The directories of `ratoon cluster recover`. It builds a new node beside the old node, and then swaps
 //! them.
 //!
 //! | directory in DATA | has | after a crash |

@@ -1,4 +1,4 @@
-//! Opens all that is readable of a node's state and log, for `ratoon recover`. It works on a copy.
+//! Opens all that is readable of a node's state and log, for `ratoon cluster recover`. It works on a copy.
 
 use std::path::Path;
 

@@ -147,7 +147,9 @@ impl Store {
         }
         let failure =
             Failure::new(Code::StoreFailed, format!("the node does not see {}", self.url));
-        Err(failure.hint("mount the directory on all nodes; `ratoon file store` creates it"))
+        Err(failure.hint(
+            "mount the directory on all nodes; `ratoon namespace set --file-store` creates it",
+        ))
     }
 
     /// Runs a request with its timeout, after checking that the store is mounted. Every request

@@ -58,7 +58,7 @@ fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
         (cluster.status_of(second)["role"] == "follower").then_some(())
     });
     let learner = cluster.add();
-    let token = cluster.ok(&["token", "create", "--learner"]);
+    let token = cluster.ok(&["node", "add", "--learner"]);
     cluster.node_mut(learner).token = token["token"].as_str().map(str::to_owned);
     cluster.start(learner);
     cluster.look_up_id(learner);
@@ -231,11 +231,11 @@ fn the_removal_of_the_called_node_succeeds_and_leaves_the_profile() {
 fn a_client_that_ends_its_own_access_gets_the_answer() {
     let cluster = Cluster::of_three(&[]);
     for (name, command) in [
-        ("a", "client disable a"),
+        ("a", "client set a --disabled true"),
         ("b", "client drop b"),
         ("c", "client renew c"),
         ("d", "client set d --grant default=read"),
-        ("e", "ca rotate"),
+        ("e", "cluster ca rotate"),
     ] {
         cluster.ok(&["client", "create", name, "--grant", "admin"]);
         cluster.ok(&command.split(' ').chain(["--profile", name]).collect::<Vec<_>>());

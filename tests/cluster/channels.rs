@@ -37,7 +37,7 @@ fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
         cluster.node(1).log_since_start().contains(&named).then_some(())
     });
     let api = first.api.to_string();
-    let put = ["file", "put", "default/c", "big", "big", "--endpoint", &api];
+    let put = ["put", "default/c", "big", "--file", "big", "--endpoint", &api];
     let impatient = [&put[..], &["--timeout", "2s"]].concat();
     for failed in [cluster.run(&["status", "--check"]), cluster.run(&impatient)] {
         assert!(failed.code != Some(0) && failed.stderr.contains(&named), "{}", failed.stderr);
@@ -68,8 +68,8 @@ fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() 
     run(
         &cluster,
         "random file 900K; random record 900K; ratoon collection create default/c
-         ratoon file put default/c file file; ratoon put default/c record - <record
-         ratoon transfer limit 256KiB",
+         ratoon put default/c file --file file; ratoon put default/c record - <record
+         ratoon cluster transfer limit 256KiB",
     );
     let second = cluster.add();
     let lasting = Link { cut_after_bytes: Some(500 * KIB), ..Link::default() };
@@ -85,7 +85,8 @@ fn a_join_with_a_file_finishes_although_no_connection_lasts_for_a_whole_chunk() 
             cluster.net.set(1, second, Channel::Bulk, lasting.clone());
             cuts += 1;
         }
-        let transfer = cluster.try_ok(&["transfer", "list"])?["transfers"].get(0)?.clone();
+        let transfer =
+            cluster.try_ok(&["cluster", "transfer", "list"])?["transfers"].get(0)?.clone();
         assert!(transfer["total_bytes"].as_u64() >= Some(1_800 * KIB), "{transfer}");
         states.push(transfer["state"].clone());
         (transfer["state"] == "Installed").then_some(transfer)

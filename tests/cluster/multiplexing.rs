@@ -91,7 +91,7 @@ fn an_open_stream_follows_the_permissions_of_its_client() {
     assert_eq!([all(true), all(false)], [[None], [None]]);
     cluster.ok(&["client", "set", "app", "--grant", "default=read"]);
     assert_eq!([all(true), all(false)], [[Some(Code::PermissionDenied)], [None]]);
-    cluster.ok(&["client", "disable", "app"]);
+    cluster.ok(&["client", "set", "app", "--disabled", "true"]);
     assert_eq!(all(false), [Some(Code::Unauthenticated)]);
 }
 

@@ -33,7 +33,10 @@ fn start_new(cluster: &mut Cluster, number: usize) {
 #[test]
 fn each_kind_of_corruption_names_the_command_that_replaces_the_node_and_keeps_its_files() {
     let mut cluster = Cluster::of_three(&[]);
-    script(&cluster, "ratoon collection create c; head -c 1M /dev/urandom | ratoon file put c f -");
+    script(
+        &cluster,
+        "ratoon collection create c; head -c 1M /dev/urandom | ratoon put c f --file -",
+    );
     let data = cluster.node(3).data.clone();
     let has_packs = || fs::read_dir(data.join("packs")).unwrap().next().is_some();
     cluster.wait_for("a pack on the third node", |_| has_packs().then_some(()));
@@ -106,7 +109,7 @@ fn a_refused_replacement_changes_neither_the_cluster_nor_the_directory() {
     cluster.ok(&["client", "create", "operator", "--grant", "operate"]);
     assert_refused(replace(&cluster, 3, &["--profile", "operator"]), "permission_denied");
     cluster.kill(2);
-    assert_refused(replace(&cluster, 3, &[]), "ratoon recover");
+    assert_refused(replace(&cluster, 3, &[]), "ratoon cluster recover");
 
     assert!(!cluster.node(3).data.join("REPLACING").exists());
     cluster.start(2);

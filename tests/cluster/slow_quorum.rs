@@ -26,7 +26,7 @@ fn writes_each_value_once(script: &str) {
 #[test]
 fn concurrent_large_puts_succeed_and_are_appended_once() {
     writes_each_value_once(
-        "for n in 1 2 3 4 5 6; do ratoon put default/c $n --file values/$n --timeout 2m & done
+        "for n in 1 2 3 4 5 6; do ratoon put default/c $n - --timeout 2m <values/$n & done
          for n in 1 2 3 4 5 6; do wait -n; done",
     );
 }

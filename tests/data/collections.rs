@@ -105,16 +105,12 @@ fn clones_and_tags_can_be_read_and_all_replicas_stay_equal() {
         let horizon = source.collection.expect("it is described").gc_horizon_index;
         assert_eq!(horizon, created_index);
 
-        // The history of a key continues in the layer of the source. `measure_space` reports both
-        // layers.
+        // The history of a key continues in the layer of the source.
         let options = HistoryOptions { key: "b".into(), ..HistoryOptions::default() };
         let versions = leader.history(&name("lab/d"), options).try_collect::<Vec<_>>().await;
         let versions = versions.expect("it is read");
         assert_eq!(versions.len(), 3);
         assert!(versions[2].unix_ms.is_some() && versions[2].record.is_some());
-        let space = leader.measure_space(&name("lab/d"), true).await.expect("it is read");
-        assert_eq!((space.shared_bytes, space.retained_bytes, space.keys_read), (2, 0, 2));
-        assert_eq!(space.own.expect("it has a layer").versions, 2);
 
         // A clone of a namespace at an earlier index.
         let copy = Name::parse("namespace", "copy").expect("it is a name");

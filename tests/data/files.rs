@@ -19,7 +19,7 @@ use crate::support::Cluster;
 const FUNCTIONS: &str = r#"
 set -o pipefail
 random() { head -c "$2" /dev/urandom >"$1"; }
-same() { ratoon file get "$1" "$2" - "${@:4}" | cmp - "$3"; }
+same() { ratoon get "$1" "$2" "${@:4}" | cmp - "$3"; }
 fails() { if ratoon --json "${@:2}" >error 2>&1 || ! grep -q "\"$1\"" error; then cat error; exit 1; fi; }
 "#;
 
@@ -28,7 +28,7 @@ pub fn run(cluster: &Cluster, text: &str) -> String {
 }
 
 /// Stores the new local file `big` under that key in `default/c`, which has no history.
-pub const PUT_BIG: &str = "random big 20M; ratoon collection create default/c --history 0s; ratoon file put default/c big big";
+pub const PUT_BIG: &str = "random big 20M; ratoon collection create default/c --history 0s; ratoon put default/c big --file big";
 
 pub fn pack_mib(cluster: &Cluster, node: usize) -> u64 {
     directory_bytes(&cluster.node(node).data.join("packs")) / MIB as u64
@@ -48,10 +48,10 @@ fn files_keep_their_bytes_through_clones_merges_ranges_and_exports() {
     run(&cluster, "ratoon merge default/d; ratoon export default/c new; diff -r tree new
          ratoon export default/c@first old; diff -r first old
          dd if=tree/d/20M of=part bs=1000003 skip=7 count=3; same default/c d/20M part --offset 7000021 --length 3000009
-         ratoon file move default/c d/20M default/d moved; same default/d moved tree/d/20M
-         fails record_not_found file stat default/c d/20M
-         fails digest_mismatch file put default/c d/1 part --digest sha256:$(sha256sum <tree/d/1 | cut -c -64)
-         fails condition_failed file put default/c d/1 part --if-absent; same default/c d/1 tree/d/1
+         ratoon move default/c d/20M default/d moved; same default/d moved tree/d/20M
+         fails record_not_found get default/c d/20M
+         fails digest_mismatch put default/c d/1 --file part --digest sha256:$(sha256sum <tree/d/1 | cut -c -64)
+         fails condition_failed put default/c d/1 --file part --if-absent; same default/c d/1 tree/d/1
          fails invalid_argument put default/c forged text --content-type application/vnd.ratoon.file");
     assert!(pack_mib(&cluster, 1) <= 28);
     let shown = run(&cluster, "ratoon diff default/c@first default/c --values || true");
@@ -60,21 +60,42 @@ fn files_keep_their_bytes_through_clones_merges_ranges_and_exports() {
 }
 
 #[test]
+fn put_get_scan_and_delete_take_any_size_and_whole_trees() {
+    let cluster = Cluster::of_one(&[]);
+    run(
+        &cluster,
+        "mkdir -p tree/d; echo {} >tree/small; random tree/d/large 5M; ratoon collection create c
+         ratoon put c t --file tree; ratoon get c t -r --output back; diff -r tree back
+         ratoon put c t2 - <tree/d/large; same c t2 tree/d/large
+         ratoon put c value --file tree/small; ratoon patch c value {}
+         fails usage put c u --file tree --ttl 1h; fails usage get c t t2 --output two",
+    );
+
+    let level = |prefix| format!("ratoon scan c --prefix '{prefix}' --directories --keys-only");
+    assert_eq!(run(&cluster, &level("")), "t/\nt2\nvalue\n");
+    assert_eq!(run(&cluster, &level("t/")), "t/d/\nt/small\n");
+
+    run(&cluster, "fails record_not_found delete c t; grep -q -e --recursive error");
+    run(&cluster, "ratoon delete c t -r");
+    assert_eq!(run(&cluster, "ratoon scan c --keys-only"), "t2\nvalue\n");
+}
+
+#[test]
 fn a_moved_file_keeps_its_expiry_and_a_copy_has_none() {
     let cluster = Cluster::of_one(&[]);
     let expiry = |key: &str| {
-        let record = run(&cluster, &format!("ratoon --json file stat default/c {key}"));
+        let record = run(&cluster, &format!("ratoon --json get default/c {key}"));
         serde_json::from_str::<serde_json::Value>(&record).unwrap()["expires_unix_ms"].as_u64()
     };
     run(
         &cluster,
-        "ratoon collection create default/c; random f 1M; ratoon file put default/c old f --ttl 1d",
+        "ratoon collection create default/c; random f 1M; ratoon put default/c old --file f --ttl 1d",
     );
     let original = expiry("old");
     assert!(original.is_some());
     run(
         &cluster,
-        "ratoon file move default/c old default/c moved; ratoon file copy default/c moved default/c copy",
+        "ratoon move default/c old default/c moved; ratoon copy default/c moved default/c copy",
     );
     assert_eq!((expiry("moved"), expiry("copy")), (original, None));
 }
@@ -86,7 +107,7 @@ fn a_node_fetches_missed_packs_repairs_corrupt_ones_and_deletes_unreferenced_one
     run(&cluster, PUT_BIG);
     cluster.start(3);
     cluster.wait_for("the packs", |it| {
-        let storage = it.ok(&["file", "storage"]);
+        let storage = it.ok(&["cluster", "storage"]);
         (storage["held_packs"]["3"] == storage["packs"]).then_some(())
     });
     let packs = files_ending(&cluster.node(3).data.join("packs"), "");
@@ -98,7 +119,7 @@ fn a_node_fetches_missed_packs_repairs_corrupt_ones_and_deletes_unreferenced_one
     run(&cluster, &format!("same default/c big big --stale --endpoint {api}"));
     cluster.wait_for("the repair", |_| (contents() == intact).then_some(()));
 
-    run(&cluster, "head -c 3M big >small; ratoon file put default/c big small");
+    run(&cluster, "head -c 3M big >small; ratoon put default/c big --file small");
     cluster
         .wait_for("the deletion", |it| (1..=3).all(|node| pack_mib(it, node) == 3).then_some(()));
     run(&cluster, "same default/c big small");
@@ -107,7 +128,7 @@ fn a_node_fetches_missed_packs_repairs_corrupt_ones_and_deletes_unreferenced_one
 #[test]
 fn a_new_node_has_all_packs_before_it_votes() {
     let mut cluster = Cluster::of_one(&[]);
-    run(&cluster, &format!("{PUT_BIG}; ratoon transfer limit 4MiB"));
+    run(&cluster, &format!("{PUT_BIG}; ratoon cluster transfer limit 4MiB"));
     cluster.join(&[]);
     cluster.wait_for("a voter", |it| (it.status_of(2)["role"] == "follower").then_some(()));
     assert_eq!(pack_mib(&cluster, 2), 20);
@@ -118,11 +139,13 @@ fn a_namespace_keeps_its_packs_in_an_object_store_and_the_cache_is_bounded() {
     let mut cluster = Cluster::of_one(&["files.grace_ms=500", "files.cache_bytes=5000000"]);
     run(
         &cluster,
-        &format!("ratoon file store default $PWD/store; {PUT_BIG}; same default/c big big"),
+        &format!(
+            "ratoon namespace set default --file-store $PWD/store; {PUT_BIG}; same default/c big big"
+        ),
     );
     assert_eq!(pack_mib(&cluster, 1), 0);
     assert!((1..=5_000_000).contains(&directory_bytes(&cluster.node(1).data.join("cache"))));
-    run(&cluster, "ratoon file delete default/c big");
+    run(&cluster, "ratoon delete default/c big");
     cluster.wait_for("the deletion", |it| {
         (directory_bytes(&it.directory().join("store")) == 0).then_some(())
     });
@@ -142,11 +165,11 @@ fn fetches_pushes_and_mirrors_copy_the_content_of_files() {
         &format!(
             "ratoon remote add far {there}/near.toml; ratoon mirror create far:default mirror
          same mirror/c big {there}/big; ratoon fetch far:default/c default/c; random {there}/own 5M
-         ratoon file put default/c own {there}/own; ratoon push default/c far:default/back"
+         ratoon put default/c own --file {there}/own; ratoon push default/c far:default/back"
         ),
     );
     run(&far, "same default/back own own; random big 6M");
-    let version = far.ok(&["file", "put", "default/c", "big", "big"])["version"].clone();
+    let version = far.ok(&["put", "default/c", "big", "--file", "big"])["version"].clone();
     run(&near, &format!("same mirror/c@source={version} big {there}/big"));
     assert_eq!(pack_mib(&far, 1), 31);
     // Content that another namespace has is written like new content, and deleted after the grace period.
@@ -229,8 +252,11 @@ fn a_cut_or_an_inserted_byte_repeats_only_a_few_chunks() {
 #[test]
 fn a_paused_upload_keeps_the_chunks_that_it_shares_with_a_deleted_file() {
     let cluster = Cluster::of_one(&["files.grace_ms=9000"]);
-    run(&cluster, "random big 20M; ratoon collection create default/c --history 0s
-         head -c 2M big | ratoon file put default/c old -
-         { cat big; ratoon file delete default/c old >&2; sleep 15; } | ratoon file put default/c new -
-         same default/c new big");
+    run(
+        &cluster,
+        "random big 20M; ratoon collection create default/c --history 0s
+         head -c 2M big | ratoon put default/c old --file -
+         { cat big; ratoon delete default/c old >&2; sleep 15; } | ratoon put default/c new --file -
+         same default/c new big",
+    );
 }

@@ -12,12 +12,12 @@ use crate::support::Cluster;
 /// output. They run in this order.
 const COMMANDS: &[(&str, &str)] = &[
     ("ratoon get $c k | cmp - content && echo equal", "equal"),
-    ("ratoon file get $c k - | cmp - content && echo equal", "equal"),
-    ("ratoon file list $c --json", r#""size":1048576"#),
+    ("ratoon get $c k --output got && cmp got content", "1.00 MiB"),
+    ("ratoon scan $c --directories", "k\t1048576\t"),
     ("ratoon scan $c", "k\t1048576\t"),
     ("ratoon scan $c --count --json", r#""bytes":1048577"#),
     ("ratoon history $c k | cut -f 3", "1048576"),
-    ("ratoon watch $c --from empty --no-follow | cut -f 2,4", "put\tk"),
+    ("ratoon watch $c --after empty --no-follow | cut -f 2,4", "put\tk"),
     ("ratoon collection describe $c", "1 record with 1.00 MiB"),
     ("ratoon diff $c@empty $c || true", "add\tk"),
     ("ratoon diff $c@empty $c --stat || true", "+1.00 MiB"),
@@ -31,10 +31,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("ratoon import lines $c --format jsonl --dry-run", "1 equal"),
     ("ratoon import lines $c-copy --format jsonl --create", "1.00 MiB"),
     ("ratoon clone $c $c-clone && ratoon collection describe $c-clone", "1 record with 1.00 MiB"),
-    (
-        "ratoon file copy $c-clone k $c-clone l && ratoon merge $c-clone && ratoon scan $c",
-        "l\t1048576",
-    ),
+    ("ratoon copy $c-clone k $c-clone l && ratoon merge $c-clone && ratoon scan $c", "l\t1048576"),
     ("ratoon collection reset $c@empty && ratoon scan $c --count", "0 records"),
 ];
 
@@ -42,7 +39,7 @@ const COMMANDS: &[(&str, &str)] = &[
 fn every_command_handles_a_file_like_a_value() {
     let cluster = Cluster::of_one(&[]);
     script(&cluster, "yes | head -c 1048576 >content || true");
-    for (name, put) in [("value", "put $c k --file content"), ("file", "file put $c k content")] {
+    for (name, put) in [("value", "put $c k - <content"), ("file", "put $c k --file content")] {
         let run = |command: &str| script(&cluster, &format!("c=default/{name}; {command}"));
         run(&format!("ratoon collection create $c; ratoon tag create $c empty; ratoon {put}"));
         for (command, expected) in COMMANDS {
@@ -59,7 +56,7 @@ fn with_files() -> Cluster {
         &cluster,
         "head -c 9000000 /dev/urandom >large; echo small >small
         ratoon collection create default/c; ratoon put default/c value 1
-        ratoon file put default/c large large; ratoon file put default/c small small",
+        ratoon put default/c large --file large; ratoon put default/c small --file small --metadata kind=file",
     );
     cluster
 }

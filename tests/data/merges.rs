@@ -139,12 +139,12 @@ fn an_import_into_an_empty_collection_writes_all_of_its_documents_or_none() {
     let run = |steps: &str| script(&cluster, &format!("{FUNCTIONS}{steps}"));
     let refused = run("
         lines new 1 1 30000 | shuf >new; ratoon collection create c
-        ratoon namespace quota default 500KiB; write c new 2>&1 || ratoon scan c --count");
+        ratoon namespace set default --quota 500KiB; write c new 2>&1 || ratoon scan c --count");
     for line in ["\nnothing was written\n", "of its quota", "\n0 records"] {
         assert!(refused.contains(line), "{refused}");
     }
     let log = run("
-        ratoon namespace quota default 1GiB; lines again 5 1 5 | cat new - >twice
+        ratoon namespace set default --quota 1GiB; lines again 5 1 5 | cat new - >twice
         write c twice --skip-bad-lines; expect new; ratoon log c --json");
     assert_eq!(log.matches(r#""changed":30000"#).count(), 1, "{log}");
 }
@@ -153,9 +153,9 @@ fn an_import_into_an_empty_collection_writes_all_of_its_documents_or_none() {
 fn a_review_counts_by_directory_and_shows_what_changed_within_records_and_files() {
     let cluster = Cluster::of_one(&[]);
     let setup = r#"
-        ratoon collection create c; seq 100000 >text; ratoon file put c docs/text text
+        ratoon collection create c; seq 100000 >text; ratoon put c docs/text --file text
         ratoon put c eu/1 '{"name":"Ada","price":1}'; ratoon put c us/1 gone; ratoon clone c d
-        sed -i 's/^70000$/seventy/' text; ratoon file put d docs/text text; ratoon put d docs/ ''
+        sed -i 's/^70000$/seventy/' text; ratoon put d docs/text --file text; ratoon put d docs/ ''
         ratoon patch d eu/1 '{"price":2}'; ratoon delete d us/1"#;
     script(&cluster, setup);
     let review = |flags: &str| {
@@ -174,6 +174,23 @@ fn a_review_counts_by_directory_and_shows_what_changed_within_records_and_files(
 #[test]
 fn a_file_that_both_sides_have_written_alike_is_neither_a_difference_nor_a_conflict() {
     let both = "ratoon collection create c; ratoon clone c d; seq 100000 >text
-                ratoon file put c f text; ratoon file put d f text; ratoon diff c d; ratoon merge d";
+                ratoon put c f --file text; ratoon put d f --file text; ratoon diff c d; ratoon merge d";
     assert!(script(&Cluster::of_one(&[]), both).contains("0 records changed"));
+}
+
+#[test]
+fn the_direction_of_a_merge_follows_from_which_side_is_the_clone() {
+    let cluster = Cluster::of_one(&[]);
+    script(&cluster, "ratoon collection create c; ratoon clone c d; ratoon clone c sibling");
+    script(&cluster, "ratoon put c from-c 1; ratoon put d from-d 1");
+    let keys = |name| script(&cluster, &format!("ratoon scan {name} --keys-only | xargs"));
+
+    script(&cluster, "ratoon merge c --into d");
+    assert_eq!([keys("c"), keys("d")], ["from-c\n", "from-c from-d\n"]);
+
+    let refused = cluster.script("ratoon merge d --into sibling");
+    assert!(refused.stdout.contains("the target is default/c"), "{refused:?}");
+
+    script(&cluster, "ratoon merge d --into c");
+    assert_eq!(keys("c"), "from-c from-d\n");
 }

@@ -134,7 +134,7 @@ fn the_page_of_commands_is_current() {
     let launcher = Launcher::new(link_program(directory.path()), directory.path());
     let grammar = ratoon_cli::grammar();
     let mut generated = format!("\n```text\n{}```\n", help_of(&launcher, &[]));
-    for (title, names) in help::GROUPS.into_iter().chain([("Advanced", &help::ADVANCED[..])]) {
+    for (title, names) in help::GROUPS {
         generated += &format!("\n## {title}\n");
         for name in names {
             describe(&launcher, grammar.find_subcommand(name).unwrap(), &[], &mut generated);

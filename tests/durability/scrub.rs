@@ -105,7 +105,7 @@ fn assert_right(cluster: &Cluster, number: usize) {
 
 fn assert_clean(cluster: &Cluster) {
     assert!(
-        succeed(cluster, "ratoon scrub --now; ratoon status --check")
+        succeed(cluster, "ratoon cluster scrub --now; ratoon status --check")
             .contains("node: no corruption")
     );
 }
@@ -122,7 +122,7 @@ fn a_flipped_bit_in_each_family_of_the_leader_is_repaired_while_a_client_writes(
         flip(&mut cluster, leader, family, 5);
         succeed(
             &cluster,
-            "rm -f done; (ratoon scrub --now && touch done || { touch done; false; }) &
+            "rm -f done; (ratoon cluster scrub --now && touch done || { touch done; false; }) &
             until [ -e done ]; do ratoon put lab/busy k$((++n)) $n; [ $(ratoon get lab/busy k$n) = $n ]; done
             wait $!",
         );
@@ -200,7 +200,7 @@ fn a_deleted_state_is_replaced_without_a_restart_and_leaves_nothing_behind() {
 fn all_nodes_repair_each_other_if_they_are_corrupt_at_different_rows() {
     let mut cluster = filled(Cluster::of_three(&[]));
     (1..=3).for_each(|number| flip(&mut cluster, number, Family::Records, 25 * number as u64));
-    succeed(&cluster, "ratoon scrub --now");
+    succeed(&cluster, "ratoon cluster scrub --now");
     assert_clean(&cluster);
     (1..=3).for_each(|number| assert_right(&cluster, number));
 }
@@ -212,13 +212,20 @@ fn a_leader_with_a_wrong_row_is_outvoted_but_not_while_a_voter_is_down() {
     cluster.ok(&["node", "transfer-leader", &cluster.node(2).id.to_string()]);
     cluster.ok(&["collection", "create", "lab/other"]);
     assert!(
-        succeed(&cluster, "ratoon scrub --collection lab/other --now").contains("no corruption")
+        succeed(&cluster, "ratoon cluster scrub --collection lab/other --now")
+            .contains("no corruption")
     );
     cluster.stop(3);
-    assert_eq!(cluster.run(&["scrub", "--collection", "lab/other", "--now"]).code, Some(4));
-    assert_eq!(cluster.run(&["scrub", "--collection", "lab/rows", "--now"]).code, Some(1));
+    assert_eq!(
+        cluster.run(&["cluster", "scrub", "--collection", "lab/other", "--now"]).code,
+        Some(4)
+    );
+    assert_eq!(
+        cluster.run(&["cluster", "scrub", "--collection", "lab/rows", "--now"]).code,
+        Some(1)
+    );
     cluster.start(3);
-    succeed(&cluster, "ratoon scrub --now");
+    succeed(&cluster, "ratoon cluster scrub --now");
     assert!(repaired(&mut cluster, 1, 2)["wire_bytes"].as_u64().unwrap() < WIRE_BYTES_MAX / 10);
     assert_right(&cluster, 2);
 }
@@ -226,11 +233,11 @@ fn a_leader_with_a_wrong_row_is_outvoted_but_not_while_a_voter_is_down() {
 #[test]
 fn two_wrong_nodes_of_three_raise_an_alarm_until_an_operator_trusts_the_third() {
     let mut cluster = filled(Cluster::of_three(&[]));
-    let trust = format!("ratoon scrub --trust {}", cluster.node(3).id);
+    let trust = format!("ratoon cluster scrub --trust {}", cluster.node(3).id);
     assert!(cluster.script(&trust).stdout.contains("no dispute"));
     forge(&mut cluster, 1, b'x');
     forge(&mut cluster, 2, b'y');
-    for command in ["ratoon scrub --now", "ratoon status --check"] {
+    for command in ["ratoon cluster scrub --now", "ratoon status --check"] {
         let outcome = cluster.script(command);
         assert!(
             outcome.code == Some(1) && outcome.stdout.contains("rows of lab/rows"),
@@ -261,14 +268,14 @@ fn a_new_node_does_not_give_the_quorum_to_a_wrong_row_that_it_has_copied() {
     cluster.wait_for_exit(3);
     let new = cluster.join(&[]);
     cluster.wait_for("a voter", |it| (it.status_of(new)["role"] == "follower").then_some(()));
-    let outcome = cluster.script("ratoon scrub --now");
+    let outcome = cluster.script("ratoon cluster scrub --now");
     assert!(outcome.code == Some(1) && outcome.stdout.contains("may have copied"), "{outcome:?}");
     assert_right(&cluster, 2);
-    succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(2).id));
+    succeed(&cluster, &format!("ratoon cluster scrub --trust {}", cluster.node(2).id));
     [1, new].into_iter().for_each(|number| assert_right(&cluster, number));
     // That scrub has compared the new node.
     forge(&mut cluster, 2, b'y');
-    succeed(&cluster, "ratoon scrub --now");
+    succeed(&cluster, "ratoon cluster scrub --now");
     assert_right(&cluster, 2);
 }
 
@@ -280,14 +287,20 @@ fn a_node_that_needs_a_snapshot_gets_none_until_an_operator_has_ended_the_disput
     forge(&mut cluster, 1, b'x');
     cluster.ok(&["node", "transfer-leader", &cluster.node(1).id.to_string()]);
     (1..=2).for_each(|number| cluster.compact_log(number));
-    assert_eq!(cluster.run(&["scrub", "--collection", "lab/rows", "--now"]).code, Some(1));
+    assert_eq!(
+        cluster.run(&["cluster", "scrub", "--collection", "lab/rows", "--now"]).code,
+        Some(1)
+    );
     std::thread::sleep(SETTLING);
     cluster.launch(3);
     cluster.wait_for("the refusal", |it| {
         it.node(1).log_since_start().contains("no snapshot could be built").then_some(())
     });
-    assert_eq!(cluster.run(&["scrub", "--trust", &cluster.node(3).id.to_string()]).code, Some(1));
-    succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(2).id));
+    assert_eq!(
+        cluster.run(&["cluster", "scrub", "--trust", &cluster.node(3).id.to_string()]).code,
+        Some(1)
+    );
+    succeed(&cluster, &format!("ratoon cluster scrub --trust {}", cluster.node(2).id));
     cluster.wait_until_installed(3);
     (1..=3).for_each(|number| assert_right(&cluster, number));
 }
@@ -315,7 +328,7 @@ fn two_nodes_without_a_readable_state_keep_the_quorum_and_wait_for_an_operator()
     assert_eq!(cluster.ok(&["status"])["nodes"].as_array().unwrap().len(), 3);
     assert!(!files_ending(&state_directory(&cluster, 1), ".sst").is_empty());
     cluster.ok(&["collection", "create", "lab/meanwhile"]);
-    succeed(&cluster, &format!("ratoon scrub --trust {}", cluster.node(3).id));
+    succeed(&cluster, &format!("ratoon cluster scrub --trust {}", cluster.node(3).id));
     (1..=2).for_each(|number| assert_right(&cluster, number));
 }
 
@@ -330,8 +343,8 @@ fn a_trusted_node_first_fetches_the_rows_that_only_the_others_can_read() {
             .unwrap();
         (0..200).for_each(|step| flip_bit(&path, bytes * percent / 100 + step * 2_000).unwrap());
     }
-    assert_eq!(cluster.run(&["scrub", "--now"]).code, Some(1));
-    let trust = format!("ratoon scrub --trust {}", cluster.node(2).id);
+    assert_eq!(cluster.run(&["cluster", "scrub", "--now"]).code, Some(1));
+    let trust = format!("ratoon cluster scrub --trust {}", cluster.node(2).id);
     succeed(&cluster, &trust);
     (1..=3).for_each(|number| assert_right(&cluster, number));
     assert!(succeed(&cluster, "ratoon audit").contains("the client admin trusts node 2"));
@@ -345,7 +358,7 @@ fn a_scrub_reports_a_raft_log_with_which_the_node_could_not_start_again() {
     cluster.start(2);
     let table = files_ending(&cluster.node(2).data.join("raft"), ".sst").remove(0);
     flip_bit(&table, table.metadata().unwrap().len() / 2).unwrap();
-    for command in ["ratoon scrub --now", "ratoon status --check"] {
+    for command in ["ratoon cluster scrub --now", "ratoon status --check"] {
         let outcome = cluster.script(command);
         assert!(outcome.code == Some(1) && outcome.stdout.contains("Raft log"), "{outcome:?}");
     }
@@ -355,7 +368,7 @@ fn a_scrub_reports_a_raft_log_with_which_the_node_could_not_start_again() {
 fn a_single_node_reports_its_corruption_and_serves_the_other_rows() {
     let mut cluster = filled(Cluster::of_one(&[]));
     flip(&mut cluster, 1, Family::Records, 50);
-    assert_eq!(cluster.run(&["scrub", "--now"]).code, Some(1));
+    assert_eq!(cluster.run(&["cluster", "scrub", "--now"]).code, Some(1));
     succeed(&cluster, "ratoon get lab/rows 00001; ratoon put lab/rows new value");
 }
 
@@ -364,7 +377,7 @@ fn a_scheduled_scrub_replaces_a_corrupt_pack_that_nobody_reads() {
     let mut cluster = Cluster::of_three(&["scrub.every_ms=1000"]);
     succeed(
         &cluster,
-        "ratoon collection create default/files; head -c 5M /dev/urandom | ratoon file put default/files a -",
+        "ratoon collection create default/files; head -c 5M /dev/urandom | ratoon put default/files a --file -",
     );
     let pack = cluster.wait_for("the pack", |it| {
         let files = it.status()?["files"].take();
@@ -375,6 +388,6 @@ fn a_scheduled_scrub_replaces_a_corrupt_pack_that_nobody_reads() {
     flip_bit(&pack, 100_000).unwrap();
     cluster.wait_for("the repair", |_| (std::fs::read(&pack).ok()? == right).then_some(()));
     flip_bit(&pack, 20).unwrap();
-    succeed(&cluster, "ratoon scrub --collection default/files --now");
+    succeed(&cluster, "ratoon cluster scrub --collection default/files --now");
     assert!(std::fs::read(&pack).unwrap() == right);
 }

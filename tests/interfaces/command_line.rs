@@ -78,7 +78,7 @@ fn a_full_stdout_fails_only_commands_whose_output_is_their_purpose() {
         ("export default/t - --format jsonl", 3),
         ("get default/t k", 3),
         ("tag list default/t", 3),
-        ("token create", 3),
+        ("node add", 3),
         ("delete default/t k", 0),
     ] {
         let outcome = cluster.script(&format!("ratoon {command} >/dev/full"));
@@ -183,14 +183,14 @@ fn a_command_says_soon_why_the_cluster_does_not_answer() {
         let is_voter = |node: &&Value| node["role"] == "leader" || node["role"] == "follower";
         (status["nodes"].as_array()?.iter().filter(is_voter).count() == 2).then_some(())
     });
-    cluster.ok(&["token", "create"]);
+    cluster.ok(&["node", "add"]);
     cluster.put("default/t", "k", "v");
     cluster.kill(second);
     let limit = Duration::from_secs(20);
     let outcome = fails_soon(&cluster, &["put", "default/t", "k", "w"], limit);
     assert!(outcome.stderr.contains("no leader: 1 of 2 voters is reachable"), "{outcome:?}");
     assert!(outcome.stderr.contains("--stale"), "{outcome:?}");
-    let outcome = fails_soon(&cluster, &["digest"], limit);
+    let outcome = fails_soon(&cluster, &["cluster", "digest"], limit);
     assert!(outcome.stderr.contains("no leader: 1 of 2 voters is reachable"), "{outcome:?}");
     cluster.ok(&["get", "default/t", "k", "--stale"]);
     cluster.kill(1);

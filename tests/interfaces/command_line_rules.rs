@@ -20,25 +20,25 @@ use crate::support::{Cluster, DEADLINE};
 
 /// Commands that call a cluster. Commas and line ends separate them.
 pub const CALLING: &str = "
-    start --data started --join-file token, join --data joined --join-file token
-    status, du, console, digest, scrub, audit, ca rotate, clock confirm, profile renew
+    start --data started --join-file token, init --data joined --join-file token
+    status, du, audit, profile renew, cluster console, cluster digest, cluster scrub
+    cluster ca rotate, cluster clock confirm, cluster storage, cluster corrupt
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, history a/b k, watch a
-    increment a/b k, upgrade status, upgrade finalize
-    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, revert a/b@7, log a/b
+    increment a/b k, cluster upgrade, cluster upgrade --finalize
+    clone a/b a/c, diff a/b, merge a/b, merge a/b --into a/c, revert a/b@7, log a/b
     import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
-    file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k
-    file copy a/b k a/c k, file move a/b k a/c k, file storage, file store a --nodes
+    put a/b k --file lines --metadata m=1, get a/b k --output got, scan a/b --directories
+    copy a/b k a/c k, move a/b k a/c k
     backup create /b, backup schedule /b, backup list, backup prune /b, backup forget /b
-    backup restore /b a c --key-file key, backup repair /b --key-file key, file corrupt
-    token create, token list, token revoke 0011223344556677
-    node list, node promote 2, node remove 2, node transfer-leader 2, node priority 2 1
+    backup restore /b a c --key-file key, backup repair /b --key-file key
+    node add, node remove 0011223344556677
+    node list, node set 2 --voter, node remove 2, node transfer-leader 2
     node replace 2 --data replaced
-    client create c --grant a=read, client list, client set c --grant a=read, client disable c
-    client enable c, client renew d, client s3-key c, client drop c
+    client create c --grant a=read, client list, client set c --grant a=read
+    client renew d, client s3-key c, client drop c
     client token create c, client token list c, client token revoke c 0011223344556677
-    namespace create a, namespace list, namespace quota a 1GiB, namespace drop a
-    namespace protect a, namespace unprotect a
+    namespace create a, namespace list, namespace set a --quota 1GiB, namespace drop a
     collection create a/b, collection set a/b --history 1h, collection list, collection describe a/b
     collection rename a/b a/c, collection truncate a/b, collection reset a/b@7
     collection materialize a/b, collection cancel a/b, collection drop a/b, collection undrop a/b
@@ -48,13 +48,13 @@ pub const CALLING: &str = "
     remote add far profiles/profiles/test.toml, remote list, remote resume far, remote drop far
     mirror create far:a a, mirror list, mirror promote a, mirror fence a, mirror verify a
     mirror drop a
-    snapshot list, snapshot create, snapshot verify aabb
-    transfer list, transfer cancel 2, transfer limit none";
+    cluster snapshot list, cluster snapshot create, cluster snapshot verify aabb
+    cluster transfer list, cluster transfer cancel 2, cluster transfer limit none";
 
 /// The commands whose job keeps running in the cluster without them, unless they can reach the
 /// cluster to cancel it.
 const DETACHING: &str = "
-    fetch far:a a, clone a/b a/c, merge a/b, update a/b, revert a/b@7, scrub
+    fetch far:a a, clone a/b a/c, merge a/b, revert a/b@7, cluster scrub
     mirror create far:a a, mirror create a far:a, mirror promote a, mirror verify a
     collection reset a/b@7, collection materialize a/b
     backup create /b, backup schedule /b, backup prune /b";
@@ -66,8 +66,8 @@ const DRIVING: &str = "push a far:a, backup restore /b a c --key-file key";
 const LOCAL: &str = "
     init --data new --profile new, profile create --data none --profile none, profile list
     backup key other-key, backup verify /b --key-file key, completions bash, dev
-    recover --data none, chaos, dev add, dev kill 1, dev pause 1, dev restart 1, dev cut 1
-    dev link 1, dev heal, dev wait, dev check";
+    cluster recover --data none, dev chaos, dev add, dev kill 1, dev pause 1, dev restart 1
+    dev cut 1, dev link 1, dev heal, dev wait, dev check";
 
 /// The commands that delete or overwrite data, each with a part of what its dry run prints after
 /// `DRY_RUN_SETUP`.
@@ -77,19 +77,20 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
     ("increment a/b k", "would overwrite 1 record in a/b"),
     ("delete a/b k", "would delete 1 record in a/b"),
     ("delete a/b --range j l", "would delete 2 records in a/b (5 B)\n  j\n  k\n"),
-    ("expire a/c 1h", "would drop clone a/c: in 1h"),
+    ("collection set a/c --ttl 1h", "would drop clone a/c: in 1h"),
+    ("namespace set branch --ttl 1h", "would drop clone branch/: in 1h"),
     ("merge a/c", "would delete 1 record in a/b\n  j\n"),
-    ("update a/u", "would overwrite 1 record in a/u\n  k\n"),
+    ("merge a/b --into a/u", "would overwrite 1 record in a/u\n  k\n"),
     ("revert a/r@$RESET", "would overwrite 1 record in a/r\n  k\n"),
     ("import lines a/b --key id --replace", "1 new, 0 changed, 0 equal, 4 removed"),
     ("export a/b tree --force", "would overwrite 1 file in tree (4 B)"),
     ("fetch far:a/b a/copy", "would overwrite collection a/copy with 4 records"),
     ("push a/b far:a/pushed", "would overwrite collection far:a/pushed"),
-    ("file put a/b d/1 lines", "would overwrite 1 record in a/b"),
-    ("file get a/b d/1 tree/k", "would overwrite file tree/k (4 B)"),
-    ("file copy a/b d a/c d -r", "would overwrite 2 files in a/c"),
-    ("file move a/b d/1 a/b d/2", "would overwrite 1 file in a/b"),
-    ("file delete a/b d -r", "would delete 2 files in a/b (24 B)\n  d/1\n  d/2\n"),
+    ("put a/b d/1 --file lines", "would overwrite 1 record in a/b"),
+    ("get a/b d/1 --output tree/k", "would overwrite file tree/k (4 B)"),
+    ("copy a/b d a/c d -r", "would overwrite 2 records in a/c"),
+    ("move a/b d/1 a/b d/2", "would overwrite 1 record in a/b"),
+    ("delete a/b d -r", "would delete 2 records in a/b (24 B)\n  d/1\n  d/2\n"),
     ("backup create $PWD/backups", "would delete restore points of"),
     ("backup schedule $PWD/backups", "those older than 30d"),
     ("backup prune $PWD/backups --keep 1h", "those older than 1h"),
@@ -111,25 +112,26 @@ const DESTRUCTIVE: &[(&str, &str)] = &[
 ];
 
 /// Its dry run needs a stopped node, and has its own test.
-const OFFLINE: &str = "recover";
+const OFFLINE: &str = "cluster recover";
 
 /// All other commands. None of them destroys records, files, history or backups.
 const HARMLESS: &str = "
-    chaos, dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
-    dev check, init, start, join, status, du, console, digest, scrub, audit, completions
-    get, scan, history, watch, clone, diff, log, ca rotate, clock confirm
-    upgrade status, upgrade finalize
-    file stat, file list, file storage, file store, file corrupt, backup repair
-    backup key, backup list, backup verify, backup forget, token create, token list, token revoke
-    node list, node promote, node replace, node transfer-leader, node priority
-    client create, client list, client set, client disable, client enable, client renew
+    dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
+    dev check, dev chaos, init, start, status, du, audit, completions
+    scan, history, watch, clone, diff, log
+    cluster console, cluster digest, cluster scrub, cluster ca rotate, cluster clock confirm
+    cluster upgrade, cluster storage, cluster corrupt
+    backup key, backup list, backup verify, backup forget, backup repair
+    node add, node list, node set, node replace, node transfer-leader
+    client create, client list, client set, client renew
     client s3-key, client drop, client token create, client token list, client token revoke
-    namespace create, namespace list, namespace quota, namespace protect, namespace unprotect
+    namespace create, namespace list
     collection create, collection list, collection describe, collection rename, collection undrop
     collection cancel
     tag create, tag list, hold open, hold renew, hold list, slot set, slot list
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
-    snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit
+    cluster snapshot list, cluster snapshot create, cluster snapshot verify
+    cluster transfer list, cluster transfer cancel, cluster transfer limit
     profile create, profile list, profile renew";
 
 /// Gives every destructive command something to destroy. The cluster is its own remote.
@@ -137,8 +139,9 @@ const DRY_RUN_SETUP: &str = r#"
     echo '{"id":1}' >lines; mkdir tree; echo old >tree/k
     ratoon namespace create a; ratoon namespace create empty; ratoon collection create a/b
     ratoon put a/b k 1; ratoon tag create a/b t; ratoon put a/b k 2; ratoon put a/b j {}
-    ratoon file put a/b d/1 lines; ratoon file put a/b d/2 lines
+    ratoon put a/b d/1 --file lines; ratoon put a/b d/2 --file lines
     ratoon clone a/b a/c; ratoon delete a/c j; ratoon clone a/b@t a/u; ratoon slot set a s
+    ratoon clone empty/ branch/
     ratoon hold open a/b | cut -d ' ' -f 2 >hold
     ratoon collection create a/r; ratoon put a/r k 1; ratoon tag create a/r t; ratoon put a/r k 2
     ratoon collection reset a/r@t --json | grep -o '"index":[0-9]*' | cut -d : -f 2 >reset
@@ -311,7 +314,7 @@ fn every_dry_run_says_what_would_be_lost_and_changes_nothing() {
     let flags = cluster.node(second).flags().join(" ");
     script(
         &cluster,
-        &format!("{DRY_RUN_SETUP}; ratoon token create | ratoon join --join-file - {flags}"),
+        &format!("{DRY_RUN_SETUP}; ratoon node add | ratoon init --join-file - {flags}"),
     );
     // The audit log has all changes except those of records and retention holds. A node changes a
     // remote by itself when it learns addresses.
@@ -337,7 +340,8 @@ fn the_dry_run_of_a_recovery_leaves_the_node_as_it_was() {
     let data = cluster.node(1).data.display().to_string();
     let listing = format!("find {data} -type f | sort | xargs cksum");
     let before = script(&cluster, &listing);
-    let report = script(&cluster, &format!("ratoon recover --data {data} --take-over --dry-run"));
+    let report =
+        script(&cluster, &format!("ratoon cluster recover --data {data} --take-over --dry-run"));
     assert!(report.contains("all writes up to"), "{report}");
     assert_eq!(script(&cluster, &listing), before);
 }
@@ -488,13 +492,13 @@ fn a_tag_that_looks_like_a_revision_is_read_if_it_exists_and_otherwise_explained
 }
 
 #[test]
-fn all_that_token_create_prints_works_as_a_join_file() {
+fn all_that_node_add_prints_works_as_a_join_file() {
     let mut cluster = Cluster::of_one(&[]);
     for form in ["", "--json"] {
         let node = cluster.add();
         let flags = cluster.node(node).flags().join(" ");
-        let outcome = cluster
-            .script(&format!("ratoon token create {form} | ratoon join --join-file - {flags}"));
+        let outcome =
+            cluster.script(&format!("ratoon node add {form} | ratoon init --join-file - {flags}"));
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
     }
 }

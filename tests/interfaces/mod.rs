@@ -5,3 +5,4 @@ pub mod command_line_rules;
 mod names;
 mod playbooks;
 mod s3;
+mod settings;

@@ -107,8 +107,8 @@ fn an_address_without_a_cluster_never_takes_that_of_another_address() {
         "diff eu:c c",
         "merge eu:d --into c",
         "collection rename eu:c d",
-        "file copy eu:c k c j",
-        "file move eu:c k c j",
+        "copy eu:c k c j",
+        "move eu:c k c j",
     ] {
         assert_fails(&near, &format!("ratoon {command}"), "eu and test are different clusters");
     }

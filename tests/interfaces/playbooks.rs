@@ -9,11 +9,11 @@ use crate::data::merges::script;
 use crate::support::Cluster;
 
 /// The last words of the commands that create something.
-const VERBS: [&str; 7] = ["init", "join", "create", "add", "key", "clone", "schedule"];
+const VERBS: [&str; 6] = ["init", "create", "add", "key", "clone", "schedule"];
 
 /// Commands whose purpose is a new object at each run, and one that is not for playbooks.
 const EXEMPT: [&str; 5] =
-    ["token create", "client token create", "snapshot create", "backup create", "dev add"];
+    ["node add", "client token create", "cluster snapshot create", "backup create", "dev add"];
 
 /// What a command does when it runs again.
 enum Again {
@@ -34,7 +34,7 @@ const PLAYBOOK: &[Step] = {
     &[
         ("init $FIRST", Succeeds, "--set raft.tick_ms=77", IsRefused),
         ("init $FIRST --config-dir moved", Succeeds, "--bulk-rate 20MiB", IsRefused),
-        ("join $SECOND --join-file token", Succeeds, "--set advertise.api=other:1", IsRefused),
+        ("init $SECOND --join-file token", Succeeds, "--set advertise.api=other:1", IsRefused),
         ("profile create --data node-1 --profile spare", IsRefused, "", IsRefused),
         ("namespace create a --if-not-exists", Succeeds, "", Succeeds),
         ("collection create a/b --if-not-exists", Succeeds, "--history 7d", IsRefused),
@@ -87,8 +87,8 @@ fn a_repeated_command_changes_nothing_and_drops_no_flag() {
             let variables = format!("FIRST='{first}' SECOND='{second}' INDEX={index}");
             cluster.script(&format!("{variables}; ratoon {command} {flag} --json"))
         };
-        // The cluster's own start was the first run of `init` and `join`.
-        if !command.starts_with("init") && !command.starts_with("join") {
+        // The cluster's own start was the first run of `init`.
+        if !command.starts_with("init") {
             let outcome = run("");
             assert_eq!(outcome.code, Some(0), "{command}: {outcome:?}");
         }

@@ -41,8 +41,8 @@ fn a_data_directory_is_refused_before_anything_else_in_it_is_read() {
         &[
             "start --data old",
             "init --data old",
-            "recover --data old",
-            "recover --data old --undo",
+            "cluster recover --data old",
+            "cluster recover --data old --undo",
             "profile create --data old",
         ],
     );

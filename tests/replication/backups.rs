@@ -30,7 +30,7 @@ fn a_backup_is_incremental_and_encrypted_and_any_point_restores_into_a_running_c
     let first = back_up(&cluster, "create");
     let leader = cluster.leader();
     cluster.kill(leader);
-    run(&cluster, "ratoon file delete default/c big; ratoon put default/c k later");
+    run(&cluster, "ratoon delete default/c big; ratoon put default/c k later");
     assert!(
         cluster.ok(&["backup", "create", &path(&cluster, "store")])["written_bytes"]
             .as_u64()
@@ -59,7 +59,7 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
     back_up(&cluster, "schedule");
     run(
         &cluster,
-        "ratoon clone default/c default/d; ratoon client create app --grant default=read; ratoon scrub --now",
+        "ratoon clone default/c default/d; ratoon client create app --grant default=read; ratoon cluster scrub --now",
     );
     let last = cluster.ok(&["put", "default/d", "last", "1"])["version"].as_u64();
     cluster.wait_for("a scheduled backup", |it| {
@@ -84,7 +84,7 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
 #[test]
 fn a_restore_writes_to_an_object_store_of_the_original_only_on_request() {
     let cluster = Cluster::of_one(&[]);
-    run(&cluster, "ratoon file store default $PWD/far");
+    run(&cluster, "ratoon namespace set default --file-store $PWD/far");
     back_up(&cluster, "create");
     let mib = |directory: &str| directory_bytes(&cluster.directory().join(directory)) >> 20;
     run(&cluster, &format!("ratoon init --from {STORE} --data drill --profile drill"));
@@ -99,7 +99,7 @@ fn a_new_node_takes_its_data_from_a_backup_or_else_from_the_other_nodes() {
     back_up(&cluster, "schedule");
     // At the lower rate, the other nodes would need 20 minutes.
     for (url, rate) in [("store", "16KiB"), ("nowhere", "none")] {
-        cluster.ok(&["transfer", "limit", rate]);
+        cluster.ok(&["cluster", "transfer", "limit", rate]);
         let node = cluster.add();
         cluster.node_mut(node).start_flags =
             ["--from", &path(&cluster, url), "--key-file", "key"].map(String::from).into();
@@ -128,9 +128,10 @@ fn a_wrong_key_and_a_corrupt_object_are_reported_and_the_backup_heals() {
 fn pruning_removes_deleted_files_from_the_store() {
     let mut cluster = Cluster::of_one(&["files.grace_ms=500"]);
     back_up(&cluster, "create");
-    run(&cluster, "ratoon tag drop default/c first; ratoon file delete default/c big");
-    cluster
-        .wait_for("the deletion", |it| (it.ok(&["file", "storage"])["packs"] == 0).then_some(()));
+    run(&cluster, "ratoon tag drop default/c first; ratoon delete default/c big");
+    cluster.wait_for("the deletion", |it| {
+        (it.ok(&["cluster", "storage"])["packs"] == 0).then_some(())
+    });
     run(
         &cluster,
         &format!(
@@ -142,16 +143,16 @@ fn pruning_removes_deleted_files_from_the_store() {
 
 #[test]
 fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
-    for (place, directory) in [("--nodes", None), ("$PWD/far", Some("far"))] {
+    for (place, directory) in [("nodes", None), ("$PWD/far", Some("far"))] {
         let mut cluster = Cluster::of_one(&["files.grace_ms=500", "files.cache_bytes=0"]);
-        run(&cluster, &format!("ratoon file store default {place}"));
+        run(&cluster, &format!("ratoon namespace set default --file-store {place}"));
         back_up(&cluster, "create");
         let packs =
             directory.map_or(cluster.node(1).data.clone(), |it| cluster.directory().join(it));
         flip_bit(&files_ending(&packs.join("packs"), "")[0], 50_000).unwrap();
-        run(&cluster, "fails corrupt file get default/c big out");
+        run(&cluster, "fails corrupt get default/c big --output out");
         cluster.wait_for("the report", |it| {
-            (it.ok(&["file", "storage"])["corrupt_packs"] == 1).then_some(())
+            (it.ok(&["cluster", "storage"])["corrupt_packs"] == 1).then_some(())
         });
         assert_eq!(cluster.run(&["status", "--check"]).code, Some(1));
         run(&cluster, &format!("ratoon backup create $PWD/second --key-file key; ratoon backup restore {STORE} default/c default/d
@@ -162,14 +163,14 @@ fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
 #[test]
 fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
     let repairs = [
-        "ratoon file put default/c again big".to_owned(),
+        "ratoon put default/c again --file big".to_owned(),
         "mkdir tree; cp big tree; ratoon import tree default/tree --create".to_owned(),
         format!("ratoon backup restore {STORE} default/c default/restored"),
         format!("ratoon backup repair {STORE}"),
     ];
-    for (place, loss) in [("$PWD/far", "rm"), ("$PWD/far", "truncate -s 900"), ("--nodes", "rm")] {
+    for (place, loss) in [("$PWD/far", "rm"), ("$PWD/far", "truncate -s 900"), ("nodes", "rm")] {
         let cluster = Cluster::of_one(&["files.cache_bytes=0"]);
-        run(&cluster, &format!("mkdir far; ratoon file store default {place}"));
+        run(&cluster, &format!("mkdir far; ratoon namespace set default --file-store {place}"));
         back_up(&cluster, "create");
         let data = cluster.node(1).data.display();
         let lose = format!("find far {data}/packs -type f -exec {loss} {{}} +");
@@ -177,13 +178,13 @@ fn right_after_a_loss_of_packs_each_way_to_bring_content_repairs_the_file() {
             run(&cluster, &format!("{lose}; {repair}; same default/c big big"));
         }
         let script = format!(
-            "head -c 1M /dev/urandom >late; ratoon file put default/c late late; {lose}
-             fails corrupt file copy default/c big default/c copy
+            "head -c 1M /dev/urandom >late; ratoon put default/c late --file late; {lose}
+             fails corrupt copy default/c big default/c copy
              fails not_repaired backup repair {STORE}; same default/c big big"
         );
         run(&cluster, &script);
         let expected = serde_json::json!([{"collection": "default/c", "key": "late"}]);
-        assert_eq!(cluster.ok(&["file", "corrupt"])["files"], expected);
+        assert_eq!(cluster.ok(&["cluster", "corrupt"])["files"], expected);
     }
 }
 

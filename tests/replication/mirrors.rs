@@ -92,12 +92,12 @@ fn a_mirror_has_only_the_permissions_of_its_remote_and_survives_a_rotation() {
     received(&near, "mirror create far:default copy");
     fails(&near, "collection create copy/own", "read_only");
     fails(&near, "mirror promote copy", "permission_denied");
-    far.ok(&["ca", "rotate"]);
+    far.ok(&["cluster", "ca", "rotate"]);
     near.kill(1);
     near.start(1);
     let version = far.ok(&["put", "default/c", "new", "1"])["version"].clone();
     near.ok(&["get", &format!("copy/c@source={version}"), "new"]);
-    far.ok(&["client", "disable", "near"]);
+    far.ok(&["client", "set", "near", "--disabled", "true"]);
     near.wait_for("a degraded mirror", |near| {
         (near.ok(&["mirror", "list"])["replications"][0]["state"] == "degraded").then_some(())
     });

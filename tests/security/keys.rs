@@ -84,13 +84,13 @@ fn rotations_under_load_fail_no_write_and_lose_no_lagging_node() {
         cluster.kill(3);
         for number in [1, 2, 1] {
             more_writes(&mut cluster);
-            cluster.ok(&["ca", "rotate", "--endpoint", &app.endpoints[number - 1]]);
+            cluster.ok(&["cluster", "ca", "rotate", "--endpoint", &app.endpoints[number - 1]]);
         }
         let missed = cluster.status_of(1)["applied_index"].as_u64();
         let compacting = if needs_snapshot { vec![1, 2] } else { Vec::new() };
         for number in compacting {
             cluster.wait_for("a compacted log", |cluster| {
-                cluster.ok(&["snapshot", "create", "--node", &number.to_string()]);
+                cluster.ok(&["cluster", "snapshot", "create", "--node", &number.to_string()]);
                 cluster.compact_log(number);
                 (cluster.status_of(number)["first_index"].as_u64() > missed).then_some(())
             });
@@ -157,7 +157,7 @@ fn the_disk_of_a_removed_node_opens_nothing() {
     remove(&cluster, 3);
     cluster.wait_until_equal();
     runtime().block_on(attack(&cluster, &stolen, &authority));
-    cluster.ok(&["ca", "rotate"]);
+    cluster.ok(&["cluster", "ca", "rotate"]);
     runtime().block_on(attack(&cluster, &stolen, &authority));
     // Not even a later copy of the state gives the thief the new authority.
     cluster.stop(1);
@@ -180,7 +180,7 @@ fn a_lagging_node_accepts_nodes_that_joined_through_nodes_it_never_knew() {
     for leaving in [1, 2] {
         // Node 4 joins through node 1, and node 5 through node 4.
         let through = cluster.node(if leaving == 1 { 1 } else { 4 }).addresses.api.to_string();
-        let token = cluster.ok(&["token", "create", "--endpoint", &through]);
+        let token = cluster.ok(&["node", "add", "--endpoint", &through]);
         let number = cluster.add();
         cluster.node_mut(number).token = token["token"].as_str().map(str::to_owned);
         cluster.start(number);
@@ -191,12 +191,12 @@ fn a_lagging_node_accepts_nodes_that_joined_through_nodes_it_never_knew() {
         let endpoint = cluster.node(number).addresses.api.to_string();
         cluster.ok(&["node", "remove", &leaving.to_string(), "--endpoint", &endpoint]);
         cluster.wait_for_exit(leaving);
-        cluster.ok(&["ca", "rotate"]);
+        cluster.ok(&["cluster", "ca", "rotate"]);
     }
     // Node 3 is now needed for a quorum with node 5.
     cluster.kill(4);
     cluster.start(3);
-    cluster.wait_for("a write", |cluster| cluster.try_ok(&["token", "create"]));
+    cluster.wait_for("a write", |cluster| cluster.try_ok(&["node", "add"]));
 }
 
 #[test]
@@ -231,11 +231,11 @@ fn an_outdated_certificate_can_only_be_renewed_and_only_while_its_client_is_enab
             assert_eq!(plain_request(&cluster, &saved).await, Ok(()));
         }
         let old = issued_before(0);
-        cluster.ok(&["ca", "rotate", "--grace", "1h"]);
+        cluster.ok(&["cluster", "ca", "rotate", "--grace", "1h"]);
         assert_eq!(plain_request(&cluster, &old).await, Ok(()));
-        cluster.ok(&["ca", "rotate"]);
+        cluster.ok(&["cluster", "ca", "rotate"]);
         assert_eq!(plain_request(&cluster, &old).await, outdated);
-        cluster.ok(&["client", "disable", "app"]);
+        cluster.ok(&["client", "set", "app", "--disabled", "true"]);
         let refused = Client::connect(&old).unwrap().renew_certificate().await.unwrap_err();
         assert_eq!(refused.message, "the client app is disabled");
     });
@@ -290,7 +290,7 @@ fn a_node_that_has_missed_a_new_grant_does_not_deny_it() {
     let requests: Vec<_> = (0..20)
         .map(|_| {
             let app = app.clone();
-            runtime.spawn(async move { Client::connect(&app)?.list_tokens().await })
+            runtime.spawn(async move { Client::connect(&app)?.list_remotes().await })
         })
         .collect();
     cluster.start(3);

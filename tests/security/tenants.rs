@@ -71,7 +71,7 @@ fn the_token_of_the_console_and_one_with_a_grant_to_read_can_only_read_and_revok
     let cluster = Cluster::of_one(&[]);
     cluster.ok(&["collection", "create", "default/c"]);
     cluster.put("default/c", "k", "v");
-    let console = cluster.ok(&["console"]);
+    let console = cluster.ok(&["cluster", "console"]);
     let (_, of_console) = console["link"].as_str().unwrap().split_once("#token=").unwrap();
     let of_console = of_console.strip_suffix("&revoke").unwrap();
     let created = cluster.ok(&["client", "token", "create", "admin", "--grant", "default=read"]);
@@ -100,7 +100,7 @@ fn a_take_over_names_the_administrators_that_it_brings_back() {
         &cluster,
         "ratoon client create thief --grant admin
         ratoon backup key key; ratoon backup create $PWD/store --key-file key
-        ratoon client disable thief",
+        ratoon client set thief --disabled true",
     );
     cluster.stop(1);
     let printed =

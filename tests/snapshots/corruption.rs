@@ -126,7 +126,7 @@ fn a_snapshot_with_a_corrupt_part_is_replaced_and_never_served() {
     // Limit the source, so that it has not read all parts before one gets corrupted.
     let mut cluster = source(&[THROTTLE]);
     // Building a snapshot flushes the state, so the next snapshot has two large parts.
-    cluster.ok(&["snapshot", "create"]);
+    cluster.ok(&["cluster", "snapshot", "create"]);
     let more = tree::create_random(cluster.directory(), 6 * MIB, "more");
     cluster.import(&more, "lab/more");
     let second = cluster.join(&[]);
@@ -155,7 +155,7 @@ fn a_snapshot_with_a_corrupt_part_is_replaced_and_never_served() {
 #[test]
 fn a_snapshot_with_a_corrupt_manifest_is_replaced() {
     let mut cluster = source(&[]);
-    let created = cluster.ok(&["snapshot", "create"]);
+    let created = cluster.ok(&["cluster", "snapshot", "create"]);
     cluster.kill(1);
     flip_bit(&stored_snapshot(&cluster, 1).join("manifest"), 40).unwrap();
     cluster.start(1);

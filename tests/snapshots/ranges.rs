@@ -106,7 +106,7 @@ fn a_node_with_a_low_priority_does_not_stay_the_leader() {
     let mut cluster = Cluster::of_three(&[]);
     let old = cluster.leader();
     let id = cluster.node(old).id.to_string();
-    cluster.ok(&["node", "priority", &id, "-1"]);
+    cluster.ok(&["node", "set", &id, "--priority", "-1"]);
     cluster.wait_for("another leader", |cluster| (cluster.leader() != old).then_some(()));
     assert_eq!(cluster.ok(&["node", "list"])["nodes"][old - 1]["priority"], -1);
 }

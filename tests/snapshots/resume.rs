@@ -67,7 +67,7 @@ fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
     let second = cluster.join(&[]);
     cluster.wait_until_installed(second);
     let leader = cluster.node(1).id.to_string();
-    cluster.ok(&["transfer", "limit", "16MiB", "--node", &leader]);
+    cluster.ok(&["cluster", "transfer", "limit", "16MiB", "--node", &leader]);
 
     let third = cluster.join(&[FILES]);
     let done = cluster.wait_until_installed(third);
@@ -83,7 +83,7 @@ fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
 /// and a member that joined before its end would have other files than the leader.
 fn wait_for_compactions(cluster: &mut Cluster) {
     const QUIET: Duration = Duration::from_secs(2);
-    cluster.ok(&["snapshot", "create"]);
+    cluster.ok(&["cluster", "snapshot", "create"]);
     let state = cluster.node(1).data.join("state");
     let (mut bytes, mut since) = (0, Instant::now());
     cluster.wait_for("the end of compactions", |_| {

@@ -101,10 +101,10 @@ impl Cluster {
         client.pinned(&endpoint).expect("the address is valid")
     }
 
-    /// Waits until `ratoon digest` succeeds, which compares the content of all nodes.
+    /// Waits until `ratoon cluster digest` succeeds, which compares the content of all nodes.
     pub fn wait_until_equal(&mut self) {
         self.wait_for("equal digests of all nodes", |cluster| {
-            let outcome = cluster.run(&["digest"]);
+            let outcome = cluster.run(&["cluster", "digest"]);
             assert_ne!(outcome.code, Some(1), "nodes differ: {outcome:?}");
             (outcome.code == Some(0)).then_some(())
         });

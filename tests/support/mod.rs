@@ -193,7 +193,7 @@ impl Cluster {
 
     /// Creates a join token.
     pub fn token(&self) -> String {
-        let created = self.ok(&["token", "create"]);
+        let created = self.ok(&["node", "add"]);
         created["token"].as_str().expect("a token is text").to_owned()
     }
 

@@ -279,7 +279,7 @@ class Cluster:
     def put_file(self, size: int, key: str = "file") -> None:
         content = self.directory / "content"
         content.write_bytes(random.randbytes(size))
-        self.ok(f"file put {COLLECTION} {key} --timeout {DEADLINE_SECONDS}s", content)
+        self.ok(f"put {COLLECTION} {key} --timeout {DEADLINE_SECONDS}s --file", content)
 
     def writing(self, pause_seconds: float = 0.2) -> contextlib.AbstractContextManager:
         return repeating(lambda: self.try_put(f"key-{next(self.numbers)}"), pause_seconds)
@@ -300,7 +300,7 @@ class Cluster:
         profile = remote.directory / f"{self.name}.toml"
         relay = Relay(self.lab, remote.nodes[0].api)
         remote.ok(f"client create {self.name} --grant admin --output", profile)
-        self.ok(f"remote add {remote.name} --at {relay.address}", profile)
+        self.ok(f"remote add {remote.name} --via {relay.address}", profile)
         return relay
 
 
@@ -332,7 +332,7 @@ class Node:
         return self._act("poll")["pid"]
 
     def enrol(self, *more_flags: object) -> None:
-        command = "init" if self.id == 1 else f"join {self.cluster.json('token create')['token']}"
+        command = "init" if self.id == 1 else f"init --join {self.cluster.json('node add')['token']}"
         self.cluster.ok(command, *self.flags, *more_flags)
 
     def configure(self, *flags: str) -> None:

@@ -35,7 +35,7 @@ impl Cluster {
     /// node does not respond.
     pub fn pull_of(&self, number: usize) -> Option<Pull> {
         let endpoint = self.node(number).addresses.api.to_string();
-        let output = self.try_ok(&["transfer", "list", "--endpoint", &endpoint])?;
+        let output = self.try_ok(&["cluster", "transfer", "list", "--endpoint", &endpoint])?;
         let pulls = output["transfers"].as_array()?.iter();
         let pulls = pulls.filter(|transfer| transfer["receiver"] == self.node(number).id);
         pulls.max_by_key(|transfer| transfer["started_unix_ms"].as_u64()).cloned().map(Pull)

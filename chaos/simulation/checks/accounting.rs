@@ -17,7 +17,7 @@ use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::files::{ChunkRef, chunks_of};
 use ratoon_core::kv::{Batch, Family, KeyWrites, View};
 use ratoon_core::proto::internal::v1::{ChunkClaim, ChunkRow, Replication};
-use ratoon_core::proto::v1::{ChunkList, SetQuotaRequest};
+use ratoon_core::proto::v1::ChunkList;
 use ratoon_core::state::{State, applied_key, read};
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
@@ -101,7 +101,7 @@ impl Accounting {
             missing.remove(&pattern.to_string());
         }
         for namespace in missing {
-            self.insert(SetQuotaRequest { namespace, bytes_max: u64::MAX, session: None }.into())?;
+            self.insert(Command::set_quota(&namespace, u64::MAX))?;
         }
         Ok(())
     }

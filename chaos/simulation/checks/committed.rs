@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use ratoon_core::codec;
+use ratoon_core::proto::internal::v1::change_membership::Kind;
 use ratoon_core::types::{Command, Committed, Index, NodeId, Payload, Term};
 
 /// Index of the first entry: the initial state is at index 1.
@@ -126,7 +127,9 @@ fn removed_by(entry: &Committed) -> Option<NodeId> {
     let Payload::ConfChange { context, .. } = &entry.payload else { return None };
     let (_, request) = codec::decode_entry(context.clone()).ok()?;
     match codec::decode_request(request).ok()?.command {
-        Command::RemoveNode(removal) => Some(NodeId(removal.node)),
+        Command::ChangeMembership(change) if change.kind() == Kind::Remove => {
+            Some(NodeId(change.node))
+        }
         _ => None,
     }
 }

@@ -141,7 +141,7 @@ fn is_modelled(command: &Command) -> bool {
             command,
             Command::CreateNamespace(_)
                 | Command::DropNamespace(_)
-                | Command::CloneNamespace(_)
+                | Command::CreateClone(_)
                 | Command::CreateTag(_)
                 | Command::DropTag(_)
                 | Command::OpenHold(_)

@@ -40,7 +40,7 @@ pub enum Response {
         sponsor: NodeId,
         register: Arc<Register>,
     },
-    /// The feature level of the cluster after `upgrade finalize`.
+    /// The feature level of the cluster after `cluster upgrade --finalize`.
     Finalized {
         level: u32,
     },

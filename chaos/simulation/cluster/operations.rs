@@ -7,9 +7,8 @@ use anyhow::{Result, ensure};
 use futures::FutureExt;
 use ratoon_core::admin::{self, Credentials, Enrollment, Issued, NewToken, Validity};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::proto::v1::SetPriorityRequest;
 use ratoon_core::types::{
-    Addresses, Failure, FeatureLevels, Grants, Keyring, MembershipChange, Name, NodeId,
+    Addresses, Command, Failure, FeatureLevels, Grants, Keyring, MembershipChange, Name, NodeId,
     RegisteredClient, Request,
 };
 
@@ -177,9 +176,9 @@ async fn serve(
             authorize(host, &operator_name()).await?;
             admin::transfer_leader(host, to).await?;
         }
-        Operation::SetPriority(NodeId(id), priority) => {
+        Operation::SetPriority(node, priority) => {
             let client = Some(authorize(host, &operator_name()).await?.principal());
-            let command = SetPriorityRequest { id, priority }.into();
+            let command = Command::set_priority(node, priority);
             host.propose(Request { session: None, client, command }).await?;
         }
         Operation::FinalizeUpgrade => {

@@ -458,7 +458,7 @@ impl Cluster {
         let is_of_client = match ask {
             Ask::Request(ClientRequest::Propose(bytes)) => !matches!(
                 decode_request(bytes.clone()).map(|it| it.command),
-                Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::SetNodeAddresses(_))
+                Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::UpdateNode(_))
             ),
             other => matches!(other, Ask::Get(_) | Ask::Request(ClientRequest::ProposeData(_))),
         };

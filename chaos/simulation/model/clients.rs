@@ -8,7 +8,7 @@ use ratoon_core::types::{
     Code, Command, Grants, Index, Name, Permission, RegisteredClient, Reply, TokenId,
 };
 
-use super::fields::{collection_in, name_of, valid};
+use super::fields::{collection_in, name_of, scope_of, valid};
 use super::reference::Reference;
 
 /// The namespaces that a command concerns, with the permission that it needs in each. None: the
@@ -23,10 +23,10 @@ fn needs(command: &Command) -> Option<Vec<(Name, Permission)>> {
         | Command::DropNamespace(v1::DropNamespaceRequest { name, .. }) => {
             vec![(name_of(name), Permission::Own)]
         }
-        Command::CloneNamespace(clone) => {
+        Command::CreateClone(clone) => {
             vec![
-                (name_of(&clone.source), Permission::Read),
-                (name_of(&clone.target), Permission::Own),
+                (scope_of(&clone.source).namespace, Permission::Read),
+                (scope_of(&clone.target).namespace, Permission::Own),
             ]
         }
         Command::DeleteRange(v1::DeleteRangeRequest { collection, .. })
@@ -42,9 +42,6 @@ fn needs(command: &Command) -> Option<Vec<(Name, Permission)>> {
         }
         Command::RenameCollection(rename) => {
             vec![(of(&rename.from), Permission::Own), (of(&rename.to), Permission::Own)]
-        }
-        Command::CloneCollection(clone) => {
-            vec![(of(&clone.source), Permission::Read), (of(&clone.target), Permission::Own)]
         }
         Command::OpenHold(hold) => vec![(of(&hold.collection), Permission::Read)],
         Command::RenewHold(_) | Command::CloseHold(_) | Command::OpenSession(_) => Vec::new(),

@@ -10,7 +10,7 @@ use ratoon_core::types::{
     Name, OpenHold, Reply, Request, Revision, SessionSequence, SettingsChange, TokenId,
 };
 
-use super::fields::{collection_in, name_of, revision_in, valid};
+use super::fields::{collection_in, name_of, revision_in, scope_of, valid};
 use super::reference::{Answer, Collection, Era, ReadView, Reference, RetentionHold, Session};
 use super::time::{Running, Time, sum};
 
@@ -96,7 +96,7 @@ impl Reference {
         match command {
             Command::CreateNamespace(create) => self.create_namespace(name_of(&create.name)),
             Command::DropNamespace(drop) => self.drop_namespace(&name_of(&drop.name)),
-            Command::CloneNamespace(clone) => {
+            Command::CreateClone(clone) if scope_of(&clone.source).name.is_none() => {
                 let source = name_of(&clone.source);
                 let target = name_of(&clone.target);
                 self.clone_namespace(client, &source, &target, &revision_in(&clone.revision))
@@ -157,10 +157,10 @@ impl Reference {
             Command::TruncateCollection(truncate) => {
                 self.truncate(&collection_in(&truncate.collection))
             }
-            Command::CloneCollection(clone) => self.clone_collection(&CloneCollection {
-                source: collection_in(&clone.source),
+            Command::CreateClone(clone) => self.clone_collection(&CloneCollection {
+                source: valid(clone.source.parse()),
                 revision: revision_in(&clone.revision),
-                target: collection_in(&clone.target),
+                target: valid(clone.target.parse()),
                 settings: settings_in(&clone.settings),
             }),
             Command::MaterializeCollection(request) => {

@@ -488,6 +488,9 @@ impl<'a> Draw<'a> {
 
 /// Whether a command creates, changes or drops a collection as a whole.
 pub fn is_about_collection(command: &Command) -> bool {
+    if let Command::CreateClone(clone) = command {
+        return clone.source.contains('/');
+    }
     matches!(
         command,
         Command::CreateCollection(_)
@@ -496,7 +499,6 @@ pub fn is_about_collection(command: &Command) -> bool {
             | Command::DropCollection(_)
             | Command::UndropCollection(_)
             | Command::TruncateCollection(_)
-            | Command::CloneCollection(_)
             | Command::MaterializeCollection(_)
     )
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ratoon_core::codec::decode_request;
 use ratoon_core::proto::{DecodeError, collection_from, revision_from, v1};
 use ratoon_core::state::plan_request;
-use ratoon_core::types::{CollectionName, Name, Request, Revision};
+use ratoon_core::types::{CollectionName, Name, Request, Revision, Scope};
 
 /// Fails with the error with which every replica refuses the request.
 pub fn decode_valid(bytes: Bytes) -> Result<Request, DecodeError> {
@@ -24,6 +24,10 @@ pub fn name_of(field: &str) -> Name {
 
 pub fn collection_in(field: &Option<v1::CollectionName>) -> CollectionName {
     valid(collection_from(field.clone()))
+}
+
+pub fn scope_of(field: &str) -> Scope {
+    valid(field.parse())
 }
 
 pub fn revision_in(field: &Option<v1::Revision>) -> Revision {

@@ -156,14 +156,12 @@ fn check_describe(view: &dyn View, model: &Reference, name: &CollectionName) -> 
     let refused = collection_id.is_none().then_some(Code::CollectionNotFound);
     let Some(info) = agreed(read::describe(view, name), refused)? else { return Ok(()) };
     let Some(collection_id) = collection_id else { return Ok(()) };
-    let own =
-        read::space(view, name, None).map_err(code)?.own.expect("every collection has a layer");
     let collection = &model.collections[&collection_id];
     let era = collection.era();
     let (created, created_at) = collection.created;
     ensure!(
-        (info.collection_id, own.layer, info.created_index, info.created_unix_ms)
-            == (collection_id, era.layer, created, created_at.unix_ms),
+        (info.collection_id, info.created_index, info.created_unix_ms)
+            == (collection_id, created, created_at.unix_ms),
         "its description is {info:?}"
     );
     // The counts of a clone are also inexact if its source had expiring records, or if garbage

@@ -56,12 +56,7 @@ impl Workload for Quotas {
         let random = &mut world.random;
         let key = Bytes::from(random.below(4).to_string());
         let command = if read::quota_of(&*view, &namespace())?.is_none() {
-            v1::SetQuotaRequest {
-                namespace: NAMESPACE.to_owned(),
-                bytes_max: QUOTA_BYTES,
-                session: None,
-            }
-            .into()
+            Command::set_quota(NAMESPACE, QUOTA_BYTES)
         } else if read::require_namespace(&*view, &namespace()).is_err() {
             Command::create_namespace(namespace())
         } else if read::describe(&*view, &collection()).is_err() {

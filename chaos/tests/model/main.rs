@@ -55,8 +55,7 @@ fn the_state_behaves_like_the_model() {
     // A run in which nothing happened would pass, but prove nothing.
     for (name, least) in [
         ("Write done", commands / 5),
-        ("CloneCollection done", commands / 200),
-        ("CloneNamespace done", commands / 2_000),
+        ("CreateClone done", commands / 200),
         ("DeleteRange done", commands / 200),
         ("UndropCollection done", commands / 1_000),
         ("clones materialized", commands / 500),

@@ -82,7 +82,7 @@ pub trait ChunkSink: Send + Sync {
 
 fn malformed(problem: impl std::fmt::Display) -> Failure {
     Failure::new(Code::InvalidArgument, format!("the file is malformed: {problem}"))
-        .hint("`ratoon file put` writes files")
+        .hint("`ratoon put --file` writes files")
 }
 
 /// The sum of the sizes, if the references are valid.

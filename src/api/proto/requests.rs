@@ -40,15 +40,14 @@ impl From<&Grants> for v1::Grants {
     }
 }
 
-impl From<&CloneCollection> for v1::CloneCollectionRequest {
+impl From<&CloneCollection> for v1::CreateCloneRequest {
     fn from(clone: &CloneCollection) -> Self {
-        v1::CloneCollectionRequest {
-            source: Some((&clone.source).into()),
+        v1::CreateCloneRequest {
+            source: clone.source.to_string(),
             revision: (&clone.revision).into(),
-            target: Some((&clone.target).into()),
+            target: clone.target.to_string(),
             settings: Some(clone.settings.clone()),
-            ttl_ms: 0,
-            session: None,
+            ..Default::default()
         }
     }
 }

@@ -49,13 +49,13 @@ conditions! {
         "start it, or repair its network; if it is lost: `ratoon node remove`, and add a new node";
     /// A node knows no leader, so it refuses writes and linearizable reads.
     NoLeader = "no_leader", Critical, after 5 s,
-        "start the other voters, or repair the network to them; only if a quorum is lost for good, not just cut off: `ratoon recover`";
+        "start the other voters, or repair the network to them; only if a quorum is lost for good, not just cut off: `ratoon cluster recover`";
     /// The loss of one more voter would cause quorum loss.
     QuorumAtRisk = "quorum_at_risk", Warning, after 5 s,
         "bring back or replace the missing voters, and stop no other one until then";
     /// The cluster has fewer than three voters, so it would not survive the loss of one.
     TooFewVoters = "too_few_voters", Notice, after 0 s,
-        "add nodes with `ratoon token create`, unless a backup or another cluster can replace this one";
+        "add nodes with `ratoon node add`, unless a backup or another cluster can replace this one";
     /// Only one of the two channels to a node works.
     ChannelBlocked = "channel_blocked", Warning, after 0 s,
         "the node runs; check that UDP datagrams of 1,200 bytes pass in both directions";
@@ -85,22 +85,22 @@ conditions! {
         "look for slow disks and long round trips in `ratoon status`; the log has the slow requests";
     /// A node has refused requests of a client, because too many were in flight.
     ClientOverloading = "client_overloading", Warning, after 0 s,
-        "let the client send less at once, or disable it: `ratoon client disable`";
+        "let the client send less at once, or disable it: `ratoon client set NAME --disabled true`";
     /// A node was last up to date more than 10 s ago.
     DataOld = "data_old", Warning, after 0 s,
         "it is cut off, or its network or disk is too slow for the load; its stale reads are this old";
     /// A node needs a snapshot, but is not receiving one.
     TransferStalled = "transfer_stalled", Warning, after 30 s,
-        "`ratoon transfer list` shows more; the transfer continues by itself once the cause is gone";
+        "`ratoon cluster transfer list` shows more; the transfer continues by itself once the cause is gone";
     /// The clock of a machine differs from that of the cluster by more than 10 s.
     ClockWrong = "clock_wrong", Warning, after 10 s,
         "repair the time synchronisation of that machine";
     /// The clock jumped forward by up to a week, usually because all nodes were off.
     ClockUnconfirmed = "clock_unconfirmed", Notice, after 0 s,
-        "if the clock is right: `ratoon clock confirm`, or wait a day; if not: correct it";
+        "if the clock is right: `ratoon cluster clock confirm`, or wait a day; if not: correct it";
     /// The clock jumped forward by more than a week.
     ClockJumped = "clock_jumped", Warning, after 0 s,
-        "if the clock is right: `ratoon clock confirm`; if not: correct it within a day, before data expires";
+        "if the clock is right: `ratoon cluster clock confirm`; if not: correct it within a day, before data expires";
     /// A certificate for HTTP or S3 is in the last fifth of its lifetime, and expires within 14 days.
     CertificateExpiring = "certificate_expiring", Warning, after 0 s,
         "renew it; the node loads the new files without a restart";
@@ -112,10 +112,10 @@ conditions! {
         "decide which node is right: see docs/operating/corruption.md";
     /// Two takeovers have replaced the same cluster, so this one refuses writes.
     RivalTakeOver = "rival_take_over", Critical, after 0 s,
-        "choose one side: stop the nodes of both, and run `ratoon recover --take-over` on the one to keep; see docs/operating/disaster_recovery.md";
+        "choose one side: stop the nodes of both, and run `ratoon cluster recover --take-over` on the one to keep; see docs/operating/disaster_recovery.md";
     /// The Raft log of a node is unreadable, or may be incomplete.
     LogCorrupt = "log_corrupt", Critical, after 0 s,
-        "start all other nodes, then restart this one if that lasts; if they are lost: ratoon recover";
+        "start all other nodes, then restart this one if that lasts; if they are lost: ratoon cluster recover";
     /// A node has found corruption in its data, and is repairing it.
     StateCorrupt = "state_corrupt", Warning, after 0 s,
         "it repairs itself from the other nodes; check its disk";
@@ -127,13 +127,13 @@ conditions! {
         "check the store, its credentials or its mount; nothing is deleted meanwhile";
     /// Content of files has no intact copy.
     PacksCorrupt = "packs_corrupt", Critical, after 0 s,
-        "`ratoon file corrupt` lists the files; run `ratoon backup repair`, or upload them again";
+        "`ratoon cluster corrupt` lists the files; run `ratoon backup repair`, or upload them again";
     /// A node lacks content of files, and is not receiving any.
     PacksMissing = "packs_missing", Warning, after 30 s,
         "check its disk space and its bulk channels; `ratoon status --jobs` shows the last failure";
     /// No full scrub has completed for twice its interval, plus a day.
     ScrubOverdue = "scrub_overdue", Warning, after 30 s,
-        "raise scrub.bytes_per_second_max, or run `ratoon scrub`";
+        "raise scrub.bytes_per_second_max, or run `ratoon cluster scrub`";
     /// The last backup has failed, or its store has lost an object.
     BackupFailing = "backup_failing", Warning, after 0 s,
         "check the store and its credentials; `ratoon backup list` shows more";
@@ -175,10 +175,10 @@ conditions! {
         "its reader must read everything again; if it is gone: `ratoon slot drop`";
     /// A namespace uses 95% of its quota or more.
     QuotaReached = "quota_reached", Warning, after 0 s,
-        "`ratoon du` shows what it stores; delete data, or raise the quota with `ratoon namespace quota`";
+        "`ratoon du` shows what it stores; delete data, or raise the quota with `ratoon namespace set --quota`";
     /// A node supports a higher feature level than the cluster has.
     UpgradeUnfinalized = "upgrade_unfinalized", Notice, after 0 s,
-        "the old release can still return, and new formats are not used; `ratoon upgrade status` shows the next step";
+        "the old release can still return, and new formats are not used; `ratoon cluster upgrade` shows the next step";
     /// A background job keeps failing, or one of its steps has missed its deadline.
     JobFailing = "job_failing", Warning, after 30 s,
         "a failed step is repeated by itself; if one hangs, restart the node; `ratoon status --jobs` shows all jobs";

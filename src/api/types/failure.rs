@@ -189,7 +189,7 @@ impl Code {
             Code::KeyEmpty => "keys have 1 to 4096 bytes",
             Code::KeyTooLarge => "keys have at most 4096 bytes",
             Code::ValueTooLarge => {
-                "values have at most 4 MiB; `ratoon file put` stores files of any size"
+                "values have at most 4 MiB; `ratoon put --file` stores files of any size"
             }
             Code::BatchTooLarge => "send fewer records at once",
             Code::DuplicateKey => "use each key only once",
@@ -210,7 +210,7 @@ impl Code {
                 "drop its collections first; `ratoon collection list` shows them"
             }
             Code::LimitReached => "drop what you no longer need, then try again",
-            Code::Incompatible => "`ratoon upgrade status` shows the releases of the nodes",
+            Code::Incompatible => "`ratoon cluster upgrade` shows the releases of the nodes",
             Code::DepthExceeded => {
                 "materialize the source first (`ratoon collection materialize --wait`), or clone a collection with fewer sources"
             }
@@ -231,7 +231,7 @@ impl Code {
                 "use increasing sequence numbers, and repeat only the last write of a session"
             }
             Code::TokenUnknown | Code::TokenUsed | Code::TokenExpired => {
-                "`ratoon token create` on a member makes a new one"
+                "`ratoon node add` on a member makes a new one"
             }
             Code::WrongCluster => "check --profile and --endpoint: they belong to another cluster",
             Code::CertificateOutdated => {
@@ -270,20 +270,22 @@ impl Code {
             Code::StoreFailed => {
                 "check the URL, and the credentials in the environment; nodes use their own environment"
             }
-            Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
-            Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",
+            Code::SnapshotNotFound => "`ratoon cluster snapshot list` shows what is stored",
+            Code::TransferNotFound => "`ratoon cluster transfer list` shows the current transfers",
             Code::QuotaExceeded => {
-                "`ratoon du` shows what is stored; deleted and replaced data counts until time, `ratoon collection set --history 0s --undo 0s` or a drop with `--purge` frees it; `ratoon namespace quota` changes the quota"
+                "`ratoon du` shows what is stored; deleted and replaced data counts until time, `ratoon collection set --history 0s --undo 0s` or a drop with `--purge` frees it; `ratoon namespace set --quota` changes the quota"
             }
             Code::DiskFull => "free some disk on the node, then try again",
             Code::LocalFault => {
                 "solve the problem with the file, port or permission, then try again"
             }
-            Code::Corrupt => "`ratoon scrub --now` repairs what the other nodes have intact",
+            Code::Corrupt => {
+                "`ratoon cluster scrub --now` repairs what the other nodes have intact"
+            }
             Code::Unavailable => "check that a majority of nodes runs, then try again",
             Code::NoQuorum => {
                 "`--stale` reads still work; start the other nodes, `ratoon status` shows which are \
-                 unreachable; if they are lost for good, use `ratoon recover`"
+                 unreachable; if they are lost for good, use `ratoon cluster recover`"
             }
             Code::Overloaded => "try again in a moment",
             Code::NotReady => "wait until the node has its snapshot: `ratoon status`",

@@ -83,13 +83,13 @@ impl FeatureLevels {
         }
         let hint = if level > self.highest {
             format!(
-                "use a newer release, which supports level {level}; after `ratoon upgrade \
-                 finalize`, an older one can only restore an earlier backup"
+                "use a newer release, which supports level {level}; after `ratoon cluster upgrade \
+                 --finalize`, an older one can only restore an earlier backup"
             )
         } else {
             format!(
-                "use an older release, which supports level {level}, and run `ratoon upgrade \
-                 finalize` with it first"
+                "use an older release, which supports level {level}, and run `ratoon cluster upgrade \
+                 --finalize` with it first"
             )
         };
         let message = format!("{subject} has feature level {level}, but {program} supports {self}");

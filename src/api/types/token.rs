@@ -58,7 +58,7 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<Self, Failure> {
         let bad = |problem: &str| {
             Failure::new(Code::InvalidArgument, format!("the join token {problem}"))
-                .hint("paste the whole token that `ratoon token create` printed")
+                .hint("paste the whole token that `ratoon node add` printed")
         };
         let fields: Vec<&str> = text.trim().split('.').collect();
         let [prefix, cluster, fingerprint, secret, endpoints] = fields[..] else {

@@ -1,4 +1,4 @@
-//! `merge`, `update` and `collection reset`.
+//! `merge` and `collection reset`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -8,8 +8,9 @@ use serde_json::json;
 
 use super::choices::count_left_out;
 use super::print::{Form, Printer};
-use crate::address::{self, Address, Location};
+use crate::address::{self, Address, Location, Named};
 use crate::context::Context;
+use crate::describe::full_name;
 use crate::failure::CliError;
 use crate::log::{self, NoteFlags};
 use crate::range_flags::RangeFlags;
@@ -24,6 +25,9 @@ use ratoon_client::{Client, Diff};
 const MERGE_EXAMPLES: &str = "\
 Applies to the source what the clone has changed since it was created or last merged. The merge is
 atomic, even for a whole namespace. The clone stays as it is, and can be merged again.
+
+To update a clone, merge in the other direction: name its source first, and the clone with --into.
+The clone then gets what its source has changed. In both directions, `ours` is the target.
 
 A conflict is a record that both the clone and the source have changed, with different results.
 Conflicts are listed, nothing is merged, and the exit code is 1. Make these records equal, or choose
@@ -40,17 +44,8 @@ Examples:
   ratoon merge lab/users@4711                  only what was reviewed: `ratoon diff` names that index
   ratoon merge lab/users@4711 --into prod/users --if-unchanged-since 4711
   ratoon merge lab/users --by-field --theirs-key u17 --ours-key u18
-  ratoon merge pr-12/                          all collections of a cloned namespace";
-
-const UPDATE_EXAMPLES: &str = "\
-Applies to the clone what its source has changed since the clone was created, updated or merged.
-This is a merge in the other direction: `ours` is the clone, and `theirs` is the source. The source
-stays as it is.
-
-Examples:
-  ratoon diff lab/users --update               what it would change
-  ratoon update lab/users
-  ratoon update pr-12/ --ours";
+  ratoon merge pr-12/                          all collections of a cloned namespace
+  ratoon merge prod/users --into lab/users     update the clone";
 
 const RESET_EXAMPLES: &str = "\
 The records that differ get new versions, so watches and mirrors see the reset, and another reset
@@ -126,27 +121,15 @@ fn resolution(clone: &Scope, text: &OsStr, take: OnConflict) -> Result<Resolutio
 #[derive(Debug, Args)]
 #[command(after_help = MERGE_EXAMPLES)]
 pub struct MergeArguments {
-    /// The clone, or a cloned namespace: NS/.
+    /// The collection whose changes are merged, or a whole namespace: NS/.
     #[arg(value_name = "NS/NAME[@REVISION]", value_parser = address::location_with_revision)]
-    clone: Location,
-    /// Fail unless the clone's source is this collection or namespace.
+    from: Location,
+    /// The target: its source, or one of its clones [default: its source].
     #[arg(long, value_name = "NS/NAME", value_parser = address::location)]
     into: Option<Location>,
-    /// Fail if the source has changed after this revision.
+    /// Fail if the target has changed after this revision.
     #[arg(long, value_name = "REVISION", value_parser = address::bare_revision, allow_hyphen_values = true)]
     if_unchanged_since: Option<Revision>,
-    #[command(flatten)]
-    note: NoteFlags,
-    #[command(flatten)]
-    rules: RuleFlags,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = UPDATE_EXAMPLES)]
-pub struct UpdateArguments {
-    /// The clone, or a cloned namespace: NS/.
-    #[arg(value_name = "NS/NAME", value_parser = address::location)]
-    clone: Location,
     #[command(flatten)]
     note: NoteFlags,
     #[command(flatten)]
@@ -161,15 +144,22 @@ pub struct Merge {
 }
 
 impl MergeArguments {
-    pub fn into_merge(self, context: &Context) -> Result<Merge, CliError> {
-        let Location { profile, what, revision } = self.clone;
+    pub async fn into_merge(self, context: &Context) -> Result<Merge, CliError> {
+        let Location { profile, what, revision } = self.from;
+        let mut clone = what.scope();
+        let mut update = false;
         if let Some(into) = &self.into {
             context.same_cluster(profile.as_deref(), into.profile.as_deref())?;
+            let client = context.patient(&context.client_of(profile.as_deref())?);
+            update = source_of(&client, &into.what).await? == Some(clone.to_string());
+            if update {
+                clone = into.what.scope();
+            }
         }
-        let clone = what.scope();
+
         let options = MergeOptions {
             revision,
-            update: false,
+            update,
             rules: self.rules.rules(&clone)?,
             target: self.into.map(|target| target.what.scope()),
             if_unchanged_since: self.if_unchanged_since,
@@ -179,13 +169,18 @@ impl MergeArguments {
     }
 }
 
-impl UpdateArguments {
-    pub fn into_merge(self) -> Result<Merge, CliError> {
-        let clone = self.clone.what.scope();
-        let rules = self.rules.rules(&clone)?;
-        let note = self.note.note()?;
-        let options = MergeOptions { update: true, rules, note, ..MergeOptions::default() };
-        Ok(Merge { profile: self.clone.profile, clone, options })
+/// The name of what `clone` was cloned from; `None` if the client sees no such thing.
+async fn source_of(client: &Client, clone: &Named) -> Result<Option<String>, Failure> {
+    match clone {
+        Named::Collection(name) => {
+            let collection = client.describe_collection(name).await?.collection;
+            let source = collection.and_then(|collection| collection.origin?.name);
+            Ok(source.map(|source| full_name(Some(&source))))
+        }
+        Named::Namespace(name) => {
+            let mut namespaces = client.list_namespaces().await?.into_iter();
+            Ok(namespaces.find(|found| found.name == name.as_str()).and_then(|found| found.source))
+        }
     }
 }
 
@@ -205,7 +200,7 @@ pub(super) fn conflict_hint(rules: &MergeRules, to_choose: &'static str) -> &'st
     match rules.on_conflict() {
         OnConflict::Ours | OnConflict::Theirs => {
             "the chosen side cannot be taken for the listed reasons; a protected namespace keeps its \
-             collections with tags until `ratoon namespace unprotect`"
+             collections with tags until `ratoon namespace set NS --protected false`"
         }
         _ => to_choose,
     }

@@ -53,7 +53,7 @@ pub(crate) struct Arguments {
     /// The new side.
     #[arg(value_name = "NS/NAME[@REVISION]", value_parser = address::location_with_revision)]
     second: Option<Location>,
-    /// Show what `ratoon update` would change in the clone.
+    /// The other direction: show what a merge of the source would change in the clone.
     #[arg(long, conflicts_with = "second")]
     update: bool,
     /// Only count the differences, by directory.

@@ -8,10 +8,11 @@ use crate::address::Scoped;
 use crate::backup::{self, Destination};
 use crate::context::Context;
 use crate::failure::CliError;
+use crate::node::{Removal, RemoveArguments};
 use crate::node_commands::RestoreArguments;
 use crate::{describe, fetch, mirror, parse, text};
 use ratoon_api::limits::BACKUP_KEEP_MS_DEFAULT;
-use ratoon_api::types::{Code, Failure, NodeId, ReplicationAction, Scope};
+use ratoon_api::types::{Code, Failure, ReplicationAction, Scope};
 use ratoon_api::v1::{self, BackupAction};
 use ratoon_client::Client;
 
@@ -161,13 +162,14 @@ pub async fn back_up(
 
 pub async fn remove_node(
     context: &Context,
-    node: NodeId,
-    force: bool,
+    arguments: &RemoveArguments,
 ) -> Result<Preview, CliError> {
+    // Revoking a join token destroys nothing.
+    let Removal::Node(node) = arguments.removal()? else { return Ok(Preview::default()) };
     let client = context.default_client()?;
-    let request = v1::RemoveNodeRequest { id: node.0, force: false };
+    let request = v1::RemoveNodeRequest { id: node.0, ..Default::default() };
     let (note, mut refusal) = match client.rehearse(Rehearsed::RemoveNode(request)).await? {
-        Some(packs) if force && packs.code == Code::MembershipRefused => {
+        Some(packs) if arguments.force && packs.code == Code::MembershipRefused => {
             (format!("{}; {}", packs.message, packs.hint), None)
         }
         refusal => ("its data directory could not be used again".to_owned(), refusal),

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use super::{Loss, Preview, Rehearsed, refusal_of};
 use crate::address::{Address, Location};
-use crate::clone::{ExpireArguments, Lifetime};
 use crate::collection::{DropArguments, SetArguments};
 use crate::context::Context;
 use crate::failure::CliError;
-use crate::{describe, materialize, namespace, parse, text};
+use crate::{describe, materialize, namespace, text};
 use ratoon_api::proto::{collection_from, scope_fields};
 use ratoon_api::types::{Code, Dependants, Name};
 use ratoon_api::v1;
@@ -41,7 +40,8 @@ pub async fn truncate(context: &Context, target: &Address) -> Result<Preview, Cl
 }
 
 pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, CliError> {
-    let settings = arguments.change()?;
+    let request = arguments.request()?;
+    let settings = request.settings.clone().unwrap_or_default();
     let client = context.client(&arguments.target)?;
     let name = &arguments.target.collection;
     let found = client.describe_collection(name).await?.collection.unwrap_or_default();
@@ -61,15 +61,8 @@ pub async fn set(context: &Context, arguments: SetArguments) -> Result<Preview, 
         );
         Loss::new("delete", "history", name).note(note)
     });
-    let collection = Some(name.into());
-    let settings = Some(settings);
-    let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
-    Preview::of(
-        &client,
-        Rehearsed::ConfigureCollection(request),
-        loss.into_iter().chain(undo).collect(),
-    )
-    .await
+    let losses = [loss, undo, expiry(name, request.ttl_ms)].into_iter().flatten().collect();
+    Preview::of(&client, Rehearsed::ConfigureCollection(request), losses).await
 }
 
 pub async fn materialize(
@@ -134,18 +127,18 @@ fn restorable(collection: &v1::Collection, is_purged: bool) -> String {
     }
 }
 
-pub async fn expire(context: &Context, arguments: ExpireArguments) -> Result<Preview, CliError> {
-    let ExpireArguments { clone, ttl: Lifetime(ttl) } = arguments;
-    let ttl_ms = ttl.map(parse::milliseconds);
-    let loss = ttl_ms.map(|ms| {
-        let note = format!("in {}, and it cannot be restored", text::duration(ms));
-        Loss::new("drop", "clone", &clone.what).note(note)
-    });
-    let scope = clone.what.scope().to_string();
-    let ttl_ms = ttl_ms.unwrap_or(0);
-    let request = Rehearsed::SetTtl(v1::SetTtlRequest { scope, ttl_ms, session: None });
-    let client = context.client_of(clone.profile.as_deref())?;
-    Preview::of(&client, request, loss.into_iter().collect()).await
+/// The loss of a clone that gets this TTL.
+fn expiry(clone: impl ToString, ttl_ms: Option<u64>) -> Option<Loss> {
+    let note = format!("in {}, and it cannot be restored", text::duration(ttl_ms?));
+    (ttl_ms != Some(0)).then(|| Loss::new("drop", "clone", clone).note(note))
+}
+
+pub async fn set_namespace(
+    context: &Context,
+    request: v1::ConfigureNamespaceRequest,
+) -> Result<Preview, CliError> {
+    let losses = expiry(format!("{}/", request.namespace), request.ttl_ms).into_iter().collect();
+    Preview::of(&context.default_client()?, Rehearsed::ConfigureNamespace(request), losses).await
 }
 
 pub async fn drop_namespace(

@@ -11,20 +11,19 @@ use super::{Loss, Preview};
 use crate::context::Context;
 use crate::export;
 use crate::failure::CliError;
-use crate::file::{self, GetArguments};
 use crate::format::Format;
 use crate::location::Location;
 use crate::text::{self, Listing};
-use crate::{object, parse};
+use crate::{get, object, parse};
 use ratoon_api::diff::directory_of_marker;
 use ratoon_api::types::{ScanOptions, ScanShow};
 
-pub async fn get(context: &Context, arguments: GetArguments) -> Result<Preview, CliError> {
-    let GetArguments { target, key, path, .. } = arguments;
-    file::find(&context.client(&target)?, &target, &key).await?;
-    let loss = match path {
-        Location::Local(path) => replaced_file(&path),
-        Location::Url(url) => replaced_object(context, &url).await?,
+pub async fn get(context: &Context, arguments: get::Arguments) -> Result<Preview, CliError> {
+    arguments.find(&context.client(&arguments.target)?).await?;
+    let loss = match arguments.output {
+        Some(Location::Local(path)) => replaced_file(&path),
+        Some(Location::Url(url)) => replaced_object(context, &url).await?,
+        None => None,
     };
     Ok(Preview { losses: loss.into_iter().collect(), refusal: None })
 }

@@ -20,7 +20,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::node_commands::NodeCommand;
 use super::text::{self, Listing};
-use super::{backup, collection, file, hold, import, mirror, namespace, node, tag, watch};
+use super::{backup, collection, copy, hold, import, mirror, namespace, node, tag, watch};
 use ratoon_api::types::Write;
 use ratoon_api::v1::rehearse_request::Command as Rehearsed;
 use ratoon_client::Client;
@@ -60,26 +60,25 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         // An import compares its input in any case, and stops after that.
         Verb::Import(arguments) => return import::run(context, arguments).await,
         // Likewise, a recovery inspects the node in any case, and stops after that.
-        Verb::Recover(arguments) if !arguments.undo => {
-            return context.run(NodeCommand::Recover(arguments)).await;
+        Verb::Cluster(super::cluster::Verb::Recover(arguments)) if !arguments.undo => {
+            return context.run(NodeCommand::Recover(*arguments)).await;
         }
-        Verb::Put(arguments) => records::write(context, arguments.into_write()?).await,
-        Verb::Patch(arguments) => records::write(context, arguments.into_write()?).await,
+        Verb::Put(arguments) => records::write(context, arguments.into_empty_write()?).await,
+        Verb::Patch(arguments) => {
+            records::write(context, arguments.into_write(context).await?).await
+        }
         Verb::Increment(arguments) => records::write(context, arguments.into_write()?).await,
         Verb::Delete(arguments) => records::delete(context, arguments).await,
-        Verb::Merge(arguments) => records::merge(context, arguments.into_merge(context)?).await,
-        Verb::Update(arguments) => records::merge(context, arguments.into_merge()?).await,
+        Verb::Merge(arguments) => {
+            records::merge(context, arguments.into_merge(context).await?).await
+        }
         Verb::Revert(arguments) => records::revert(context, arguments.into_revert()?).await,
         Verb::Export(arguments) => local_files::export(context, arguments).await,
-        Verb::File(file::Verb::Get(arguments)) => local_files::get(context, arguments).await,
-        Verb::File(file::Verb::Put(arguments)) => {
-            records::write(context, arguments.into_write()?).await
+        Verb::Get(arguments) if arguments.output.is_some() => {
+            local_files::get(context, arguments).await
         }
-        Verb::File(file::Verb::Copy(files)) => records::relocate(context, files, false).await,
-        Verb::File(file::Verb::Move(files)) => records::relocate(context, files, true).await,
-        Verb::File(file::Verb::Delete { target, key, recursive }) => {
-            records::delete_files(context, &target, file::path(&key, recursive)?, recursive).await
-        }
+        Verb::Copy(arguments) => records::relocate(context, arguments, copy::Mode::Copy).await,
+        Verb::Move(arguments) => records::relocate(context, arguments, copy::Mode::Move).await,
         Verb::Collection(collection::Verb::Reset(reset)) => records::reset(context, reset).await,
         Verb::Collection(collection::Verb::Truncate(truncated)) => {
             collections::truncate(context, &truncated.target).await
@@ -94,7 +93,9 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Namespace(namespace::Verb::Drop(arguments)) => {
             collections::drop_namespace(context, arguments).await
         }
-        Verb::Expire(arguments) => collections::expire(context, arguments).await,
+        Verb::Namespace(namespace::Verb::Set(arguments)) => {
+            collections::set_namespace(context, arguments.into_request()).await
+        }
         Verb::Tag(tag::Verb::Drop { target, tag }) => {
             collections::drop_tag(context, &target, &tag).await
         }
@@ -120,8 +121,8 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Backup(backup::Verb::Schedule { destination, every }) => {
             cluster::back_up(context, destination, false, Some(every)).await
         }
-        Verb::Node(node::Verb::Remove { target, force }) => {
-            cluster::remove_node(context, target.node, force).await
+        Verb::Node(node::Verb::Remove(arguments)) => {
+            cluster::remove_node(context, &arguments).await
         }
         _ => Err(CliError::usage(
             "--dry-run only works with commands that delete or overwrite data; nothing was done",

@@ -8,12 +8,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::{Loss, Preview, Rehearsed, refusal_of, refusal_of_write};
 use crate::address::Address;
 use crate::context::Context;
+use crate::copy::{self, Mode};
 use crate::delete::{self, Deletion};
 use crate::describe::full_name;
 use crate::diff::merge::{Merge, ResetArguments};
 use crate::diff::revert::Revert;
 use crate::failure::CliError;
-use crate::file::Relocation;
 use crate::text::{self, Listing};
 use ratoon_api::diff::{CollectionChange, CollectionChanges};
 use ratoon_api::limits::IMPORT_LISTED_MAX;
@@ -225,33 +225,14 @@ impl Replacement {
     }
 }
 
-pub async fn delete_files(
-    context: &Context,
-    target: &Address,
-    path: Bytes,
-    is_directory: bool,
-) -> Result<Preview, CliError> {
-    let client = context.client(target)?;
-    let name = &target.collection;
-    let mut tally = Tally::default();
-    let mut found = std::pin::pin!(files(&client, target, &path, is_directory));
-    while let Some(record) = found.try_next().await? {
-        tally.add(&record);
-    }
-    let loss = tally.into_loss("delete", "files", name);
-    let loss = loss.ok_or_else(|| CliError::record_not_found(name, &path))?;
-    let refusal = refusal_of_write(&client, &Write::delete(name, path)).await?;
-    Ok(Preview { losses: vec![loss], refusal })
-}
-
-/// Previews `file copy` or `file move`. Only overwritten files count as lost, not moved files.
+/// Previews `copy` or `move`. Only overwritten files count as lost, not moved files.
 pub async fn relocate(
     context: &Context,
-    relocation: Relocation,
-    deletes: bool,
+    arguments: copy::Arguments,
+    mode: Mode,
 ) -> Result<Preview, CliError> {
-    let (old, new) = relocation.paths(context, deletes)?;
-    let Relocation { from, to, recursive, .. } = relocation;
+    let (old, new) = arguments.paths(context, mode)?;
+    let copy::Arguments { from, to, recursive, .. } = arguments;
     let client = context.client(&from)?;
     let new_keys = files(&client, &from, &old, recursive)
         .map_ok(|record| Bytes::from([&new, &record.key[old.len()..]].concat()));
@@ -271,10 +252,10 @@ pub async fn relocate(
     }
     // Rehearse a delete to find out whether this client may write to the collection.
     let mut refusal = refusal_of_write(&client, &Write::delete(&to.collection, new)).await?;
-    if deletes && refusal.is_none() {
+    if mode == Mode::Move && refusal.is_none() {
         refusal = refusal_of_write(&client, &Write::delete(&from.collection, old)).await?;
     }
-    let loss = replaced.into_loss("overwrite", "files", &to.collection);
+    let loss = replaced.into_loss("overwrite", "records", &to.collection);
     Ok(Preview { losses: loss.into_iter().collect(), refusal })
 }
 

@@ -201,7 +201,7 @@ pub fn check_format_of_object(format: Format) -> Result<(), CliError> {
     if format == Format::Tree {
         return Err(CliError::usage(
             "a tree cannot be written to a URL",
-            "add --format jsonl; `ratoon file get` writes a single file to a URL",
+            "add --format jsonl; `ratoon get --output` writes a single file to a URL",
         ));
     }
     Ok(())

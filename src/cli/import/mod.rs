@@ -50,7 +50,7 @@ const EXAMPLES: &str = "\
 Directories: one record per file. The key is the relative path, the value is the content. With
 several directories, the key starts with the name of the directory. Modes, times and empty
 directories are not imported. Pipes, sockets, devices and (without --follow-links) symbolic links
-are skipped and listed. Files of more than 64 KiB are stored as by `ratoon file put`, and may have
+are skipped and listed. Files of more than 64 KiB are stored as by `ratoon put --file`, and may have
 any size.
 
 Files, or `-` for stdin: one record per document. These may be JSON lines, a JSON array, or CSV with
@@ -135,6 +135,29 @@ pub struct Arguments {
     skip_bad_lines: bool,
     #[command(flatten)]
     note: NoteFlags,
+}
+
+impl Arguments {
+    /// An import without further flags.
+    pub fn plain(paths: Vec<Location>, target: Address, prefix: OsString) -> Arguments {
+        Arguments {
+            paths,
+            target,
+            prefix,
+            key: None,
+            format: None,
+            create: false,
+            replace: false,
+            max_removed: None,
+            non_atomic: false,
+            follow_links: false,
+            values: false,
+            digest: None,
+            skip_too_large: false,
+            skip_bad_lines: false,
+            note: NoteFlags::default(),
+        }
+    }
 }
 
 /// An import whose input was checked, and that has written nothing yet.

@@ -1,4 +1,4 @@
-//! The flags of `init`, `start`, `join` and `node replace`. Each flag sets one setting of the node's
+//! The flags of `init`, `start` and `node replace`. Each flag sets one setting of the node's
 //! configuration; `--set` can set all of them.
 
 use std::net::{Ipv4Addr, SocketAddr};

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use futures::future::LocalBoxFuture;
 use ratoon_api::types::{NodeId, Revision, Scope};
 
@@ -22,11 +22,9 @@ use crate::parse;
 #[derive(Debug)]
 pub enum NodeCommand {
     Dev(DevArguments),
-    Chaos(ChaosArguments),
     Init(InitArguments),
     Recover(RecoverArguments),
     Start(StartArguments),
-    Join(JoinArguments),
     Replace(ReplaceArguments),
     CreateProfile { data: PathBuf },
     ListRestorePoints { url: String, key_file: PathBuf },
@@ -51,15 +49,16 @@ default/demo. Ctrl-C stops them and deletes their data, unless it is in --data.
 While it runs, its profile is `dev`. Commands and libraries use it automatically if you have no
 profile `default`. With --json, it prints one line with url, token, config_dir, s3 and nodes.
 
-The subcommands change the running cluster from another terminal. From the first subcommand until
-`check`, test clients read and write in the namespace ratoon-chaos. See docs/guides/chaos_tests.md.
+The subcommands, except `chaos`, change the running cluster from another terminal. From the first
+of them until `check`, test clients read and write in the namespace ratoon-chaos. See
+docs/guides/chaos_tests.md.
 
 Examples:
   ratoon dev
   ratoon dev --nodes 3 --data ~/ratoon-dev
   ratoon dev --set http.cors_origins=http://localhost:5173
-  ratoon dev add --rate 10Mbit --delay 25ms --loss 1%
-  ratoon dev cut 4 --at 50% --for 5s
+  ratoon dev add --bandwidth 10Mbit --delay 25ms --loss 1%
+  ratoon dev cut 4 --at-progress 50% --for 5s
   ratoon dev kill leader
   ratoon dev check";
 
@@ -75,6 +74,8 @@ pub enum DevVerb {
         #[arg(long, value_name = "FILE")]
         report: Option<PathBuf>,
     },
+    /// Run a chaos test on a temporary cluster of its own, optionally with your app.
+    Chaos(ChaosArguments),
 }
 
 #[derive(Debug, Args)]
@@ -114,11 +115,11 @@ Exit codes:
   6  inconclusive: the run proves less than was asked for
 
 Examples:
-  ratoon chaos                               list the scenarios
-  ratoon chaos demo
-  ratoon chaos demo --data ~/photos
-  ratoon chaos partitions --duration 2m -- pytest tests/
-  ratoon chaos my-scenario.toml --report run.html";
+  ratoon dev chaos                               list the scenarios
+  ratoon dev chaos demo
+  ratoon dev chaos demo --import ~/photos
+  ratoon dev chaos partitions --duration 2m -- pytest tests/
+  ratoon dev chaos my-scenario.toml --report run.html";
 
 #[derive(Debug, Args)]
 #[command(after_help = CHAOS_EXAMPLES)]
@@ -127,9 +128,9 @@ pub struct ChaosArguments {
     pub scenario: Option<String>,
     /// Import this directory or file into default/data first, and compare it at the end.
     #[arg(long, value_name = "PATH", requires = "scenario")]
-    pub data: Option<PathBuf>,
-    /// The field or column with the key, if --data is a file of JSON or CSV.
-    #[arg(long, value_name = "FIELD", requires = "data")]
+    pub import: Option<PathBuf>,
+    /// The field or column with the key, if --import is a file of JSON or CSV.
+    #[arg(long, value_name = "FIELD", requires = "import")]
     pub key: Option<String>,
     /// For scenarios that repeat random faults: start no new round after this time [default: 30s].
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, requires = "scenario")]
@@ -161,7 +162,10 @@ The command is idempotent, so a start script may repeat it. An existing node sta
 gets no new profile. The command fails if a flag differs from the node's settings, or if the profile
 belongs to another cluster.
 
-With --from, the new cluster has the content of a backup. Its clients need new profiles, and its
+With --join-file, the directory becomes a new node of an existing cluster instead, and gets no
+profile. `ratoon start --join-file` does the same, and then runs the node.
+
+With only --from, the new cluster has the content of a backup. Its clients need new profiles, and its
 backups need another URL. The original cluster may still run, so the new cluster does not interfere
 with it:
   - it writes to no object store, unless you pass --keep-stores
@@ -173,24 +177,28 @@ backups then continue.
 Examples:
   ratoon init --data /var/lib/ratoon
   ratoon init --data /tmp/one --profile test
+  ssh admin ratoon node add | ratoon init --data /var/lib/ratoon --join-file -
   ratoon init --data /var/lib/ratoon --from s3://company-backups/ratoon --key-file backup.key --take-over";
 
 #[derive(Debug, Args)]
 #[command(after_help = INIT_EXAMPLES)]
+#[command(group(ArgGroup::new("restoring").multiple(true).conflicts_with_all(["join", "join_file"])))]
 pub struct InitArguments {
+    #[command(flatten)]
+    pub token: JoinFlags,
     #[command(flatten)]
     pub backup: BootstrapFlags,
     /// Restore the last restore point at or before this index or time, like 4711 or -2h.
-    #[arg(long, value_name = "REVISION", requires = "from", value_parser = address::restore_point, allow_hyphen_values = true)]
+    #[arg(long, value_name = "REVISION", group = "restoring", requires = "from", value_parser = address::restore_point, allow_hyphen_values = true)]
     pub at: Option<Revision>,
     /// Restore files that were in object stores to those stores, instead of to this node's disk.
-    #[arg(long, requires = "from")]
+    #[arg(long, group = "restoring", requires = "from")]
     pub keep_stores: bool,
     /// Restore what is intact if the backup has lost objects, and list the rest.
-    #[arg(long, requires = "from")]
+    #[arg(long, group = "restoring", requires = "from")]
     pub allow_missing: bool,
     /// Take over from the original cluster, and stop its nodes permanently if they come back.
-    #[arg(long, requires = "from")]
+    #[arg(long, group = "restoring", requires = "from")]
     pub take_over: bool,
     /// Take over even if nodes of the original cluster are running.
     #[arg(long, requires = "take_over")]
@@ -214,10 +222,10 @@ automatically. Without it, the result is a new cluster that does not affect the 
 that for a drill, or to read the data of a replaced node.
 
 Examples:
-  ratoon recover --data /var/lib/ratoon --dry-run
-  ratoon recover --data /var/lib/ratoon --take-over
-  ratoon recover --data /var/lib/ratoon --undo
-  ratoon recover --data /tmp/copy --profile drill";
+  ratoon cluster recover --data /var/lib/ratoon --dry-run
+  ratoon cluster recover --data /var/lib/ratoon --take-over
+  ratoon cluster recover --data /var/lib/ratoon --undo
+  ratoon cluster recover --data /tmp/copy --profile drill";
 
 #[derive(Debug, Args)]
 #[command(after_help = RECOVER_EXAMPLES)]
@@ -252,14 +260,8 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = START_EXAMPLES)]
 pub struct StartArguments {
-    /// First join with this join token from `ratoon token create`, unless the machine has already
-    /// joined. Other users of this machine can see it in the process list; --join-file and
-    /// RATOON_JOIN hide it.
-    #[arg(long, value_name = "TOKEN", env = "RATOON_JOIN", hide_env_values = true)]
-    pub join: Option<String>,
-    /// Read the join token from this file; `-` is stdin.
-    #[arg(long, value_name = "FILE", conflicts_with = "join")]
-    pub join_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub token: JoinFlags,
     /// Also look for the other nodes at this Raft address; may be repeated. Needed only if all
     /// nodes have moved since the last start.
     #[arg(long = "peer", value_name = "HOST:PORT", value_parser = parse::endpoint)]
@@ -270,31 +272,16 @@ pub struct StartArguments {
     pub node: NodeFlags,
 }
 
-const JOIN_EXAMPLES: &str = "\
-Gets the node's identity from the cluster, and writes it to the data directory together with
-ratoon.toml. `ratoon start --join-file FILE` joins and then runs the node.
-
-The command is idempotent: a node that has already joined stays as it is, and may be running. The
-command fails if a flag differs from the node's settings.
-
-Examples:
-  ratoon join --data /var/lib/ratoon --join-file token.txt
-  ssh admin ratoon token create | ratoon join --data /var/lib/ratoon --join-file -";
-
 #[derive(Debug, Args)]
-#[command(after_help = JOIN_EXAMPLES)]
-pub struct JoinArguments {
-    /// The join token from `ratoon token create`. Other users of this machine can see it in the
-    /// process list; --join-file and RATOON_JOIN hide it.
-    #[arg(env = "RATOON_JOIN", hide_env_values = true)]
-    pub token: Option<String>,
+pub struct JoinFlags {
+    /// Join a cluster with this token from `ratoon node add`, unless the machine has already
+    /// joined. Other users of this machine can see it in the process list; --join-file and
+    /// RATOON_JOIN hide it.
+    #[arg(long, value_name = "TOKEN", env = "RATOON_JOIN", hide_env_values = true)]
+    pub join: Option<String>,
     /// Read the join token from this file; `-` is stdin.
-    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
     pub join_file: Option<PathBuf>,
-    #[command(flatten)]
-    pub backup: BootstrapFlags,
-    #[command(flatten)]
-    pub node: NodeFlags,
 }
 
 const REPLACE_EXAMPLES: &str = "\

@@ -35,7 +35,7 @@ pub enum Step {
         #[command(flatten)]
         fault: FaultFlags,
         /// Cut only the link to this node.
-        #[arg(long, value_name = "NODE")]
+        #[arg(long = "link-to", value_name = "NODE")]
         from: Option<Target>,
     },
     /// Set the bandwidth, delay and packet loss of the links between a node and all others.
@@ -64,7 +64,7 @@ pub struct Aim {
     pub node: Target,
     /// First wait until a transfer has this progress: the transfer to this node, or else any
     /// transfer.
-    #[arg(long, value_name = "PERCENT", value_parser = progress)]
+    #[arg(long = "at-progress", value_name = "PERCENT", value_parser = progress)]
     pub at: Option<f64>,
 }
 
@@ -81,7 +81,7 @@ pub struct FaultFlags {
 #[derive(Clone, Copy, PartialEq, Debug, Default, Args)]
 pub struct LinkFlags {
     /// Bandwidth, like 10Mbit or 500kbit.
-    #[arg(long = "rate", value_name = "RATE", value_parser = bit_rate)]
+    #[arg(long = "bandwidth", value_name = "RATE", value_parser = bit_rate)]
     pub bits_per_second: Option<u64>,
     /// One-way delay, like 25ms.
     #[arg(long, value_name = "DURATION", value_parser = delay)]
@@ -165,7 +165,7 @@ impl fmt::Display for Step {
             Step::Pause(fault) => write!(f, "pause {fault}"),
             Step::Restart { aim } => write!(f, "restart {aim}"),
             Step::Cut { fault, from: None } => write!(f, "cut {fault}"),
-            Step::Cut { fault, from: Some(from) } => write!(f, "cut {fault} --from {from}"),
+            Step::Cut { fault, from: Some(from) } => write!(f, "cut {fault} --link-to {from}"),
             Step::Link { aim, link } => write!(f, "link {aim}{link}"),
             Step::Heal { node: None } => write!(f, "heal"),
             Step::Heal { node: Some(node) } => write!(f, "heal {node}"),
@@ -178,7 +178,7 @@ impl fmt::Display for Step {
 impl fmt::Display for Aim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.node)?;
-        self.at.map_or(Ok(()), |percent| write!(f, " --at {percent}%"))
+        self.at.map_or(Ok(()), |percent| write!(f, " --at-progress {percent}%"))
     }
 }
 
@@ -193,7 +193,7 @@ impl fmt::Display for FaultFlags {
 impl fmt::Display for LinkFlags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(rate) = self.bits_per_second {
-            write!(f, " --rate {}Mbit", rate as f64 / 1e6)?;
+            write!(f, " --bandwidth {}Mbit", rate as f64 / 1e6)?;
         }
         if let Some(delay) = self.delay {
             write!(f, " --delay {}", word(delay))?;
@@ -276,11 +276,11 @@ mod tests {
     fn every_step_is_shown_as_it_was_written() {
         for text in [
             "add",
-            "add --rate 0.5Mbit --delay 25ms --loss 2.5%",
-            "kill leader --at 70%",
+            "add --bandwidth 0.5Mbit --delay 25ms --loss 2.5%",
+            "kill leader --at-progress 70%",
             "pause 2 --for 1m3s500ms",
-            "restart source --at 0%",
-            "cut 4 --at 50% --for 3s --from leader",
+            "restart source --at-progress 0%",
+            "cut 4 --at-progress 50% --for 3s --link-to leader",
             "link 3 --loss 100%",
             "heal",
             "heal 2",
@@ -298,11 +298,11 @@ mod tests {
             "explode 1",
             "kill",
             "kill 0",
-            "kill 1 --at 50",
-            "kill 1 --at 100%",
+            "kill 1 --at-progress 50",
+            "kill 1 --at-progress 100%",
             "kill 1 --help",
-            "link 1 --rate 10MB",
-            "link 1 --rate infMbit",
+            "link 1 --bandwidth 10MB",
+            "link 1 --bandwidth infMbit",
             "link 1 --loss NaN%",
             "link 1 --delay 1h",
         ] {

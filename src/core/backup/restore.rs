@@ -129,7 +129,7 @@ impl Restore {
                 self.lost_objects().join(" or ")
             );
             let hint = "if the backup was pruned meanwhile, run it again; otherwise use a later point, \
-                        another copy of the backup, or `ratoon recover`";
+                        another copy of the backup, or `ratoon cluster recover`";
             return Err(Failure::new(Code::Corrupt, message).hint(hint));
         };
         self.point = point.clone();

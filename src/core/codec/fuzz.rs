@@ -227,8 +227,8 @@ fn known_addresses() -> wire::KnownAddresses {
 fn calls() {
     use wire::peer_request::Body;
     let propose = wire::ProposeCall { request: Bytes::from_static(b"request") };
-    let membership =
-        wire::MembershipCall { kind: 2, node: 3, client: "a".into(), checked_index: 4 };
+    let change = Some(wire::ChangeMembership { node: 3, kind: 2 });
+    let membership = wire::MembershipCall { change, client: "a".into(), checked_index: 4 };
     let bodies = [
         ("propose", Body::Propose(propose)),
         (
@@ -373,10 +373,7 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
         ("delete-range", Command::delete_range(range)),
         ("create-tag", create_tag(&name, revision.clone())),
         ("drop-tag", Command::drop_tag(name.clone(), tag())),
-        (
-            "set-quota",
-            v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 5, session: None }.into(),
-        ),
+        ("set-quota", Command::set_quota("a", 5)),
         ("open-hold", open_hold(name, revision)),
         ("renew-hold", v1::RenewHoldRequest { hold: 4, ttl_ms: 5, session: None }.into()),
         ("close-hold", Command::close_hold(4)),

@@ -1,8 +1,8 @@
 //! Advice for the conditions that have several causes. The advice of a code is for the case that
 //! nothing is known about the cause.
 //!
-//! `ratoon node remove` and `ratoon recover` destroy something, so they are never advised while the
-//! evidence says that the missing nodes may be intact.
+//! Removing or replacing a node and `ratoon cluster recover` destroy something, so they are never
+//! advised while the evidence says that the missing nodes may be intact.
 
 use super::is_current;
 use super::node::{connected_voters, raft_channel};

@@ -8,7 +8,7 @@ use super::tests::use_bucket;
 use super::*;
 use crate::memory::testing::{Cluster, noise};
 use crate::memory::{MemoryObjects, Outage};
-use crate::proto::v1::{NodeStatus, Scrub, ScrubRequest, SetFileStoreRequest, SetQuotaRequest};
+use crate::proto::v1::{NodeStatus, Scrub, ScrubRequest};
 use crate::state::testing::*;
 use crate::state::{files, scrub};
 
@@ -165,9 +165,7 @@ fn a_lost_file_is_not_copied() {
 #[ignore = "slow: make test-all"]
 fn a_repair_finds_and_replaces_all_lost_chunks_despite_a_full_quota() {
     after_each(&VISIBLE_IN_OUTLINE, |cluster, _| {
-        cluster
-            .run(SetQuotaRequest { namespace: "*".into(), bytes_max: 1, session: None })
-            .unwrap();
+        cluster.run(Command::set_quota("*", 1)).unwrap();
         repair(&cluster);
         assert_eq!(cluster.read_file("a"), Ok(content()));
         assert_eq!(corrupt_packs(&cluster), 0);
@@ -257,8 +255,7 @@ fn a_store_that_refuses_writes_is_reported_and_still_read() {
 #[test]
 fn a_former_store_is_watched_as_long_as_it_has_packs() {
     let (cluster, bucket) = with_bucket(&noise(1, 600));
-    let to_nodes = SetFileStoreRequest { namespace: "default".into(), url: String::new() };
-    cluster.run(Command::from(FileCommand::SetStore(to_nodes))).unwrap();
+    cluster.run(Command::set_file_store("default", "")).unwrap();
     *bucket.outage.lock() = Some(Outage::Down);
     cluster.until(|| condition(&cluster, "store_unreachable").is_some());
     cluster.edit("a-");
@@ -279,8 +276,7 @@ fn a_store_that_refuses_only_reads_is_reported() {
 fn only_operators_learn_the_url_of_another_tenants_store() {
     let (cluster, bucket) = with_bucket(&content());
     cluster.run(Command::create_namespace(name("lab"))).unwrap();
-    let own_store = SetFileStoreRequest { namespace: "lab".into(), url: "s3://lab".into() };
-    cluster.run(Command::from(FileCommand::SetStore(own_store))).unwrap();
+    cluster.run(Command::set_file_store("lab", "s3://lab")).unwrap();
     let source = cluster.neighbour();
     let file = source.upload(&content()).unwrap();
     let source = Packs::new(source.host());
@@ -305,8 +301,7 @@ fn a_repair_moves_the_content_of_a_store_that_is_gone_for_good() {
         let (cluster, bucket) = with_bucket(&content());
         *bucket.outage.lock() = Some(Outage::Down);
         cluster.until(|| condition(&cluster, "store_unreachable").is_some());
-        let moved = SetFileStoreRequest { namespace: "default".into(), url: url.into() };
-        cluster.run(Command::from(FileCommand::SetStore(moved))).unwrap();
+        cluster.run(Command::set_file_store("default", url)).unwrap();
         repair(&cluster);
         assert_eq!(cluster.read_file("a"), Ok(content()));
         assert!(cluster.packs().iter().all(|(_, row)| row.store == url));

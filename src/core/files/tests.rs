@@ -6,7 +6,6 @@ use crate::integrity::Cause;
 use crate::limits::UPLOAD_IDLE_MS;
 use crate::memory::MemoryObjects;
 use crate::memory::testing::{Cluster, noise};
-use crate::proto::v1::{SetFileStoreRequest, SetQuotaRequest};
 use crate::state::testing::*;
 use crate::state::{files, read};
 
@@ -27,8 +26,7 @@ fn corruption(place: &MemoryObjects, before_end: usize) {
 }
 
 pub(super) fn use_bucket(cluster: &Cluster) -> std::sync::Arc<MemoryObjects> {
-    let set = SetFileStoreRequest { namespace: "default".into(), url: "s3://packs".into() };
-    cluster.run(Command::from(FileCommand::SetStore(set))).unwrap();
+    cluster.run(Command::set_file_store("default", "s3://packs")).unwrap();
     let id = read::cluster(&*cluster.view()).unwrap().0;
     cluster.machine.store(&files::packs_url("s3://packs", id))
 }
@@ -72,9 +70,7 @@ fn a_quota_does_not_reveal_the_content_of_another_namespace() {
             let chunks = vec![chunk(1).reference];
             let file = File { size: 100, chunks, ..File::default() };
             cluster.run(write_to("c", write("f", Condition::Always, file.put()))).unwrap();
-            cluster
-                .run(SetQuotaRequest { namespace: "lab".into(), bytes_max, session: None })
-                .unwrap();
+            cluster.run(Command::set_quota("lab", bytes_max)).unwrap();
             let stored = store("lab", guess).map_err(|failure| failure.code);
             let quota = read::quota_of(&*cluster.view(), &name("lab")).unwrap().unwrap();
             assert_eq!((stored, quota.used_bytes), expected, "guess {guess}");
@@ -85,9 +81,7 @@ fn a_quota_does_not_reveal_the_content_of_another_namespace() {
 #[test]
 fn an_idle_upload_gives_way_to_one_that_the_quota_would_refuse() {
     let cluster = Cluster::of(1);
-    cluster
-        .run(SetQuotaRequest { namespace: "lab*".into(), bytes_max: 2_500, session: None })
-        .unwrap();
+    cluster.run(Command::set_quota("lab*", 2_500)).unwrap();
     let chunk = |seed| Chunk::new(vec![seed; 1_000].into(), false).unwrap();
     let store = |namespace, seed| {
         let user = User { namespace: name(namespace), client: None };
@@ -110,7 +104,7 @@ fn an_idle_upload_gives_way_to_one_that_the_quota_would_refuse() {
 #[test]
 fn an_upload_beyond_the_quota_writes_no_pack() {
     let cluster = Cluster::of(1);
-    cluster.run(SetQuotaRequest { namespace: "*".into(), bytes_max: 50, session: None }).unwrap();
+    cluster.run(Command::set_quota("*", 50)).unwrap();
     assert_refused(cluster.upload(&noise(1, 600)), Code::QuotaExceeded);
     assert_eq!(copies(&cluster), [0]);
 }

@@ -40,7 +40,7 @@ fn nodes_to_inform(status: &StatusResponse, trusted: NodeId) -> Result<Vec<u64>,
     };
     if !has_dispute(status) {
         let message = "there is no dispute to end".to_owned();
-        return refuse(message, "`ratoon scrub --now` compares the nodes");
+        return refuse(message, "`ratoon cluster scrub --now` compares the nodes");
     }
     // A quarantined node is known to have wrong data. A node without a data age has no state, or
     // has not responded.

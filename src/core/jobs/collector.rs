@@ -130,13 +130,12 @@ fn proposal(step: Step) -> ClientRequest {
 mod tests {
     use super::*;
     use crate::memory::testing::Cluster;
-    use crate::proto::v1::SetQuotaRequest;
     use crate::state::testing::put_to;
 
     /// Whether the collector would yield to busy readers, after a step that follows this refusal.
     fn yields_after(refused: Command) -> bool {
         let cluster = Cluster::of(1);
-        let quota = SetQuotaRequest { namespace: "default".into(), bytes_max: 200, session: None };
+        let quota = Command::set_quota("default", 200);
         cluster.run(quota).unwrap();
         cluster.edit("a=1 a=2 a=3");
         cluster.machine.pass(10_000);

@@ -3,7 +3,8 @@
 use crate::proto::v1;
 use crate::types::{
     CloneCollection, CollectionId, CollectionName, Command, CreateTag, DeleteRange, Dependants,
-    MergeOptions, Name, OnConflict, OpenHold, Revision, Scope, SettingsChange,
+    MembershipChange, MergeOptions, Name, NodeId, OnConflict, OpenHold, Revision, Scope,
+    SettingsChange,
 };
 
 impl Command {
@@ -26,14 +27,34 @@ impl Command {
         v1::DropCollectionRequest { collection, dependants, purge: true, session: None }.into()
     }
 
+    pub fn set_quota(pattern: &str, bytes_max: u64) -> Command {
+        v1::ConfigureNamespaceRequest { quota_bytes: Some(bytes_max), ..configure(pattern) }.into()
+    }
+
+    pub fn set_protection(namespace: &str, is_protected: bool) -> Command {
+        let is_protected = Some(is_protected);
+        v1::ConfigureNamespaceRequest { is_protected, ..configure(namespace) }.into()
+    }
+
+    pub fn set_file_store(namespace: &str, url: &str) -> Command {
+        let file_store = Some(url.to_owned());
+        v1::ConfigureNamespaceRequest { file_store, ..configure(namespace) }.into()
+    }
+
     pub fn set_ttl(scope: &str, ttl_ms: u64) -> Command {
-        v1::SetTtlRequest { scope: scope.to_owned(), ttl_ms, session: None }.into()
+        let ttl_ms = Some(ttl_ms);
+        if !scope.contains('/') {
+            return v1::ConfigureNamespaceRequest { ttl_ms, ..configure(scope) }.into();
+        }
+
+        let collection = field(scope.parse().expect("the name is valid"));
+        v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() }.into()
     }
 
     pub fn clone_namespace(source: Name, target: Name, revision: Revision) -> Command {
         let source = source.to_string();
         let target = target.to_string();
-        v1::CloneNamespaceRequest {
+        v1::CreateCloneRequest {
             source,
             target,
             revision: (&revision).into(),
@@ -49,7 +70,7 @@ impl Command {
     pub fn configure_collection(name: CollectionName, settings: SettingsChange) -> Command {
         let collection = field(name);
         let settings = Some(settings);
-        v1::ConfigureCollectionRequest { collection, settings, session: None }.into()
+        v1::ConfigureCollectionRequest { collection, settings, ..Default::default() }.into()
     }
 
     pub fn rename_collection(from: CollectionName, to: CollectionName) -> Command {
@@ -77,7 +98,7 @@ impl Command {
     }
 
     pub fn clone_collection(clone: CloneCollection) -> Command {
-        Command::CloneCollection((&clone).into())
+        Command::CreateClone((&clone).into())
     }
 
     pub fn materialize_collection(name: CollectionName, wanted: bool) -> Command {
@@ -118,10 +139,26 @@ impl Command {
         v1::ResetRequest { collection, revision, step_rows, ..Default::default() }.into()
     }
 
+    pub fn add_learner(node: NodeId) -> Command {
+        Command::change_membership(MembershipChange::AddLearner(node))
+    }
+
+    pub fn promote_node(node: NodeId) -> Command {
+        Command::change_membership(MembershipChange::Promote(node))
+    }
+
+    pub fn remove_node(node: NodeId) -> Command {
+        Command::change_membership(MembershipChange::Remove(node))
+    }
+
     pub fn resume_remote(name: Name) -> Command {
         let remote = Some(v1::Remote { name: name.to_string(), ..Default::default() });
         v1::SetRemoteRequest { remote, resume: true, ..Default::default() }.into()
     }
+}
+
+fn configure(namespace: &str) -> v1::ConfigureNamespaceRequest {
+    v1::ConfigureNamespaceRequest { namespace: namespace.to_owned(), ..Default::default() }
 }
 
 fn field(name: CollectionName) -> Option<v1::CollectionName> {

@@ -7,8 +7,8 @@ use super::keyring::encode_keyring;
 use super::{failure_to_proto, v1};
 use crate::types::{
     Addresses, BackupCommand, BearerToken, CollectionName, Command, Failure, FileCommand, Grants,
-    Index, JoinKeys, Keyring, LayerId, Name, NodeId, ReplicationAction, Scope, ScrubCommand,
-    SetSlot, SettingsChange, SnapshotId, TokenId, WriteBatch,
+    Index, JoinKeys, Keyring, LayerId, MembershipChange, Name, NodeId, ReplicationAction, Scope,
+    ScrubCommand, SetSlot, SettingsChange, SnapshotId, TokenId, WriteBatch,
 };
 
 impl Command {
@@ -138,21 +138,15 @@ impl Command {
     }
 
     pub fn set_node_addresses(node: NodeId, addresses: Addresses) -> Command {
-        let node = node.0;
-        let addresses = Some(addresses);
-        Command::SetNodeAddresses(internal::SetNodeAddresses { node, addresses })
+        internal::UpdateNode { node: node.0, addresses: Some(addresses), priority: None }.into()
     }
 
-    pub fn add_learner(node: NodeId) -> Command {
-        Command::AddLearner(internal::AddLearner { node: node.0 })
+    pub fn set_priority(node: NodeId, priority: i32) -> Command {
+        internal::UpdateNode { node: node.0, addresses: None, priority: Some(priority) }.into()
     }
 
-    pub fn promote_node(node: NodeId) -> Command {
-        Command::PromoteNode(internal::PromoteNode { node: node.0 })
-    }
-
-    pub fn remove_node(node: NodeId) -> Command {
-        Command::RemoveNode(internal::RemoveNode { node: node.0 })
+    pub fn change_membership(change: MembershipChange) -> Command {
+        Command::ChangeMembership(change.into())
     }
 
     /// Builds the command that sets a receiver's pin. `snapshot` is the snapshot being pulled and

@@ -1,9 +1,10 @@
-//! Converts addresses and conf states.
+//! Converts addresses, membership changes and conf states.
 
+use super::internal::v1::{ChangeMembership, change_membership::Kind};
 use super::invalid;
-use super::{DecodeError, check_address, internal};
+use super::{DecodeError, check_address, internal, node_id};
 use crate::limits::NODES_MAX;
-use crate::types::{Addresses, ConfState, Failure};
+use crate::types::{Addresses, ConfState, Failure, MembershipChange};
 
 pub fn addresses_from(message: Option<Addresses>) -> Result<Addresses, Failure> {
     let addresses = message.ok_or_else(|| invalid("the request has no addresses"))?;
@@ -14,6 +15,31 @@ pub fn addresses_from(message: Option<Addresses>) -> Result<Addresses, Failure> 
             .map_err(|problem| invalid(format!("addresses.{name}: {problem}")))?;
     }
     Ok(addresses)
+}
+
+impl From<MembershipChange> for ChangeMembership {
+    fn from(change: MembershipChange) -> Self {
+        let (kind, node) = match change {
+            MembershipChange::AddLearner(node) => (Kind::AddLearner, node),
+            MembershipChange::Promote(node) => (Kind::Promote, node),
+            MembershipChange::Remove(node) => (Kind::Remove, node),
+        };
+        ChangeMembership { node: node.0, kind: kind.into() }
+    }
+}
+
+impl TryFrom<ChangeMembership> for MembershipChange {
+    type Error = DecodeError;
+
+    fn try_from(message: ChangeMembership) -> Result<Self, DecodeError> {
+        let node = node_id(message.node)?;
+        match Kind::try_from(message.kind) {
+            Ok(Kind::AddLearner) => Ok(MembershipChange::AddLearner(node)),
+            Ok(Kind::Promote) => Ok(MembershipChange::Promote(node)),
+            Ok(Kind::Remove) => Ok(MembershipChange::Remove(node)),
+            Err(_) => Err(DecodeError::unknown("membership change", message.kind)),
+        }
+    }
 }
 
 impl From<&ConfState> for internal::v1::ConfState {

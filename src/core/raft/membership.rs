@@ -291,16 +291,10 @@ impl Membership {
         client: Option<CheckedClient>,
         attempt: Option<AttemptId>,
     ) -> Result<Option<Index>, Failure> {
-        let (kind, node, command) = match change {
-            MembershipChange::AddLearner(node) => {
-                (ConfChangeType::AddLearnerNode, node, Command::add_learner(node))
-            }
-            MembershipChange::Promote(node) => {
-                (ConfChangeType::AddNode, node, Command::promote_node(node))
-            }
-            MembershipChange::Remove(node) => {
-                (ConfChangeType::RemoveNode, node, Command::remove_node(node))
-            }
+        let (kind, node) = match change {
+            MembershipChange::AddLearner(node) => (ConfChangeType::AddLearnerNode, node),
+            MembershipChange::Promote(node) => (ConfChangeType::AddNode, node),
+            MembershipChange::Remove(node) => (ConfChangeType::RemoveNode, node),
         };
         if !self.conf_state.contains(node) {
             self.check_enrolled(cx, node, kind == ConfChangeType::AddLearnerNode)?;
@@ -326,6 +320,7 @@ impl Membership {
         conf_change.mut_changes().push(single);
         // The state cannot refuse a membership change, so it needs only the name, for the audit.
         let client = client.map(|client| Principal { name: client.name, key: [0; 8] });
+        let command = Command::change_membership(change);
         let request = codec::encode_request(&Request { session: None, client, command });
         conf_change.context = codec::encode_entry(cx.clock.stamp(cx.now), &request);
         let context = attempt.map(AttemptId::encode).unwrap_or_default();

@@ -129,7 +129,7 @@ fn helps_repair(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Propose(bytes) => matches!(
             decode_request(bytes.clone()).map(|request| request.command),
-            Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::SetNodeAddresses(_))
+            Ok(Command::ComputeDigest(_) | Command::Scrub(_) | Command::UpdateNode(_))
         ),
         ClientRequest::Membership(..) | ClientRequest::TransferLeader(_) => true,
         ClientRequest::ProposeData(_)

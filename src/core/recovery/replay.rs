@@ -4,6 +4,7 @@ use crate::codec::{decode_entry, decode_request};
 use crate::kv::{Batch, View};
 use crate::limits::MIB;
 use crate::proto::internal::v1::LoggedEntry;
+use crate::proto::internal::v1::change_membership;
 use crate::raft::logged_entry;
 use crate::state::State;
 use crate::state::epochs::Tail;
@@ -94,22 +95,16 @@ impl LoggedEntry {
     fn members_after(&self, mut members: ConfState) -> ConfState {
         let request =
             decode_entry(self.data.clone()).and_then(|(_, request)| decode_request(request));
-        let ConfState { voters, learners, .. } = &mut members;
-        let mut remove = |node: u64| {
-            voters.retain(|id| *id != node);
-            learners.retain(|id| *id != node);
+        let Ok(Command::ChangeMembership(change)) = request.map(|request| request.command) else {
+            return members;
         };
-        match request.map(|request| request.command) {
-            Ok(Command::AddLearner(change)) => {
-                remove(change.node);
-                learners.push(change.node);
-            }
-            Ok(Command::PromoteNode(change)) => {
-                remove(change.node);
-                voters.push(change.node);
-            }
-            Ok(Command::RemoveNode(change)) => remove(change.node),
-            _ => {}
+
+        members.voters.retain(|id| *id != change.node);
+        members.learners.retain(|id| *id != change.node);
+        match change.kind() {
+            change_membership::Kind::AddLearner => members.learners.push(change.node),
+            change_membership::Kind::Promote => members.voters.push(change.node),
+            change_membership::Kind::Remove => {}
         }
         members
     }

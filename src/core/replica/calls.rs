@@ -8,7 +8,7 @@ use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
     Done, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse,
     ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall,
-    TransferLeaderCall, membership_call, peer_request, peer_response,
+    TransferLeaderCall, peer_request, peer_response,
 };
 use crate::proto::v1::ClusterEvent;
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
@@ -59,21 +59,14 @@ pub fn encode_body(body: peer_request::Body) -> Bytes {
 }
 
 fn body_of(request: &ClientRequest) -> peer_request::Body {
-    use membership_call::Kind;
     match request {
         ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
             peer_request::Body::Propose(ProposeCall { request: request.clone() })
         }
         ClientRequest::Membership(change, client) => {
-            let (kind, node) = match change {
-                MembershipChange::AddLearner(node) => (Kind::AddLearner, node),
-                MembershipChange::Promote(node) => (Kind::Promote, node),
-                MembershipChange::Remove(node) => (Kind::Remove, node),
-            };
             let client = client.as_ref();
             peer_request::Body::Membership(MembershipCall {
-                kind: kind.into(),
-                node: node.0,
+                change: Some((*change).into()),
                 client: client.map(|client| client.name.to_string()).unwrap_or_default(),
                 checked_index: client.map_or(0, |client| client.index),
             })
@@ -114,12 +107,7 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
             Call::Commands(commands.collect())
         }
         Body::Membership(call) => {
-            let node = NodeId(call.node);
-            let change = match call.kind() {
-                membership_call::Kind::AddLearner => MembershipChange::AddLearner(node),
-                membership_call::Kind::Promote => MembershipChange::Promote(node),
-                membership_call::Kind::Remove => MembershipChange::Remove(node),
-            };
+            let change = MembershipChange::try_from(call.change.unwrap_or_default())?;
             let index = call.checked_index;
             let client = match &*call.client {
                 "" => None,

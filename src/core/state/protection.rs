@@ -107,7 +107,7 @@ fn refusal(namespace: &Name) -> Failure {
     let message =
         format!("the namespace {namespace} is protected: only merges and reverts change it");
     let hint = format!(
-        "change a clone and merge it, or ask an administrator for `ratoon namespace unprotect {namespace}`"
+        "change a clone and merge it, or ask an administrator for `ratoon namespace set {namespace} --protected false`"
     );
     Failure::new(Code::ReadOnly, message).hint(hint)
 }

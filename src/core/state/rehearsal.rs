@@ -33,7 +33,7 @@ pub fn rehearse(
         Rehearsed::MaterializeCollection(request) => request.into(),
         Rehearsed::DropCollection(request) => request.into(),
         Rehearsed::DropNamespace(request) => request.into(),
-        Rehearsed::SetTtl(request) => request.into(),
+        Rehearsed::ConfigureNamespace(request) => request.into(),
         Rehearsed::DropTag(request) => request.into(),
         Rehearsed::CloseHold(request) => request.into(),
         Rehearsed::DropSlot(request) => request.into(),
@@ -110,7 +110,8 @@ mod tests {
         let mut replica = Replica::with_collection();
         let grants = Grants::parse(&["default=write"]).unwrap();
         replica.run(Command::create_client(name("app"), [0; 32], grants)).unwrap();
-        let removal = || Rehearsed::RemoveNode(v1::RemoveNodeRequest { id: 9, force: false });
+        let removal =
+            || Rehearsed::RemoveNode(v1::RemoveNodeRequest { id: 9, ..Default::default() });
         assert_eq!(rehearsed(&replica, "app", drop_of("c")), Err(Code::PermissionDenied));
         assert_eq!(rehearsed(&replica, "app", removal()), Err(Code::PermissionDenied));
         assert_eq!(rehearsed(&replica, "admin", removal()), Ok(Some(Code::NodeNotFound)));

@@ -49,9 +49,8 @@ pub(super) fn runs_despite_rivals(command: &Command) -> bool {
         CreateClient(_) | UpdateClient(_) | DropClient(_) | CreateAccessToken(_)
         | RevokeAccessToken(_) | RotateAuthority(_) => true,
         // The nodes keep the data safe.
-        CreateToken(_) | RevokeToken(_) | RedeemToken(_) | SetNodeAddresses(_) | SetPriority(_)
-        | SetPin(_) | ReleasePin(_) | StepClock(_) | ComputeDigest(_) | Scrub(_)
-        | RecordRival(_) => true,
+        CreateToken(_) | RevokeToken(_) | RedeemToken(_) | UpdateNode(_) | SetPin(_)
+        | ReleasePin(_) | StepClock(_) | ComputeDigest(_) | Scrub(_) | RecordRival(_) => true,
         // Jobs may still report. Garbage collection is paused, because nobody can extend a clone or
         // a history now.
         ReplicationProgress(_) | ReportReplicationFailure(_) => true,

@@ -20,7 +20,7 @@ use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
 
-const NEW_TOKEN: &str = "create a new token on any node: ratoon token create";
+const NEW_TOKEN: &str = "create a new token on any node: ratoon node add";
 
 impl Execution<'_> {
     pub fn create_token(
@@ -63,7 +63,7 @@ impl Execution<'_> {
             None => {
                 let message = format!("there is no unused join token {id}");
                 Err(Failure::new(Code::TokenUnknown, message)
-                    .hint("`ratoon token list` shows the tokens")
+                    .hint("`ratoon node list` shows the tokens")
                     .into())
             }
         }

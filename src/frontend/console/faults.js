@@ -3,7 +3,7 @@
 import { dev } from "./api.js";
 import { badge, detail, failureNote, h, note, prose } from "./dom.js";
 
-const SLOW_LINK = "--rate 10Mbit --delay 25ms --loss 2%";
+const SLOW_LINK = "--bandwidth 10Mbit --delay 25ms --loss 2%";
 
 /** The command of the last button, and its result, if that has arrived. */
 let last = null;

@@ -2,7 +2,6 @@
 
 use ratoon_api::parse;
 use ratoon_core::proto::{scope_fields, v1};
-use ratoon_core::types::{CollectionName, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -219,47 +218,34 @@ pub(super) struct TtlQuery {
 }
 
 pub(super) async fn set_ttl(call: Call, query: TtlQuery, (): ()) -> Handled<Json<Changed>> {
-    let scope = call.scope()?.to_string();
-    let ttl_ms = ttl_ms(Some(&query.ttl))?;
-    let request = v1::SetTtlRequest { scope, ttl_ms, session: call.session()? };
-    let changed = call.services().collections.set_ttl(call.caller(), request).await?;
-    Ok(Json(Changed { index: changed.index }))
+    let (collection, namespace) = scope_fields(&call.scope()?);
+    let ttl_ms = Some(ttl_ms(Some(&query.ttl))?);
+    let session = call.session()?;
+
+    let service = &call.services().collections;
+    let index = if collection.is_some() {
+        let request =
+            v1::ConfigureCollectionRequest { collection, ttl_ms, session, settings: None };
+        service.configure_collection(call.caller(), request).await?.index
+    } else {
+        let request =
+            v1::ConfigureNamespaceRequest { namespace, ttl_ms, session, ..Default::default() };
+        service.configure_namespace(call.caller(), request).await?.index
+    };
+    Ok(Json(Changed { index }))
 }
 
-pub(super) async fn clone_collection(
-    call: Call,
-    query: CloneQuery,
-    (): (),
-) -> Handled<Json<Changed>> {
-    if query.grants.is_some() {
-        return Err(Problem::invalid("a right concerns a whole namespace", "clone the namespace"));
-    }
-    let request = v1::CloneCollectionRequest {
+pub(super) async fn create_clone(call: Call, query: CloneQuery, (): ()) -> Handled<Json<Changed>> {
+    let request = v1::CreateCloneRequest {
         ttl_ms: ttl_ms(query.ttl.as_deref())?,
-        source: call.collection()?,
+        grants: query.grants.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
+        source: call.scope()?.to_string(),
+        target: query.to,
         revision: call.revision(query.at.as_deref()).await?,
-        target: Some((&query.to.parse::<CollectionName>()?).into()),
         settings: None,
         session: call.session()?,
     };
-    let cloned = call.services().collections.clone_collection(call.caller(), request).await?;
-    Ok(Json(Changed { index: cloned.index }))
-}
-
-pub(super) async fn clone_namespace(
-    call: Call,
-    query: CloneQuery,
-    (): (),
-) -> Handled<Json<Changed>> {
-    let request = v1::CloneNamespaceRequest {
-        ttl_ms: ttl_ms(query.ttl.as_deref())?,
-        grants: query.grants.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
-        source: call.name("namespace")?.to_string(),
-        target: Name::parse("namespace", &query.to)?.to_string(),
-        revision: call.revision(query.at.as_deref()).await?,
-        session: call.session()?,
-    };
-    let cloned = call.services().collections.clone_namespace(call.caller(), request).await?;
+    let cloned = call.services().collections.create_clone(call.caller(), request).await?;
     Ok(Json(Changed { index: cloned.index }))
 }
 

@@ -68,13 +68,13 @@ fn collections() -> Vec<Route> {
             .named("createCollection", "Create an empty collection.").headers(ONCE),
         Route::new("DELETE /v1/collections/{namespace}/{collection}", "Collections/DropCollection", collections::drop)
             .named("dropCollection", "Drop a collection.").headers(ONCE),
-        Route::new("POST /v1/clone/{namespace}/{collection}", "Collections/CloneCollection", collections::clone_collection)
+        Route::new("POST /v1/clone/{namespace}/{collection}", "Collections/CreateClone", collections::create_clone)
             .named("cloneCollection", "Clone a collection, in constant time.").headers(ONCE),
-        Route::new("POST /v1/clone/{namespace}", "Collections/CloneNamespace", collections::clone_namespace)
+        Route::new("POST /v1/clone/{namespace}", "Collections/CreateClone", collections::create_clone)
             .named("cloneNamespace", "Clone all collections of a namespace at one revision.").headers(ONCE),
-        Route::new("PUT /v1/expiry/{namespace}/{collection}", "Collections/SetTtl", collections::set_ttl)
+        Route::new("PUT /v1/expiry/{namespace}/{collection}", "Collections/ConfigureCollection", collections::set_ttl)
             .named("expireCollection", "Change when a cloned collection expires.").headers(ONCE),
-        Route::new("PUT /v1/expiry/{namespace}", "Collections/SetTtl", collections::set_ttl)
+        Route::new("PUT /v1/expiry/{namespace}", "Collections/ConfigureNamespace", collections::set_ttl)
             .named("expireNamespace", "Change when a cloned namespace expires.").headers(ONCE),
         Route::new("GET /v1/tags/{namespace}/{collection}", "Collections/ListTags", collections::list_tags)
             .named("listTags", "List the tags of a collection."),

@@ -6,9 +6,9 @@ use super::reads::Reads;
 use super::unexpected;
 use crate::grpc::Cluster;
 use crate::pipeline::Caller;
-use ratoon_core::proto::consistency_from;
 use ratoon_core::proto::v1::*;
-use ratoon_core::state::read;
+use ratoon_core::proto::{consistency_from, invalid};
+use ratoon_core::state::{admit, read};
 use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId, Reply};
 use ratoon_core::{admin, limits};
 use ratoon_node::{Handle, StateView};
@@ -48,10 +48,11 @@ impl Cluster for ClusterService {
 
     async fn list_nodes(
         &self,
-        _: Caller,
+        client: Caller,
         _: ListNodesRequest,
     ) -> Result<ListNodesResponse, Failure> {
-        Ok(ListNodesResponse { nodes: self.handle.nodes() })
+        let tokens = if client.grants.admin { self.handle.join_tokens() } else { Vec::new() };
+        Ok(ListNodesResponse { nodes: self.handle.nodes(), tokens })
     }
 
     async fn create_token(
@@ -74,32 +75,6 @@ impl Cluster for ClusterService {
         })
     }
 
-    async fn list_tokens(
-        &self,
-        client: Caller,
-        _: ListTokensRequest,
-    ) -> Result<ListTokensResponse, Failure> {
-        let reading =
-            |state: &StateView, _: &types::RegisteredClient| Ok(read::tokens(state.view.as_ref())?);
-        let found = self.reads.read(client, types::Consistency::Linearizable, reading).await;
-        let (tokens, _) = found?;
-        Ok(ListTokensResponse { tokens })
-    }
-
-    async fn revoke_token(
-        &self,
-        client: Caller,
-        request: RevokeTokenRequest,
-    ) -> Result<RevokeTokenResponse, Failure> {
-        // Do not echo the text: it may be a whole join token.
-        let id = request.id.parse().map_err(|_| {
-            Failure::new(Code::InvalidArgument, "this is not the id of a join token")
-                .hint("`ratoon token list` shows the ids: 16 hexadecimal digits")
-        })?;
-        let (index, _) = self.handle.execute(client.request(Command::revoke_token(id))).await?;
-        Ok(RevokeTokenResponse { index })
-    }
-
     async fn list_audit(
         &self,
         client: Caller,
@@ -115,14 +90,28 @@ impl Cluster for ClusterService {
         Ok(ListAuditResponse { entries, index })
     }
 
-    async fn promote_node(
+    async fn configure_node(
         &self,
         client: Caller,
-        request: PromoteNodeRequest,
-    ) -> Result<PromoteNodeResponse, Failure> {
-        let change = MembershipChange::Promote(node(request.id)?);
-        let index = self.handle.change_membership(&client, change).await?;
-        Ok(PromoteNodeResponse { index })
+        request: ConfigureNodeRequest,
+    ) -> Result<ConfigureNodeResponse, Failure> {
+        let node = node(request.id)?;
+        // Validate the priority first: a promotion is an entry of its own, and cannot be undone.
+        let priority = request.priority.map(|priority| Command::set_priority(node, priority));
+        let priority = priority.map(|command| admit(command, &client)).transpose()?;
+
+        let mut index = None;
+        if request.promote {
+            let change = MembershipChange::Promote(node);
+            index = Some(self.handle.change_membership(&client, change).await?);
+        }
+        if let Some(command) = priority {
+            let (set_at, _) = self.handle.execute(client.request(command)).await?;
+            index = Some(set_at);
+        }
+
+        let index = index.ok_or_else(|| invalid("the request has no settings to change"))?;
+        Ok(ConfigureNodeResponse { index })
     }
 
     async fn remove_node(
@@ -130,18 +119,22 @@ impl Cluster for ClusterService {
         client: Caller,
         request: RemoveNodeRequest,
     ) -> Result<RemoveNodeResponse, Failure> {
-        let RemoveNodeRequest { id, force } = request;
-        let index = self.handle.remove_node(&client, node(id)?, force).await?;
-        Ok(RemoveNodeResponse { index })
-    }
+        let RemoveNodeRequest { id, force, token } = request;
+        if token.is_empty() {
+            let index = self.handle.remove_node(&client, node(id)?, force).await?;
+            return Ok(RemoveNodeResponse { index });
+        }
+        if id != 0 {
+            return Err(invalid("the request names both a node and a join token"));
+        }
 
-    async fn set_priority(
-        &self,
-        client: Caller,
-        request: SetPriorityRequest,
-    ) -> Result<SetPriorityResponse, Failure> {
-        let (index, _) = self.handle.execute(client.request(request.into())).await?;
-        Ok(SetPriorityResponse { index })
+        // Do not echo the text: it may be a whole join token.
+        let token = token.parse().map_err(|_| {
+            invalid("this is not the id of a join token")
+                .hint("`ratoon node list` shows the ids: 16 hexadecimal digits")
+        })?;
+        let (index, _) = self.handle.execute(client.request(Command::revoke_token(token))).await?;
+        Ok(RemoveNodeResponse { index })
     }
 
     async fn transfer_leader(

@@ -1,16 +1,22 @@
 //! Namespaces and collections, tags and retention holds.
 
+use std::collections::BTreeMap;
+
+use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
     collection_from, consistency_from, cursor_from, namespace_from, scope_from,
 };
-use ratoon_core::state::{RequestError, read};
-use ratoon_core::types::{Failure, Index, Name, Permission, RegisteredClient, Reply};
+use ratoon_core::state::{RequestError, files, read};
+use ratoon_core::types::{
+    Failure, Index, Name, Permission, RegisteredClient, Reply, Retry, validate_store_url,
+};
+use ratoon_storage::objects::Store;
 
 use super::reads::Reads;
 use super::{commands, execute, unexpected};
 use crate::grpc::Collections;
-use crate::pipeline::Caller;
+use crate::pipeline::{Caller, spawn};
 use ratoon_node::{Handle, StateView};
 
 pub(crate) struct CollectionsService {
@@ -76,12 +82,20 @@ fn conceal_origin(client: &RegisteredClient, origin: &mut Origin) {
     origin.name.take_if(|name| !may_read(client, &name.namespace));
 }
 
+/// Fails unless this node can write to an object store.
+async fn probe_store(url: String) -> Result<(), Failure> {
+    let probing = async {
+        let store = Store::open(&url)?;
+        store.put("probe", vec!["ratoon".into()], PutMode::Overwrite).await?;
+        store.delete("probe").await
+    };
+    // Most often the URL is wrong, and retries would only delay the error.
+    probing.await.map_err(|failure| Failure { retry: Retry::Never, ..failure })
+}
+
 #[tonic::async_trait]
 impl Collections for CollectionsService {
     commands! {
-        set_quota: SetQuotaRequest => SetQuotaResponse;
-        set_protection: SetProtectionRequest => SetProtectionResponse;
-        set_ttl: SetTtlRequest => SetTtlResponse;
         create_namespace: CreateNamespaceRequest => CreateNamespaceResponse;
         drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
         configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
@@ -93,18 +107,20 @@ impl Collections for CollectionsService {
         close_hold: CloseHoldRequest => CloseHoldResponse;
     }
 
-    async fn clone_namespace(
+    async fn configure_namespace(
         &self,
         client: Caller,
-        request: CloneNamespaceRequest,
-    ) -> Result<CloneNamespaceResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Collections { count: collections, index: source_index } => {
-                Ok(CloneNamespaceResponse { collections, source_index, index })
-            }
-            other => Err(unexpected(&other)),
+        request: ConfigureNamespaceRequest,
+    ) -> Result<ConfigureNamespaceResponse, Failure> {
+        if let Some(url) = request.file_store.as_deref().filter(|url| !url.is_empty()) {
+            // The probe uses the node's credentials, and precedes the checks of the command.
+            client.require_admin()?;
+            validate_store_url(url)?;
+            spawn(probe_store(files::packs_url(url, self.handle.cluster()))).await?;
         }
+
+        let (index, _) = execute(&self.handle, &client, request).await?;
+        Ok(ConfigureNamespaceResponse { index })
     }
 
     async fn list_namespaces(
@@ -113,17 +129,28 @@ impl Collections for CollectionsService {
         request: ListNamespacesRequest,
     ) -> Result<ListNamespacesResponse, Failure> {
         let reading = move |state: &StateView, client: &RegisteredClient| {
-            let mut namespaces = read::list_namespaces(state.view.as_ref())?;
+            let view = state.view.as_ref();
+            let mut stores = BTreeMap::new();
+            let mut quotas = BTreeMap::new();
+            if client.grants.admin {
+                stores = files::stores(view)?.current;
+                for (pattern, quota) in read::list_quotas(view, 0)? {
+                    quotas.insert(pattern.to_string(), quota);
+                }
+            }
+
+            let mut namespaces = read::list_namespaces(view)?;
             namespaces.retain(|namespace| may_read(client, &namespace.name));
             for namespace in &mut namespaces {
                 namespace.source.take_if(|source| !may_read(client, source));
                 namespace.quota =
-                    read::quota_of(&*state.view, &Name::parse("namespace", &namespace.name)?)?;
+                    read::quota_of(view, &Name::parse("namespace", &namespace.name)?)?;
+                namespace.file_store = stores.remove(&namespace.name);
             }
-            Ok(namespaces)
+            Ok((namespaces, quotas))
         };
-        let (namespaces, index) = self.read(client, request.consistency, reading).await?;
-        Ok(ListNamespacesResponse { namespaces, index })
+        let ((namespaces, quotas), index) = self.read(client, request.consistency, reading).await?;
+        Ok(ListNamespacesResponse { namespaces, quotas, index })
     }
 
     async fn create_collection(
@@ -176,15 +203,19 @@ impl Collections for CollectionsService {
         Ok(ListDroppedResponse { index, ..page })
     }
 
-    async fn clone_collection(
+    async fn create_clone(
         &self,
         client: Caller,
-        request: CloneCollectionRequest,
-    ) -> Result<CloneCollectionResponse, Failure> {
+        request: CreateCloneRequest,
+    ) -> Result<CreateCloneResponse, Failure> {
         let (index, reply) = execute(&self.handle, &client, request).await?;
+        let response = CreateCloneResponse { index, ..Default::default() };
         match reply {
             Reply::CollectionCreated { collection_id, created_unix_ms } => {
-                Ok(CloneCollectionResponse { collection_id, created_unix_ms, index })
+                Ok(CreateCloneResponse { collection_id, created_unix_ms, ..response })
+            }
+            Reply::Collections { count: collections, index: source_index } => {
+                Ok(CreateCloneResponse { collections, source_index, ..response })
             }
             other => Err(unexpected(&other)),
         }
@@ -243,25 +274,6 @@ impl Collections for CollectionsService {
         };
         let (found, index) = self.read(client, request.consistency, reading).await?;
         Ok(DescribeCollectionResponse { index, ..found })
-    }
-
-    async fn measure_space(
-        &self,
-        client: Caller,
-        request: MeasureSpaceRequest,
-    ) -> Result<MeasureSpaceResponse, Failure> {
-        let name = readable(&client, request.collection)?;
-        let cursor = cursor_from(request.cursor)?;
-        let cursor = request.read_keys.then_some(cursor);
-        let reading = move |state: &StateView, client: &RegisteredClient| {
-            let mut space = read::space(state.view.as_ref(), &name, cursor.as_ref())?;
-            space.below.retain(|layer| {
-                layer.collection.as_ref().is_none_or(|name| may_read(client, &name.namespace))
-            });
-            Ok(space)
-        };
-        let (space, _) = self.read(client, request.consistency, reading).await?;
-        Ok(space)
     }
 
     async fn measure_usage(

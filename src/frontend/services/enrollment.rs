@@ -19,7 +19,7 @@ pub(super) struct EnrollmentService {
 pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joining, Failure> {
     let invalid = |message: &str| {
         Failure::new(Code::InvalidArgument, message)
-            .hint("join with the command that `ratoon token create` printed")
+            .hint("join with the command that `ratoon node add` printed")
     };
     let theirs: ClusterId = request
         .cluster_id

@@ -11,7 +11,6 @@ use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, chunk_pieces, chunks_of, f
 use ratoon_core::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
 };
-use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::proto::internal::v1::S3Key;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, revision_from};
@@ -29,7 +28,6 @@ use crate::content::{download, upload};
 use crate::grpc::{Backups, Files, Messages};
 use crate::pipeline::{Caller, spawn};
 use ratoon_node::{Chunks, Handle, StateView};
-use ratoon_storage::objects::Store;
 
 #[derive(Clone)]
 pub(crate) struct FilesService {
@@ -314,26 +312,6 @@ impl Files for FilesService {
         Ok(self.reads.until_shutdown(reads.buffered(2).try_flatten().map_ok(cut).try_flatten()))
     }
 
-    async fn set_file_store(
-        &self,
-        client: Caller,
-        request: SetFileStoreRequest,
-    ) -> Result<SetFileStoreResponse, Failure> {
-        if !request.url.is_empty() {
-            validate_store_url(&request.url)?;
-            let url = files::packs_url(&request.url, self.handle.cluster());
-            let probing = spawn(async move {
-                let store = Store::open(&url)?;
-                store.put("probe", vec!["ratoon".into()], PutMode::Overwrite).await?;
-                store.delete("probe").await
-            });
-            // Most often the URL is wrong, and retries would only delay the error.
-            probing.await.map_err(|failure| Failure { retry: types::Retry::Never, ..failure })?;
-        }
-        let index = self.execute(&client, Command::from(FileCommand::SetStore(request))).await;
-        index.map(|index| SetFileStoreResponse { index })
-    }
-
     async fn describe_file_storage(
         &self,
         client: Caller,
@@ -350,33 +328,22 @@ impl Files for FilesService {
     async fn check_packs(
         &self,
         _: Caller,
-        request: CorruptionRequest,
+        request: CheckPacksRequest,
     ) -> Result<CheckPacksResponse, Failure> {
         let packs = self.handle.packs();
         let cursor = spawn(async move { packs.check_page(&request.cursor).await }).await?;
         Ok(CheckPacksResponse { cursor })
     }
 
-    async fn list_corrupt_files(
+    async fn list_losses(
         &self,
         client: Caller,
-        request: CorruptionRequest,
-    ) -> Result<ListCorruptFilesResponse, Failure> {
+        request: ListLossesRequest,
+    ) -> Result<ListLossesResponse, Failure> {
         self.reads
             .answer(client, request, None, |request, state, _| {
-                Ok(files::corrupt_files(&*state.view, request.cursor)?)
-            })
-            .await
-    }
-
-    async fn list_lost_chunks(
-        &self,
-        client: Caller,
-        request: CorruptionRequest,
-    ) -> Result<ListLostChunksResponse, Failure> {
-        self.reads
-            .answer(client, request, None, |request, state, _| {
-                Ok(files::lost_chunks(&*state.view, request.cursor)?)
+                let list = if request.by_chunk { files::lost_chunks } else { files::corrupt_files };
+                Ok(list(&*state.view, request.cursor)?)
             })
             .await
     }

@@ -209,7 +209,7 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
             "create-token",
             example(8, &CreateTokenRequest { ttl_ms: 1000, learner: true, host: "h".into() }),
         ),
-        ("remove-node", example(9, &RemoveNodeRequest { id: 3, force: false })),
+        ("remove-node", example(9, &RemoveNodeRequest { id: 3, ..Default::default() })),
         ("verify-snapshot", example(10, &verify)),
         ("limit-transfers", example(11, &LimitTransfersRequest { bytes_per_second: 1 << 20 })),
         ("list-dropped", example(12, &dropped)),

@@ -16,7 +16,7 @@ pub(super) fn snapshot_id(text: &str) -> Result<String, Failure> {
     text.parse::<SnapshotId>().map(|id| id.to_string()).map_err(|_| {
         let shown: String = text.chars().take(80).collect();
         Failure::new(Code::InvalidArgument, format!("{shown:?} is not the id of a snapshot"))
-            .hint("`ratoon snapshot list` shows the ids: 64 hexadecimal digits")
+            .hint("`ratoon cluster snapshot list` shows the ids: 64 hexadecimal digits")
     })
 }
 
@@ -55,15 +55,6 @@ impl Snapshots for SnapshotsService {
         _: CompactLogRequest,
     ) -> Result<CompactLogResponse, Failure> {
         Ok(self.handle.compact_log().await?)
-    }
-
-    async fn list_transfers(
-        &self,
-        _: Caller,
-        _: ListTransfersRequest,
-    ) -> Result<ListTransfersResponse, Failure> {
-        let transfers = self.handle.transfers().await?;
-        Ok(ListTransfersResponse { transfers })
     }
 
     async fn cancel_transfer(

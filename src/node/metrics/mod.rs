@@ -381,7 +381,7 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
         (
             "ratoon_replication_repaired_ranges",
             "Key ranges of mirrors that differed from their source. Alert above 0, and run \
-             ratoon digest in both clusters.",
+             ratoon cluster digest in both clusters.",
             received().map(|totals| totals.repaired_ranges).fold(0, u64::saturating_add),
         ),
         ("ratoon_slots", "Slots of watches and of other clusters.", slots.len() as u64),
@@ -403,7 +403,7 @@ fn pull(status: &v1::NodeStatus) -> Vec<Metric> {
         ("ratoon_pulling", "1 while the node pulls a snapshot.", u64::from(is_pulling)),
         (
             "ratoon_pull_stalled",
-            "1 while the pull makes no progress; ratoon transfer list shows why.",
+            "1 while the pull makes no progress; ratoon cluster transfer list shows why.",
             u64::from(stalled),
         ),
         (

@@ -7,11 +7,12 @@ use futures::stream;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ratoon_api::diff::CollectionChanges;
+use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{Code, parse_watch_cursor};
 use ratoon_client::import::Options;
 use ratoon_client::{
-    Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
-    Name, Profile, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
+    Client, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds, Name, Profile,
+    ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions, v1,
 };
 
 use crate::call::Call;
@@ -61,6 +62,11 @@ fn connect(
     let options =
         ratoon_client::ClientOptions { timeout, outage_timeout: timeout, ..Default::default() };
     Ok(ProcessLocal::new(Client::connect_with(&Profile::read(profile_path)?, options)?))
+}
+
+/// A TTL for a request, in which 0 means that it never expires.
+fn ttl_field(ttl_ms: Option<u64>) -> u64 {
+    ttl_ms.map_or(0, |ms| ms.max(1))
 }
 
 fn namespace(text: &str) -> Result<Name, Failure> {
@@ -301,19 +307,30 @@ impl Connection {
         grants: Vec<String>,
     ) -> Call {
         self.call(move |client| async move {
-            let source = namespace(&source)?;
-            let target = namespace(&target)?;
-            let ttl = ttl_ms.map(Duration::from_millis);
-            Ok(client
-                .clone_namespace_with(&source, &target, &at.parse()?, ttl, &grants)
-                .await?
-                .index)
+            let request = v1::CreateCloneRequest {
+                source: namespace(&source)?.to_string(),
+                target,
+                revision: (&at.parse()?).into(),
+                ttl_ms: ttl_field(ttl_ms),
+                grants,
+                ..Default::default()
+            };
+            Ok(client.create_clone(request).await?.index)
         })
     }
 
     fn set_ttl(&self, scope: String, ttl_ms: Option<u64>) -> Call {
-        let ttl = ttl_ms.map(Duration::from_millis);
-        self.call(move |client| async move { client.set_ttl(&scope.parse()?, ttl).await })
+        let ttl_ms = Some(ttl_field(ttl_ms));
+        self.call(move |client| async move {
+            let (collection, namespace) = scope_fields(&scope.parse()?);
+            if collection.is_some() {
+                let request =
+                    v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() };
+                return client.configure_collection_with(request).await;
+            }
+            let request = v1::ConfigureNamespaceRequest { namespace, ttl_ms, ..Default::default() };
+            client.configure_namespace(request).await
+        })
     }
 
     fn collections(&self, name: String) -> Call {
@@ -348,14 +365,14 @@ impl Connection {
         ttl_ms: Option<u64>,
     ) -> Call {
         self.call_on(collection, move |client, source| async move {
-            let revision = at.parse()?;
-            let clone = CloneCollection {
-                source,
-                revision,
-                target: target.parse()?,
-                settings: SettingsChange::default(),
+            let request = v1::CreateCloneRequest {
+                source: source.to_string(),
+                target,
+                revision: (&at.parse()?).into(),
+                ttl_ms: ttl_field(ttl_ms),
+                ..Default::default()
             };
-            client.clone_collection_with(&clone, ttl_ms.map(Duration::from_millis)).await.map(drop)
+            client.create_clone(request).await.map(drop)
         })
     }
 

@@ -1,4 +1,4 @@
-//! `chaos`: runs a scenario on a temporary cluster, and reports its verdict.
+//! `dev chaos`: runs a scenario on a temporary cluster, and reports its verdict.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -48,7 +48,7 @@ fn list(context: &Context) -> Result<(), CliError> {
         plans.iter().map(|plan| json!({"name": plan.name, "about": plan.about})).collect();
     let rows = plans.into_iter().map(|plan| vec![plan.name, plan.about]).collect();
     let table = text::table(&["SCENARIO", "FAULTS"], &[], rows);
-    let advice = "Run one with `ratoon chaos demo`. `ratoon chaos --help` shows how to add your own data, \
+    let advice = "Run one with `ratoon dev chaos demo`. `ratoon dev chaos --help` shows how to add your own data, \
                   workload and faults.";
     context.output.result(json!({"scenarios": documents}), &format!("{table}\n\n{advice}"))
 }
@@ -62,7 +62,7 @@ fn plan_of(scenario: &str, arguments: &ChaosArguments) -> Result<Plan, CliError>
         plan.set_duration(arguments.duration.unwrap_or(DURATION_DEFAULT))
             .map_err(|problem| CliError::usage(problem, "omit --duration"))?;
     }
-    if let Some(path) = &arguments.data {
+    if let Some(path) = &arguments.import {
         let failed = CliError::file(format!("could not read {}", path.display()));
         plan.set_data(UserData {
             path: path.canonicalize().map_err(failed)?,
@@ -76,7 +76,7 @@ fn read_file(path: &Path) -> Result<Plan, CliError> {
     let shown = path.display();
     if !path.exists() {
         let message = format!("{shown} is neither a scenario nor a file");
-        return Err(CliError::usage(message, "`ratoon chaos` lists the scenarios"));
+        return Err(CliError::usage(message, "`ratoon dev chaos` lists the scenarios"));
     }
     let text =
         fs::read_to_string(path).map_err(CliError::file(format!("could not read {shown}")))?;

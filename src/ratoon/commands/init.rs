@@ -1,15 +1,15 @@
-//! `init`: creates a cluster of one node.
+//! `init`: creates a cluster of one node, or a new node of an existing cluster.
 
 use serde_json::json;
 
 use super::losses::{losses_json, losses_text};
 use super::lost_time::{lost_time_json, lost_time_text};
 use super::restore::{Restored, restore_cluster};
-use super::settings;
+use super::{join, settings};
 use crate::service::{self, Succession};
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::InitArguments;
+use ratoon_cli::node_commands::{InitArguments, JoinFlags};
 
 const AFTER_NEW_CLUSTER: &str = "
 
@@ -22,7 +22,7 @@ all remotes are suspended, so mirrors do not follow: if the original cluster is 
 const AFTER_TAKE_OVER: &str = "
 
 clients, mirrors and backups then continue by themselves, if they know its address; old nodes that \
-return are stopped. Add two nodes with `ratoon token create`";
+return are stopped. Add two nodes with `ratoon node add`";
 
 /// What is left to do after a restore or a recovery.
 pub fn next_steps(succession: Succession, administrators: &[String]) -> String {
@@ -38,6 +38,11 @@ pub fn next_steps(succession: Succession, administrators: &[String]) -> String {
 }
 
 pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliError> {
+    let JoinFlags { join, join_file } = &arguments.token;
+    if let Some(token) = join::read_token(join.as_deref(), join_file.as_deref())? {
+        return join::init(context, &arguments, token).await;
+    }
+
     let config = settings::of(&arguments.node)?;
     let options = service::InitOptions {
         profile: context.global.profile.clone(),

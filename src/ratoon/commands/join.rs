@@ -1,4 +1,4 @@
-//! `join`: enrols this machine in a cluster, and exits.
+//! `--join` of `init` and `start`: enrols this machine in a cluster.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::service;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::JoinArguments;
+use ratoon_cli::node_commands::InitArguments;
 use ratoon_core::types::{Failure, JoinToken, NodeId};
 
 /// Reads the join token from an argument, a variable or a file. Errors do not echo it.
@@ -33,7 +33,7 @@ pub fn read_token(text: Option<&str>, file: Option<&Path>) -> Result<Option<Join
     text.map(parse).transpose()
 }
 
-/// Extracts the join token from the text or JSON output of `ratoon token create`; otherwise returns
+/// Extracts the join token from the text or JSON output of `ratoon node add`; otherwise returns
 /// all of `text`.
 fn token_in(text: &str) -> &str {
     let mut words = text.split(|letter: char| letter.is_whitespace() || letter == '"');
@@ -52,12 +52,13 @@ pub async fn enrol(
     context.waiting().for_answer(&peer, service::join(config, &token)).await
 }
 
-pub async fn run(context: &Context, arguments: JoinArguments) -> Result<(), CliError> {
+/// Runs `init` with a join token.
+pub async fn init(
+    context: &Context,
+    arguments: &InitArguments,
+    token: JoinToken,
+) -> Result<(), CliError> {
     let config = settings::of(&arguments.node)?;
-    let token = read_token(arguments.token.as_deref(), arguments.join_file.as_deref())?;
-    let token = token.ok_or_else(|| {
-        CliError::usage("no join token", "pass --join-file FILE; `ratoon token create` makes one")
-    })?;
     settings::refuse_changes(&arguments.node)?;
 
     let cluster = token.cluster;

@@ -32,7 +32,9 @@ pub fn lost_time_text(lost_time: &LostTime) -> String {
         }
         if objects.len() > LISTED_MAX {
             let more = objects.len() - LISTED_MAX;
-            text += &format!("\n    and {more} more: `ratoon recover --dry-run --json` lists all");
+            text += &format!(
+                "\n    and {more} more: `ratoon cluster recover --dry-run --json` lists all"
+            );
         }
     }
     text

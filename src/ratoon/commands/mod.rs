@@ -26,11 +26,9 @@ pub fn run(context: &Context, command: NodeCommand) -> LocalBoxFuture<'_, Result
     Box::pin(async move {
         match command {
             NodeCommand::Dev(arguments) => dev::run(context, arguments).await,
-            NodeCommand::Chaos(arguments) => chaos::run(context, arguments).await,
             NodeCommand::Init(arguments) => init::run(context, arguments).await,
             NodeCommand::Recover(arguments) => recover::run(context, arguments).await,
             NodeCommand::Start(arguments) => start::run(context, arguments).await,
-            NodeCommand::Join(arguments) => join::run(context, arguments).await,
             NodeCommand::Replace(arguments) => replace::run(context, arguments).await,
             NodeCommand::CreateProfile { data } => profile::create(context, &data).await,
             NodeCommand::ListRestorePoints { url, key_file } => {

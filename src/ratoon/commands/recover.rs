@@ -1,4 +1,4 @@
-//! `recover`: turns a surviving node into a single-node cluster after quorum loss.
+//! `cluster recover`: turns a surviving node into a single-node cluster after quorum loss.
 
 use serde_json::{Value, json};
 

@@ -21,6 +21,7 @@ use ratoon_core::backup::{Restore, points_before_losses};
 use ratoon_core::files::{ChunkRef, ChunkSource, content_bytes, first_chunks};
 use ratoon_core::kv::View;
 use ratoon_core::limits::{API_REQUEST_MS_MAX, MIB};
+use ratoon_core::proto::v1::ListLossesRequest;
 use ratoon_core::state::files;
 use ratoon_core::types::{Code, Failure, Revision};
 
@@ -55,7 +56,7 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
             text::counted(corrupt_packs, "corrupt pack")
         );
         let hint =
-            "try another backup, or --at; `ratoon file corrupt` lists the files to upload again";
+            "try another backup, or --at; `ratoon cluster corrupt` lists the files to upload again";
         return Err(CliError::negative("not_repaired", message, hint));
     }
     context.output.result(
@@ -106,7 +107,7 @@ async fn wanted(client: &Client, backup: &dyn View) -> Result<Wanted, Failure> {
     let mut wanted = Wanted::new();
     let mut cursor = Bytes::new();
     loop {
-        let page = client.lost_chunks(cursor).await?;
+        let page = client.list_losses(ListLossesRequest { cursor, by_chunk: true }).await?;
         for chunk in page.chunks {
             if let Some(row) = files::chunk(backup, &chunk)? {
                 wanted.entry(row.pack).or_default().insert(row.offset, chunk);

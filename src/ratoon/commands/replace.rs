@@ -33,7 +33,8 @@ pub async fn run(context: &Context, arguments: ReplaceArguments) -> Result<(), C
          what remained of node {old} is in {aside}; delete that when the cluster is healthy\n"
     );
     if is_learner {
-        text += &format!("like node {old}, it is a learner until `ratoon node promote {new}`\n");
+        text +=
+            &format!("like node {old}, it is a learner until `ratoon node set {new} --voter`\n");
     }
     context.output.result(document, &format!("{text}\nstart the node:\n\n  {next}"))
 }

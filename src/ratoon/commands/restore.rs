@@ -1,4 +1,4 @@
-//! Commands that read a backup: `backup verify`, `backup restore`, and `--from` of `init`, `join` and `start`.
+//! Commands that read a backup: `backup verify`, `backup restore`, and `--from` of `init` and `start`.
 
 use std::collections::BTreeSet;
 use std::path::Path;

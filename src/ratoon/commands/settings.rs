@@ -21,8 +21,8 @@ pub fn load(data: &Path, flags: &[(String, String)]) -> Result<Config, CliError>
     Config::load(data, environment, flags).map_err(config_error)
 }
 
-/// Fails if the directory contains a node with other settings than the flags. A repeated `init` or
-/// `join` changes nothing, so it must not seem to have saved them.
+/// Fails if the directory contains a node with other settings than the flags. A repeated `init`
+/// changes nothing, so it must not seem to have saved them.
 pub fn refuse_changes(flags: &NodeFlags) -> Result<(), CliError> {
     if !flags.data.join("identity").exists() {
         return Ok(());

@@ -36,9 +36,9 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
     let shutdown = CancellationToken::new();
     // The join token's file need not exist any more after the node has joined.
     let has_joined = config.data.join("identity").exists();
-    let file = if has_joined { None } else { arguments.join_file };
+    let file = if has_joined { None } else { arguments.token.join_file };
     // Reading may block, so do it before signals start to wait for a graceful shutdown.
-    let token = read_token(arguments.join.as_deref(), file.as_deref())?;
+    let token = read_token(arguments.token.join.as_deref(), file.as_deref())?;
     let stopping = stop_on_signal(first_signal(), shutdown.clone(), logger.clone());
     let stopping = tokio::spawn(stopping);
     let run = async {

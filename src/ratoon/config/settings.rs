@@ -147,8 +147,8 @@ settings! {
     /// Bulk data between nodes.
     bulk: Bulk {
         /// Limit on bulk data this node sends and receives, bytes per second; 0: none. It covers
-        /// snapshots, packs, repairs, and what is sent to other clusters. `ratoon transfer limit` changes
-        /// it on a running node.
+        /// snapshots, packs, repairs, and what is sent to other clusters.
+        /// `ratoon cluster transfer limit` changes it on a running node.
         bytes_per_second_max: u64 = 0, in 0..=BYTES_MAX;
     }
 

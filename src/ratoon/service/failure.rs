@@ -20,7 +20,7 @@ use ratoon_snapshot::store::StoreError;
 /// The hint for lost or corrupt data on this node.
 const REBUILD: &str = "this node's data is corrupt: while the other nodes run, replace it with \
                        `ratoon node replace --data DIR`, which keeps the old files; if it is the \
-                       only node, `ratoon recover --data DIR --dry-run` shows what can be saved";
+                       only node, `ratoon cluster recover --data DIR --dry-run` shows what can be saved";
 /// The hint for a full disk.
 const FREE_DISK_SPACE: &str = "free disk space and start again; do not delete anything inside the \
                          data directory";
@@ -59,7 +59,7 @@ pub(super) fn of_net(error: NetError) -> Failure {
         NetError::Io { cause, .. } => local_hint(cause),
         NetError::IdentityMissing { .. } | NetError::IdentityCorrupt { .. } => {
             "if this machine was a node, restore its directory `identity` from a copy; without \
-             one, run `ratoon node replace ID --data DIR`, or on the only node `ratoon recover`"
+             one, run `ratoon node replace ID --data DIR`, or on the only node `ratoon cluster recover`"
         }
         NetError::IdentityExists { .. } => OTHER_DIRECTORY,
         _ => "",
@@ -124,7 +124,7 @@ pub(super) fn of_node(error: NodeError) -> Failure {
         NodeError::Replaced => failure(
             Code::MembershipRefused,
             &error,
-            "it may have writes that the new cluster lacks: `ratoon recover` without --take-over \
+            "it may have writes that the new cluster lacks: `ratoon cluster recover` without --take-over \
              makes them readable. To use the machine again, join with an empty data directory",
         ),
         NodeError::AddressRefused(failure) | NodeError::State(StateError::Unsupported(failure)) => {

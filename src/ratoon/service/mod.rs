@@ -1,4 +1,4 @@
-//! Builds one node and starts its listeners: `init`, `join`, `start`.
+//! Builds one node and starts its listeners: `init` and `start`.
 //!
 //! Connects config, identity, node, API and HTTP.
 
@@ -67,9 +67,9 @@ use ratoon_storage::DataDir;
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
 /// A snapshot receiver that is silent for this long gets another offer.
 const LEASE_MS: u64 = 30_000;
-/// Timeout of the join request to one endpoint of a join token. After a timeout `join` fails,
+/// Timeout of the join request to one endpoint of a join token. After a timeout the join fails,
 /// because the request may have consumed the token. A node without a leader responds with
-/// `Unavailable`, and `join` tries the next endpoint. The timeout must leave enough time for this
+/// `Unavailable`, and the next endpoint is tried. The timeout must leave enough time for this
 /// response.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// A Raft log larger than this multiple of its soft budget is compacted even if live followers
@@ -162,7 +162,7 @@ fn begin_first_node(config: &Config) -> Result<Arc<DataDir>, Failure> {
     if is_used && !data.is_unfinished() {
         let message = format!("{shown} contains files of a node, but not its identity");
         return Err(Failure::new(Code::AlreadyExists, message).hint(
-            "if `join` was interrupted, empty it and try again; if the node has lost its \
+            "if a join was interrupted, empty it and try again; if the node has lost its \
              `identity` directory, restore that from a backup",
         ));
     }
@@ -303,7 +303,7 @@ async fn ask_to_join(
             Err(error) => {
                 let hint = match &error {
                     NetError::FingerprintMismatch { .. } => {
-                        "another cluster answers at that address, or `ratoon ca rotate` has revoked \
+                        "another cluster answers at that address, or `ratoon cluster ca rotate` has revoked \
                          the token; create a new one"
                             .to_owned()
                     }

@@ -26,7 +26,7 @@ use ratoon_storage::DataDir;
 use ratoon_storage::set_aside::{self, Replacement};
 
 const NO_QUORUM: &str =
-    "start the other nodes; after a permanent quorum loss, use `ratoon recover`";
+    "start the other nodes; after a permanent quorum loss, use `ratoon cluster recover`";
 
 pub struct Replaced {
     pub old: NodeId,
@@ -87,7 +87,7 @@ pub async fn replace(
         }
     };
     require_replaceable(&status, record.old)?;
-    let removal = v1::RemoveNodeRequest { id: record.old.0, force: false };
+    let removal = v1::RemoveNodeRequest { id: record.old.0, ..Default::default() };
     let rehearsal = client.rehearse(rehearse_request::Command::RemoveNode(removal)).await;
     if let Some(refusal) = rehearsal.map_err(with_recovery_hint)? {
         return Err(with_force_hint(refusal, record.old));
@@ -169,7 +169,7 @@ fn require_replaceable(status: &v1::StatusResponse, old: NodeId) -> Result<(), F
     Ok(())
 }
 
-/// Adds a hint at `ratoon recover` if no node responds, because this node may have been the only
+/// Adds a hint at `ratoon cluster recover` if no node responds, because this node may have been the only
 /// one.
 fn with_recovery_hint(failure: Failure) -> Failure {
     if failure.retry == Retry::Never { failure } else { failure.hint(NO_QUORUM) }
@@ -235,7 +235,7 @@ impl Found {
                 let message = "the directory does not say which node it had";
                 Err(Failure::new(Code::InvalidArgument, message).hint(
                     "name the id that `ratoon status` shows as unreachable: `ratoon node replace ID`; \
-                     on an empty disk, add the address flags of `ratoon join`",
+                     on an empty disk, add the address flags of `ratoon init`",
                 ))
             }
         }

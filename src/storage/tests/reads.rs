@@ -124,7 +124,7 @@ fn histories(view: &dyn View) -> Vec<HistoryPage> {
 }
 
 #[test]
-fn rocksdb_and_its_fake_agree_on_histories_space_and_dropped_collections() {
+fn rocksdb_and_its_fake_agree_on_histories_and_dropped_collections() {
     let disk = Disk::new();
     let fake = MemoryState::new();
     apply_commands(disk.state());
@@ -134,11 +134,6 @@ fn rocksdb_and_its_fake_agree_on_histories_space_and_dropped_collections() {
     assert_eq!(on_disk, in_memory);
     let versions = on_disk.iter().map(|page| page.versions.len()).sum::<usize>();
     assert!(versions > 10, "{versions}");
-    let [on_disk, in_memory] = views
-        .each_ref()
-        .map(|view| read::space(view.as_ref(), &collection("f"), Some(&Bytes::new())).unwrap());
-    assert_eq!(on_disk, in_memory);
-    assert!(on_disk.shared_bytes > 0 && on_disk.retained_bytes > 0, "{on_disk:?}");
     let [on_disk, in_memory] = views.each_ref().map(|view| {
         let whole = read::details(view.as_ref(), &collection("e")).unwrap();
         let dropped = read::list_dropped(view.as_ref(), None, &Bytes::new(), None).unwrap();

@@ -76,7 +76,7 @@ start() {
   process[$number]=$!
 }
 
-token() { "$RATOON" token create | awk '$1 == "token" { print $2 }'; }
+token() { "$RATOON" node add | awk '$1 == "token" { print $2 }'; }
 is_voter() { "$RATOON" status | awk -v id="$1" '$1 == id && ($2 == "follower" || $2 == "leader") { found = 1 } END { exit !found }'; }
 
 # The cluster lists exactly the addresses of the three machines.

@@ -42,11 +42,9 @@ fn records_and_files() -> Vec<Method> {
         upload_file(&trial.namespace, File::default(), content_stream());
         get_file(&trial.items, "k");
         copy_of_file(&shared("files"), "file", &Revision::Now);
-        set_file_store(&trial.namespace, "");
         file_storage();
         check_packs();
-        corrupt_files(Bytes::new());
-        lost_chunks(Bytes::new());
+        list_losses(Default::default());
         repair_chunks(Vec::new());
     }
 }
@@ -57,12 +55,11 @@ fn collections_and_changes() -> Vec<Method> {
         drop_namespace(&trial.namespace);
         drop_namespace_recursively(&trial.namespace, true);
         list_namespaces();
-        set_protection(&trial.namespace, false);
-        set_quota(&trial.namespace, 1 << 30);
+        list_quotas();
+        configure_namespace(v1::ConfigureNamespaceRequest { namespace: trial.namespace.to_string(), quota_bytes: Some(1 << 30), ..Default::default() });
         usage(Some(&trial.namespace));
         clone_namespace(&trial.namespace, &name("copy"), &Revision::Now);
-        clone_namespace_with(&trial.namespace, &name("expiring"), &Revision::Now, Some(HOUR), &[]);
-        set_ttl(&(&trial.clone).into(), Some(HOUR));
+        configure_collection_with(v1::ConfigureCollectionRequest { collection: Some((&trial.clone).into()), ttl_ms: Some(0), ..Default::default() });
         create_collection(&trial.vacant);
         create_collection_with(&trial.vacant, &Default::default());
         configure_collection(&trial.items, &SettingsChange { history_ms: Some(60_000), ..Default::default() });
@@ -76,9 +73,8 @@ fn collections_and_changes() -> Vec<Method> {
         list_collections(Some(&trial.namespace));
         describe_collection(&trial.items);
         clone_collection(&cloning(&trial.items, &trial.vacant));
-        clone_collection_with(&cloning(&trial.items, &trial.vacant), Some(HOUR));
+        create_clone((&cloning(&trial.items, &trial.vacant)).into());
         materialize_collection(&trial.clone, false);
-        measure_space(&trial.items, true);
         create_tag(&CreateTag { collection: trial.items.clone(), tag: name("v2"), revision: Revision::Now });
         create_tag_with(&trial.items, &name("v2"), &Revision::Now, Note::default());
         drop_tag(&trial.items, &name("v1"));
@@ -126,11 +122,10 @@ fn administration() -> Vec<Method> {
         create_s3_key(&name("none"));
         renew_certificate();
         rotate_authority(u64::MAX);
-        promote_node(NO_NODE);
+        configure_node(v1::ConfigureNodeRequest { id: NO_NODE.0, promote: true, priority: None });
         remove_node(NO_NODE);
         remove_node_by_force(NO_NODE);
         transfer_leader(NO_NODE);
-        set_priority(NO_NODE, 1);
         confirm_clock();
         finalize_upgrade();
         digest();

@@ -31,7 +31,6 @@ async fn stall_every_write(cluster: &Cluster) {
     let app = name("app");
     let key = rcgen::KeyPair::generate().unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
-    let token = direct.create_token(0, false, "").await.unwrap().id;
     let access_token = direct.create_access_token(&name("admin"), 600_000).await.unwrap().id;
     let enable =
         v1::UpdateClientRequest { name: "app".into(), disabled: Some(false), ..Default::default() };
@@ -48,18 +47,21 @@ async fn stall_every_write(cluster: &Cluster) {
         create_s3_key(&app);
         drop_client(&app);
         create_token(0, false, "");
-        revoke_token(token.parse().unwrap());
         set_slot(&(&name("default")).into(), &name("slot"), 0, 0);
-        set_file_store(&name("default"), "");
         set_backup(backup.clone());
-        set_priority(ratoon_client::NodeId(1), 1);
+        configure_node(v1::ConfigureNodeRequest { id: 1, promote: false, priority: Some(1) });
         confirm_clock();
         rotate_authority(0);
+    };
+    let quota = v1::ConfigureNamespaceRequest {
+        namespace: "other".into(),
+        quota_bytes: Some(1),
+        ..Default::default()
     };
     let mut late = Vec::new();
     for (method, call) in calls {
         // The connection and a session are open, so the write itself is what stalls.
-        client.set_quota(&name("other"), 1).await.unwrap();
+        client.configure_namespace(quota.clone()).await.unwrap();
         proxy.deliver_up_to(proxy.client_bytes());
         let mut stalled = call();
         assert!(timeout(STALL, &mut stalled).await.is_err(), "{method}");

@@ -52,7 +52,7 @@ class Scene:
         self.victim.start()
         self.write_records()
         self.keep_older_copy()
-        wait_for("a snapshot", lambda: self.cluster.ok("snapshot create --endpoint", self.victim.api))
+        wait_for("a snapshot", lambda: self.cluster.ok("cluster snapshot create --endpoint", self.victim.api))
         self.flushed = set(self.records)
         for node in self.behind:
             node.kill()

@@ -154,7 +154,7 @@ def alone(scene: Scene, cell: Cell) -> str:
 
     if has_ended(node):
         assert not is_saved_by_the_node(cell), hint_of(node)
-        assert "ratoon recover" in hint_of(node), hint_of(node)
+        assert "ratoon cluster recover" in hint_of(node), hint_of(node)
         return recover(scene, cell, needed)
     if "pack" in cell.corruptions:
         assert not scene.missing_records(node)
@@ -162,7 +162,7 @@ def alone(scene: Scene, cell: Cell) -> str:
         return "alarm: the only copy of a file is lost"
     if "state_table" in cell.corruptions and not is_saved_by_the_node(cell):
         wait_for("the self-check", lambda: re.search("has read all data|is corrupt", node.log.read_text().rpartition("INFO starting")[2]))
-        if scene.cluster.run("scrub --now").returncode != 0:
+        if scene.cluster.run("cluster scrub --now").returncode != 0:
             wait_for("the alarm", lambda: node.conditions()["repair_failing"])
             return "alarm: the only copy of some rows is lost"
     assert assert_complete(scene, node)
@@ -203,9 +203,9 @@ def recover(scene: Scene, cell: Cell, needed: set[str]) -> str:
     takes_over = "identity" not in cell.corruptions
     if not takes_over:
         shutil.rmtree(cluster.directory / "config")
-    command = "recover --force --take-over" if takes_over else "recover"
+    command = "cluster recover --force --take-over" if takes_over else "cluster recover"
     if "state_table" in cell.corruptions:
-        rehearsal = cluster.run("recover --take-over", *scene.victim.flags)
+        rehearsal = cluster.run("cluster recover --take-over", *scene.victim.flags)
         assert rehearsal.returncode != 0 and "backup" in rehearsal.stderr, rehearsal
         return "refusal: restore a backup"
     report = cluster.json(command, *scene.victim.flags)["survivor"]

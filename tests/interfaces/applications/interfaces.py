@@ -399,7 +399,8 @@ class CommandLine(Interface):
         self.put(key, value, f"--ttl={seconds}s")
 
     def put_file(self, key, content):
-        self._json("file put", key, "-", stdin=content)
+        # Without metadata, small content would be a value.
+        self.put(key, content, "--metadata=kind=file")
 
     def get(self, key, at=None):
         done = self._run("get", key, at=at)
@@ -407,7 +408,7 @@ class CommandLine(Interface):
         return done.stdout if done.returncode == 0 else self._json("get", key, at=at)
 
     def get_range(self, key, offset, length):
-        return self._run("file get", key, "-", f"--offset={offset}", f"--length={length}").stdout
+        return self._run("get", key, f"--offset={offset}", f"--length={length}").stdout
 
     def delete(self, key):
         self._json("delete", key)

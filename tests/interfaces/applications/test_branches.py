@@ -101,7 +101,7 @@ def test_a_revert_restores_records_and_files_and_keeps_later_changes(ratoon_clus
         branch.merge()
     index = next(db.log()).index
     items["later"] = 1
-    command(ratoon_cluster, "namespace", "protect", db.namespace)
+    command(ratoon_cluster, "namespace", "set", db.namespace, "--protected=true")
     assert admin(f"DELETE /v1/records/{items.name}/k").problem == (409, "read_only")
     if interface == "python":
         db.revert(index)

@@ -121,7 +121,7 @@ def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
         admin = Http(cluster.url, cluster.token)
         for number in range(16):
             admin.ok(f"PUT /v1/records/default/demo/{number}", os.urandom(MIB))
-        (tmp_path / "token").write_text(command(cluster, "token", "create", "--learner")["token"])
+        (tmp_path / "token").write_text(command(cluster, "node", "add", "--learner")["token"])
         start = [PROGRAM, "start", f"--data={tmp_path}/node", f"--join-file={tmp_path}/token"]
         # With one stream, whole chunks arrive one after the other, so the node has some to keep when it is killed.
         start += ["--set=snapshot.streams=1", *listen_flags()]
@@ -143,7 +143,7 @@ def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
             expect(fact(transfer, "Resumes")).to_have_text(re.compile("^[1-9]"))
             expect(fact(transfer, "Kept at the last resume")).to_contain_text("MiB")
             expect(transfer.locator("canvas")).to_be_visible()
-            command(cluster, "transfer", "limit", "none")
+            command(cluster, "cluster", "transfer", "limit", "none")
             expect(rows(page, "Finished transfers")).to_contain_text([re.compile("node 1 → node 2.*installed")])
             expect(transfer).to_have_count(0)
 
@@ -198,11 +198,11 @@ def test_a_condition_appears_and_ends_without_disturbing_the_reader(page, admin,
     expect(condition).to_have_count(0)
 
     admin.ok(f"PUT /v1/records/{collection}/large", b"x" * 2 * MIB)
-    command(ratoon_cluster, "namespace", "quota", namespace, "1MiB")
+    command(ratoon_cluster, "namespace", "set", namespace, "--quota", "1MiB")
     expect(condition).to_contain_text(re.compile("warning.*To do:.*ratoon du"))
     expect(page.locator("#health")).to_have_text("warning")
 
-    command(ratoon_cluster, "namespace", "quota", namespace, "1GiB")
+    command(ratoon_cluster, "namespace", "set", namespace, "--quota", "1GiB")
     expect(condition).to_have_count(0)
     expect(nodes).to_be_focused()
     assert page.evaluate("getSelection().toString()") == "node 1"
@@ -339,7 +339,7 @@ def test_the_token_leaves_the_address_and_stays_in_the_tab(page, admin):
 
 
 def test_signing_out_revokes_the_token_of_a_link(page, admin, ratoon_cluster):
-    link = command(ratoon_cluster, "console", "--url", admin.url)["link"]
+    link = command(ratoon_cluster, "cluster", "console", "--url", admin.url)["link"]
     page.goto(link)
     page.get_by_role("button", name="Sign out").click()
     expect(page.locator("form")).to_contain_text("The token was revoked")
@@ -349,7 +349,7 @@ def test_signing_out_revokes_the_token_of_a_link(page, admin, ratoon_cluster):
 
 def test_a_wrong_token_leads_to_the_form(page, admin):
     sign_in(page, Http(admin.url, "wrong"))
-    expect(page.locator("form")).to_contain_text(re.compile("ratoon console prints a link.*was refused", re.DOTALL))
+    expect(page.locator("form")).to_contain_text(re.compile("ratoon cluster console prints a link.*was refused", re.DOTALL))
     page.get_by_label("Access token").fill(admin.token)
     page.keyboard.press("Enter")
     expect(rows(page, "Nodes").first).to_be_visible()

@@ -144,7 +144,7 @@ def test_the_shop_keeps_every_order_while_leaders_die_and_the_authority_rotates(
             else:
                 pause(leader, 4)
             if fault == faults // 2 - 1:
-                command(cluster, "ca", "rotate", "--grace=0s")
+                command(cluster, "cluster", "ca", "rotate", "--grace=0s")
             time.sleep(1)
         # The holder of the lock stalls until the other shop has taken over, and then tries to write again.
         holder = wait_for(lambda: db["shop"].get("report"))["pid"]

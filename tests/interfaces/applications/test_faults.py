@@ -1,4 +1,4 @@
-"""Faults from the installed program: the steps of `ratoon dev`, `ratoon chaos`, and the fixtures for pytest."""
+"""Faults from the installed program: the steps of `ratoon dev`, `ratoon dev chaos`, and the fixtures for pytest."""
 
 import json
 import os
@@ -37,7 +37,7 @@ def fill(directory, megabytes):
 
 def chaos(user, steps, *arguments, header="generate = '2MiB'"):
     (user.home / "mine.toml").write_text(f"{header}\nsteps = {json.dumps(steps)}")
-    return user.run(PROGRAM, "chaos", "mine.toml", *arguments, timeout=RUN_SECONDS_MAX)
+    return user.run(PROGRAM, "dev", "chaos", "mine.toml", *arguments, timeout=RUN_SECONDS_MAX)
 
 
 def processes_in(directory):
@@ -70,7 +70,7 @@ def test_the_scenario_file_of_the_page_passes_with_the_data_and_a_workload_of_th
     fill(user.home / "photos", 24)
     (user.home / "far-site.toml").write_text(code(GUIDE, "toml"))
     workload = 'until [ -e "$RATOON_CHAOS_DONE" ]; do ratoon put data notes.txt changed; sleep 1; done'
-    done = user.run(PROGRAM, "chaos", "far-site.toml", "--", "sh", "-ec", workload, timeout=RUN_SECONDS_MAX)
+    done = user.run(PROGRAM, "dev", "chaos", "far-site.toml", "--", "sh", "-ec", workload, timeout=RUN_SECONDS_MAX)
     assert done.returncode == 0 and "this takes about" in done.stderr, done
     report = (user.home / "chaos-far-site.html").read_text()
     assert "25 records are equal" in report and "<svg" in report and "Timeline" in report
@@ -94,7 +94,7 @@ def test_lost_writes_and_lost_data_are_reported_with_their_keys(user):
     losing = 'until [ -e "$RATOON_CHAOS_DONE" ]; do sleep 1; done; ratoon delete ratoon-chaos/load --prefix 0'
     losing += "; ratoon delete ratoon-chaos/data 0.jpg"
     # The clients change to new keys every ten seconds, and never write the old ones again.
-    done = chaos(user, ["wait 11s"], "--data=photos", "--", "sh", "-ec", losing)
+    done = chaos(user, ["wait 11s"], "--import=photos", "--", "sh", "-ec", losing)
     assert done.returncode == 1 and re.search(r"\d+/\d+: acknowledged at \d+, found None", done.stdout), done
     assert "1 records are equal, 1 missing" in done.stdout
 
@@ -108,7 +108,7 @@ def test_a_wrong_file_is_refused_with_its_line(user):
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL])
 def test_no_process_and_no_data_outlast_an_interrupted_run(user, end):
     (user.home / "mine.toml").write_text("generate = '1MiB'\nsteps = ['pause 2', 'wait 1h']")
-    line = [PROGRAM, "chaos", "mine.toml", "--", "sh", "-c", "sleep 1000 & sleep 1000"]
+    line = [PROGRAM, "dev", "chaos", "mine.toml", "--", "sh", "-c", "sleep 1000 & sleep 1000"]
     with subprocess.Popen(line, env=user.environment, cwd=user.home, stderr=subprocess.PIPE, text=True) as run:
         assert any("PAUSE begins" in printed for printed in run.stderr)
         assert any(b"sleep" in process for process in processes_in(user.home))
@@ -155,7 +155,7 @@ def test_a_fault_that_hits_nothing_is_no_pass(ratoon_chaos: DevCluster):
         ratoon_chaos.kill(7)
     with pytest.raises(ratoon.Error, match="fault_missed"):
         ratoon_chaos.cut(3, at=50)
-    with pytest.raises(AssertionError, match="every fault had an effect(?s:.*)cut 3 --at 50%"):
+    with pytest.raises(AssertionError, match="every fault had an effect(?s:.*)cut 3 --at-progress 50%"):
         ratoon_chaos.check()
     assert ratoon_chaos.check()["faults"] == []
 

@@ -4,7 +4,7 @@ import json
 import random
 
 import pytest
-from interfaces import ALL, MIB, Grpc, Python, Refused
+from interfaces import ALL, MIB, CommandLine, Grpc, Python, Refused
 from support import wait_for
 
 FILE = random.Random(1).randbytes(5 * MIB)
@@ -238,6 +238,8 @@ def test_keys_and_values_have_the_same_limits(api):
     api.put("k" * 4096, FILE[: 4 * MIB])
     with refused("key_too_large"):
         api.put("k" * 4097, b"1")
-    with refused("value_too_large"):
-        api.put("k", FILE[: 4 * MIB + 1])
+    # The command line stores a larger value as a file.
+    if not isinstance(api, CommandLine):
+        with refused("value_too_large"):
+            api.put("k", FILE[: 4 * MIB + 1])
     assert api.keys() == ["k" * 4096]

@@ -56,13 +56,13 @@ class Endpoint(unittest.TestCase):
     def test_a_multipart_upload_is_a_file_and_a_clone_is_a_directory(self):
         content = os.urandom(20 * MIB)
         s3.upload_fileobj(io.BytesIO(content), self.bucket, "c/big")
-        self.assertTrue(ratoon("file", "get", f"{self.bucket}/c", "big", "-") == content)
+        self.assertTrue(ratoon("get", f"{self.bucket}/c", "big") == content)
         ratoon("clone", f"{self.bucket}/c", f"{self.bucket}/d")
         url = s3.generate_presigned_url("get_object", {"Bucket": self.bucket, "Key": "d/big"})
         request = urllib.request.Request(url, headers={"Range": "bytes=8388000-8389000"})
         with urllib.request.urlopen(request) as answer:
             self.assertEqual((answer.status, answer.read()), (206, content[8388000:8389001]))
-        ratoon("file", "put", f"{self.bucket}/c", "fetched", url)
+        ratoon("put", f"{self.bucket}/c", "fetched", "--file", url)
         self.assertTrue(self.read("c/fetched") == content)
 
     def test_small_pages_list_every_key_once_and_in_order(self):
@@ -123,7 +123,7 @@ class Endpoint(unittest.TestCase):
         self.assertEqual(self.read("c/k", client=reader), b"x")
         self.assertEqual([it["Name"] for it in reader.list_buckets()["Buckets"]], [self.bucket])
         self.refused("AccessDenied", "delete_object", "c/k", client=reader)
-        ratoon("client", "disable", "reader")
+        ratoon("client", "set", "reader", "--disabled", "true")
         self.refused("SignatureDoesNotMatch", "get_object", "c/k", client=reader)
 
     def test_an_upload_needs_no_length_but_must_have_the_signed_content(self):

@@ -52,5 +52,5 @@ def test_the_program_of_the_grpc_guide_renews_its_certificate(cluster, tmp_path)
     # The profile of the program misses two rotations.
     run(PROGRAM, "client", "create", "rotator", "--grant", "admin")
     for _ in range(2):
-        run(PROGRAM, "ca", "rotate", "--profile", "rotator")
+        run(PROGRAM, "cluster", "ca", "rotate", "--profile", "rotator")
     assert run(sys.executable, tmp_path / "program.py", HOME=str(tmp_path)) == 'True {"age": 33}\n'

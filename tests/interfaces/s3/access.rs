@@ -64,7 +64,7 @@ async fn no_interface_shows_a_guest_what_the_source_of_its_clone_has_deleted() {
         assert!(s3.get(&uri).await.contains(leak), "{uri}");
         assert!(!guest.send(&format!("GET {uri}"), "").await.body.contains(leak), "{uri}");
     }
-    for command in [format!("get copy/c@{index} k"), format!("file get copy/c@{index} k -")] {
+    for command in [format!("get copy/c@{index} k"), format!("get copy/c@{index} k --length 9")] {
         assert!(server.script(&format!("ratoon {command}")).contains("secret"), "{command}");
         let printed = server.script(&format!("ratoon --profile native {command} || true"));
         assert!(printed.contains("its history begins at"), "{command}: {printed}");

@@ -75,10 +75,12 @@ impl Server {
     }
 
     pub async fn set_quota(&self, bytes_max: usize) {
-        self.native
-            .set_quota(&Name::parse("namespace", "media").unwrap(), bytes_max as u64)
-            .await
-            .unwrap();
+        let request = ratoon_client::v1::ConfigureNamespaceRequest {
+            namespace: "media".into(),
+            quota_bytes: Some(bytes_max as u64),
+            ..Default::default()
+        };
+        self.native.configure_namespace(request).await.unwrap();
     }
 
     pub async fn create_tag(&self, collection: &str, tag: &str) {

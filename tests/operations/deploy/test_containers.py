@@ -28,7 +28,7 @@ class Cluster(Runtime):
         self.records, self.file = {}, secrets.token_hex(1 << 20)
         self.exec(0, "namespace", "create", "shop")
         self.exec(0, "collection", "create", "shop/things")
-        self.exec(0, "file", "put", "shop/things", "file", "-", stdin=self.file)
+        self.exec(0, "put", "shop/things", "file", "--file", "-", stdin=self.file)
         self.check()
 
     def administrator(self) -> int:
@@ -67,10 +67,10 @@ class Cluster(Runtime):
             key, value = f"key-{len(self.records)}", secrets.token_hex(8)
             self.exec(caller, *endpoint, "put", "shop/things", key, value)
             self.records[key] = value
-            assert self.exec(caller, *endpoint, "file", "get", "shop/things", "file", "-") == self.file
+            assert self.exec(caller, *endpoint, "get", "shop/things", "file") == self.file
         for key, value in self.records.items():
             assert self.exec(caller, "get", "shop/things", key).strip() == value
-        digest = self.json(caller, "digest")
+        digest = self.json(caller, "cluster", "digest")
         assert digest["equal"] and [node["error"] for node in digest["digests"]] == [""] * len(endpoints)
         for n in self.processes:
             assert not re.search("unknown environment variable|can read a secret", self.log(n))

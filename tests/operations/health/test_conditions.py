@@ -64,7 +64,7 @@ def test_two_survivors_take_over_and_the_operator_chooses_one(lab):
     rival.stop()
     kept.stop()
     for node in (kept, rival):
-        cluster.ok("recover --take-over --data", node.data)
+        cluster.ok("cluster recover --take-over --data", node.data)
     kept.start()
     cluster.ok(f"put {COLLECTION} owner 1")
     rival.start()
@@ -76,7 +76,7 @@ def test_two_survivors_take_over_and_the_operator_chooses_one(lab):
     assert "taken over twice" in cluster.run(f"put {COLLECTION} owner 2").stderr
 
     kept.stop()
-    assert "other_take_overs" in cluster.json("recover --take-over --data", kept.data)["lost_time"]
+    assert "other_take_overs" in cluster.json("cluster recover --take-over --data", kept.data)["lost_time"]
     kept.start()
     ends(cluster, "rival_take_over")
     rival.start()
@@ -187,9 +187,9 @@ def test_a_client_sends_too_much_at_once(lab):
 def test_a_namespace_reaches_its_quota(lab):
     cluster = lab.cluster()
     cluster.put(random.randbytes(100_000))
-    cluster.ok("namespace quota prod 100KB")
+    cluster.ok("namespace set prod --quota 100KB")
     begins(cluster, "quota_reached")
-    cluster.ok("namespace quota prod none")
+    cluster.ok("namespace set prod --quota none")
     ends(cluster, "quota_reached")
 
 
@@ -212,7 +212,7 @@ def test_a_cluster_runs_below_the_level_of_its_release(lab):
     node.program += "-faulty"
     node.start()
     begins(cluster, "upgrade_unfinalized")
-    cluster.ok("upgrade finalize")
+    cluster.ok("cluster upgrade --finalize")
     ends(cluster, "upgrade_unfinalized")
 
 
@@ -234,7 +234,7 @@ def test_a_site_was_off_for_a_night(lab):
     cluster.nodes[0].restart_after(DAY_SECONDS // 2)
     begins(cluster, "clock_unconfirmed")
     wait_for("a check that passes", lambda: cluster.ok("status --check"))
-    cluster.ok("clock confirm")
+    cluster.ok("cluster clock confirm")
     ends(cluster, "clock_unconfirmed")
 
 
@@ -248,9 +248,9 @@ def test_a_site_was_off_for_weeks_and_scrubs_slowly(lab):
         cluster.put_file(30 * MIB, f"file-{number}")
     cluster.nodes[0].restart_after(20 * DAY_SECONDS)
     begins(cluster, "clock_jumped")
-    cluster.ok("clock confirm")
+    cluster.ok("cluster clock confirm")
     begins(cluster, "scrub_overdue")
-    cluster.ok("scrub --now")
+    cluster.ok("cluster scrub --now")
     ends(cluster, "clock_jumped", "scrub_overdue")
 
 
@@ -299,7 +299,7 @@ def fill(cluster: Cluster) -> None:
     """Writes enough that the middle of the largest table file has only these records."""
     for _ in range(50):
         cluster.put(random.randbytes(20_000))
-    cluster.ok("digest")
+    cluster.ok("cluster digest")
 
 
 @proves("log_corrupt")
@@ -312,12 +312,12 @@ def test_a_table_file_of_the_raft_log_is_corrupt(lab):
     node.start()
     table = largest(node.data / "raft", "*.sst")
     invert_middle(table)
-    cluster.run("scrub --now")
+    cluster.run("cluster scrub --now")
     begins(cluster, "log_corrupt")
     # The stop writes a new log.
     node.stop()
     node.start()
-    cluster.ok("scrub --now")
+    cluster.ok("cluster scrub --now")
     ends(cluster, "log_corrupt")
 
 
@@ -326,16 +326,16 @@ def test_a_table_file_of_the_raft_log_is_corrupt(lab):
 def test_the_volume_with_the_packs_is_unmounted(lab):
     cluster = lab.cluster()
     volume = cluster.directory / "volume"
-    cluster.ok("file store prod", volume)
+    cluster.ok("namespace set prod --file-store", volume)
     cluster.put_file(MIB)
     unmounted = volume.rename(cluster.directory / "unmounted")
     begins(cluster, "store_unreachable")
-    assert str(volume) in cluster.run(f"file get {COLLECTION} file copy --timeout 3s").stderr
-    assert cluster.run("scrub --now").returncode == 4
-    assert cluster.json("file storage")["corrupt_packs"] == 0
+    assert str(volume) in cluster.run(f"get {COLLECTION} file --output copy --timeout 3s").stderr
+    assert cluster.run("cluster scrub --now").returncode == 4
+    assert cluster.json("cluster storage")["corrupt_packs"] == 0
     unmounted.rename(volume)
     ends(cluster, "store_unreachable")
-    cluster.ok(f"file get {COLLECTION} file copy")
+    cluster.ok(f"get {COLLECTION} file --output copy")
 
 
 @proves("packs_corrupt")
@@ -344,10 +344,10 @@ def test_the_only_copy_of_a_pack_is_corrupt(lab):
     cluster.put_file(MIB)
     pack = largest(cluster.nodes[0].data / "packs", "*")
     invert_middle(pack)
-    cluster.run("scrub --now")
+    cluster.run("cluster scrub --now")
     begins(cluster, "packs_corrupt")
     invert_middle(pack)
-    cluster.run("scrub --now")
+    cluster.run("cluster scrub --now")
     ends(cluster, "packs_corrupt")
 
 
@@ -375,9 +375,9 @@ def test_two_of_three_nodes_cannot_read_the_same_rows(lab):
         node.start()
     for node in cluster.nodes[1:]:
         invert_middle(largest(node.data / "state", "*.sst"))
-    cluster.run("scrub --now")
+    cluster.run("cluster scrub --now")
     begins(cluster, "repair_failing")
-    cluster.ok("scrub --trust 1")
+    cluster.ok("cluster scrub --trust 1")
     ends(cluster, "repair_failing")
 
 
@@ -409,11 +409,11 @@ def test_a_bit_flips_in_the_memory_of_one_of_two_nodes(lab):
     cluster.put(b"the balance is 100")
     wait_for("the record on node 2", lambda: cluster.ok(f"get {COLLECTION} key-0 --stale --endpoint {second.api}"))
     replace_in_memory(second, b"the balance is 100", b"the balance is 900")
-    cluster.run("scrub --now")
+    cluster.run("cluster scrub --now")
     begins(cluster, "replicas_disputed")
     # The bit has also flipped in the Raft log of node 2. The node restarts to repair that, possibly before the scrub
     # has compared it.
-    trusted = cluster.run("scrub --trust 1")
+    trusted = cluster.run("cluster scrub --trust 1")
     assert trusted.returncode == 0 or "not every node could be compared" in trusted.stderr, trusted
     ends(cluster, "replicas_disputed")
     read = f"get {COLLECTION} key-0 --stale --endpoint {second.api}"

@@ -89,7 +89,7 @@ def test_two_of_three_nodes_are_lost(lab):
     survivor.stop()
     stale = wait_for("a write without the survivor", lambda: centre.json(f"put {COLLECTION} lost 1")["version"])
     night.wait_until_equal()
-    refused = centre.run("recover --take-over --data", survivor.data)
+    refused = centre.run("cluster recover --take-over --data", survivor.data)
     assert "still has nodes that run" in refused.stderr, refused
     received = night.received_bytes()
     for node in lost:
@@ -108,10 +108,10 @@ def test_two_of_three_nodes_are_lost(lab):
         wait_for("the old nodes to stop", lambda: centre.running() == [survivor])
     for node in lost:
         assert "another cluster has taken over" in centre.run("start --data", node.data).stderr
-    assert "has taken over already" in centre.run("recover --take-over --data", lost[0].data).stderr
+    assert "has taken over already" in centre.run("cluster recover --take-over --data", lost[0].data).stderr
     (lost[0].data / "REPLACED").unlink()
     survivor.stop()
-    assert "has run" in centre.run("recover --undo --data", survivor.data).stderr
+    assert "has run" in centre.run("cluster recover --undo --data", survivor.data).stderr
     lost[0].launch()
     wait_for("the old node", lambda: lost[0].call("GET /metrics"))
     distrust = centre.run(f"get {COLLECTION} orders --stale --timeout 3s --endpoint {lost[0].api}")
@@ -126,10 +126,10 @@ def test_a_recovery_from_a_stale_node_names_the_backup_and_can_be_undone(lab):
     centre.ok("backup create", store)
     for node in centre.running():
         node.kill()
-    assert f"{store} has more" in centre.ok("recover --dry-run --data", stale.data)
-    centre.ok("recover --take-over --data", stale.data)
-    centre.ok("recover --undo --data", stale.data)
-    assert "no node from before a recovery" in centre.run("recover --undo --data", stale.data).stderr
+    assert f"{store} has more" in centre.ok("cluster recover --dry-run --data", stale.data)
+    centre.ok("cluster recover --take-over --data", stale.data)
+    centre.ok("cluster recover --undo --data", stale.data)
+    assert "no node from before a recovery" in centre.run("cluster recover --undo --data", stale.data).stderr
     for node in centre.nodes:
         node.launch()
     assert wait_for("the late write", lambda: centre.ok(f"get {COLLECTION} late --endpoint {stale.api}")).strip() == "1"
@@ -137,7 +137,7 @@ def test_a_recovery_from_a_stale_node_names_the_backup_and_can_be_undone(lab):
 
 def test_all_nodes_are_lost(lab):
     night = Night(lab)
-    night.centre.ok("ca rotate")
+    night.centre.ok("cluster ca rotate")
     night.centre.ok("backup create", night.store)
     received = night.received_bytes()
     flags = [lose_disk(node) for node in night.centre.nodes][0]

@@ -12,7 +12,7 @@ from nodes import COLLECTION, Cluster, Node, wait_for
 def add_learner(cluster: Cluster) -> Node:
     node = cluster.new_node()
     flags = node.address_flags
-    cluster.ok("join", cluster.json("token create --learner")["token"], f"--data={node.data}", *flags)
+    cluster.ok("init --join", cluster.json("node add --learner")["token"], f"--data={node.data}", *flags)
     node.start()
     return node
 
@@ -20,7 +20,7 @@ def add_learner(cluster: Cluster) -> Node:
 def take_over(cluster: Cluster, survivor: Node) -> None:
     for node in cluster.running():
         node.kill()
-    cluster.ok("recover --take-over --data", survivor.data)
+    cluster.ok("cluster recover --take-over --data", survivor.data)
     survivor.start()
 
 
@@ -29,7 +29,7 @@ def test_a_learner_takes_over_and_no_old_member_remains(lab):
     cluster = lab.cluster()
     survivor, _ = add_learner(cluster), add_learner(cluster)
     cluster.put(b"kept")
-    cluster.ok("snapshot create")
+    cluster.ok("cluster snapshot create")
     wait_for("the record", lambda: cluster.ok(f"get {COLLECTION} key-0 --stale --endpoint {survivor.api}"))
     take_over(cluster, survivor)
     assert cluster.ok(f"get {COLLECTION} key-0").strip() == "kept"
@@ -48,17 +48,17 @@ def test_nodes_that_join_after_a_take_over_have_the_same_data(lab):
             node.enrol()
             node.start()
     wait_for("three voters", lambda: cluster.nodes[0].metric("ratoon_raft_voters") == 3)
-    cluster.ok("digest")
-    cluster.ok("scrub --now")
+    cluster.ok("cluster digest")
+    cluster.ok("cluster scrub --now")
 
 
 def test_a_node_that_cannot_be_a_survivor_is_refused_and_stays_as_it_is(lab):
     """One that runs (bank-vaults #1298), and one that has never had a state (Consul #2782)."""
     cluster = lab.cluster()
-    assert "in use" in cluster.run("recover --take-over --data", cluster.nodes[0].data).stderr
+    assert "in use" in cluster.run("cluster recover --take-over --data", cluster.nodes[0].data).stderr
     joiner = cluster.new_node()
     joiner.enrol()
-    assert "has no state yet" in cluster.run("recover --take-over --data", joiner.data).stderr
+    assert "has no state yet" in cluster.run("cluster recover --take-over --data", joiner.data).stderr
     joiner.start()
 
 
@@ -81,7 +81,7 @@ def test_a_survivor_without_its_log_gives_its_state(lab):
     [node] = cluster.nodes
     node.stop()
     shutil.rmtree(node.data / "raft")
-    assert cluster.json("recover --dry-run --data", node.data)["survivor"]["log_corruption"]
+    assert cluster.json("cluster recover --dry-run --data", node.data)["survivor"]["log_corruption"]
     take_over(cluster, node)
     assert cluster.ok(f"get {COLLECTION} key-0").strip() == "kept"
 
@@ -107,7 +107,7 @@ def test_a_single_node_whose_log_lacks_its_last_bytes_recovers_the_rest(lab):
     [node] = cluster.nodes
     node.kill()
     cut_log(node, 20)
-    assert "ratoon recover" in cluster.run("start --data", node.data).stderr
+    assert "ratoon cluster recover" in cluster.run("start --data", node.data).stderr
     take_over(cluster, node)
     assert count_records(cluster) >= 29
 
@@ -123,7 +123,7 @@ def test_a_cleaner_deletes_all_files_that_end_in_log(lab):
     node.kill()
     node.start()
     assert count_records(cluster) == 30
-    cluster.ok("scrub --now")
+    cluster.ok("cluster scrub --now")
 
 
 def test_a_node_with_a_cut_log_and_no_witness_elects_no_node_that_is_behind(lab):

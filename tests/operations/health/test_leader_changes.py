@@ -170,7 +170,7 @@ def test_rolling_restarts_behind_haproxy_fail_no_request(lab):
 def test_a_surviving_node_fails_no_request_when_the_leader_is_killed(lab):
     cluster = lab.cluster(3, has_s3=True)
     survivor = cluster.nodes[2]
-    cluster.ok(f"node priority {survivor.id} -- -1")
+    cluster.ok(f"node set {survivor.id} --priority -1")
 
     with flawless_load(cluster, Listeners(survivor.api, survivor.http, survivor.s3)):
         for _ in range(KILLS):

@@ -67,7 +67,7 @@ def test_a_new_node_that_is_cut_off_is_not_told_to_recover_or_to_remove_a_node(l
     new.set_link("bulk", is_cut=True)
     new.launch()
     wait_for("its conditions", lambda: all(is_open_in_log(new, code) for code in ("no_leader", "node_unreachable")))
-    assert not re.search("ratoon (recover|node remove)", new.log.read_text())
+    assert not re.search("ratoon (cluster recover|node remove)", new.log.read_text())
 
 
 def test_the_lists_come_from_a_node_that_is_not_cut_off(lab):
@@ -97,7 +97,7 @@ def test_a_node_ends_although_nobody_reads_its_log(lab):
 
 def test_the_hint_of_a_full_quota_frees_what_replacing_imports_have_left(lab):
     cluster = lab.cluster()
-    cluster.ok("namespace quota prod 1MiB")
+    cluster.ok("namespace set prod --quota 1MiB")
     cluster.ok(f"collection set {COLLECTION} --history 0s")
     replace = f"import lines {COLLECTION} --key id --replace"
     for letter in "abc":

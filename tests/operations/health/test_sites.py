@@ -102,8 +102,8 @@ def test_three_sites_lose_no_sale_and_every_stall_shows_at_both_ends(lab):
         assert "read_only" in centre.run(f"--json put {oslo.target} sale-0 booked").stderr
 
         with oslo.stalling("full quota"):
-            centre.ok("namespace quota sales-oslo 1KiB")
-        centre.ok("namespace quota sales-oslo 1GiB")
+            centre.ok("namespace set sales-oslo --quota 1KiB")
+        centre.ok("namespace set sales-oslo --quota 1GiB")
 
         time.sleep(max(0, online_at - time.monotonic()))
         assert lyon.ends_that_warn() == {"site", "centre"}
@@ -119,7 +119,7 @@ def test_three_sites_lose_no_sale_and_every_stall_shows_at_both_ends(lab):
         wait_for("all sales", lambda: not site.missing())
         wait_for("no warning", lambda: not site.ends_that_warn())
         lab.measurements.append(f"{site.target} has all {len(site.acknowledged)} sales")
-    centre.ok(f"file get {lyon.target} file received")
+    centre.ok(f"get {lyon.target} file --output received")
     assert (centre.directory / "received").read_bytes() == (lyon.cluster.directory / "content").read_bytes()
 
 

@@ -16,16 +16,16 @@ def test_every_report_shows_what_the_lost_time_may_have_changed(lab):
     cluster.ok("client s3-key thief")
     cluster.ok(f"put {COLLECTION} session 1 --ttl 1h")
     cluster.ok(f"clone {COLLECTION} prod/trial --ttl 1h")
-    cluster.ok("namespace quota prod 1GiB")
+    cluster.ok("namespace set prod --quota 1GiB")
     store = cluster.schedule_backups()
     node.stop()
-    text = cluster.ok("recover --dry-run --data", node.data)
+    text = cluster.ok("cluster recover --dry-run --data", node.data)
     lab.measurements.append(text)
     assert "thief (admin)" in text
     kinds = {"clients", "access_tokens", "s3_keys", "quotas", "expiring_records", "expiring_clones", "history", "backups"}
     for command in (
-        f"recover --dry-run --data {node.data}",
-        f"recover --take-over --data {node.data}",
+        f"cluster recover --dry-run --data {node.data}",
+        f"cluster recover --take-over --data {node.data}",
         f"init --take-over --data new --from {store} --key-file backup.key",
     ):
         lost_time = cluster.json(command)["lost_time"]
@@ -38,8 +38,8 @@ def test_a_node_that_does_not_answer_in_time_does_not_count_as_stopped(lab):
     survivor, frozen = cluster.nodes
     survivor.stop()
     frozen.signal(signal.SIGSTOP)
-    refused = cluster.run("recover --take-over --data", survivor.data)
-    forced = cluster.run("recover --take-over --force --data", survivor.data)
+    refused = cluster.run("cluster recover --take-over --data", survivor.data)
+    forced = cluster.run("cluster recover --take-over --force --data", survivor.data)
     frozen.kill()
     assert refused.returncode != 0
     assert "does not answer" in refused.stderr
@@ -52,10 +52,10 @@ def test_an_old_node_is_stopped_at_the_address_of_a_new_member(lab):
     reused.stop()
     survivor.stop()
     old_data = reused.data.rename(cluster.directory / "old")
-    cluster.ok("recover --take-over --data", survivor.data)
+    cluster.ok("cluster recover --take-over --data", survivor.data)
     survivor.start()
     flags = reused.address_flags
-    cluster.ok("join", cluster.json("token create --learner")["token"], f"--data={reused.data}", *flags)
+    cluster.ok("init --join", cluster.json("node add --learner")["token"], f"--data={reused.data}", *flags)
     shutil.rmtree(reused.data)
     old_data.rename(reused.data)
     reused.launch()
@@ -69,7 +69,7 @@ def test_a_take_over_is_corrected_from_its_backup(lab):
     store = cluster.schedule_backups()
     before = cluster.json(f"put {COLLECTION} k 1")["version"]
     node.stop()
-    cluster.ok("recover --take-over --data", node.data)
+    cluster.ok("cluster recover --take-over --data", node.data)
     node.start()
     cluster.ok("backup create", store)
     wait_for("the marker", lambda: list(store.glob("epochs/*/*")))
@@ -91,8 +91,8 @@ def test_the_marker_of_an_unknown_take_over_needs_force(lab):
     node.stop()
     markers.mkdir(parents=True)
     (markers / "77").touch()
-    assert "in epoch 77" in cluster.run("recover --take-over --data", node.data).stderr
-    assert "epoch 77" in cluster.ok("recover --take-over --force --data", node.data)
+    assert "in epoch 77" in cluster.run("cluster recover --take-over --data", node.data).stderr
+    assert "epoch 77" in cluster.ok("cluster recover --take-over --force --data", node.data)
     node.start()
     wait_for("the second marker", lambda: len(list(markers.iterdir())) == 2)
     cluster.ok(f"put {COLLECTION} k 1")
@@ -103,14 +103,14 @@ def test_root_leaves_no_file_of_its_own_in_the_directory_of_another_user(lab):
     cluster = lab.cluster()
     [node] = cluster.nodes
     store = cluster.schedule_backups()
-    token = cluster.json("token create")["token"]
+    token = cluster.json("node add")["token"]
     node.stop()
     empty = cluster.directory / "empty"
     empty.mkdir()
     subprocess.run(["chown", "-R", "4711", node.data, empty], check=True)
     commands = {
-        node.data: ["start", "recover --dry-run", "recover --take-over", "recover --undo", "node replace"],
-        empty: ["init --profile new", f"init --take-over --from {store} --key-file backup.key", f"join {token}", "dev"],
+        node.data: ["start", "cluster recover --dry-run", "cluster recover --take-over", "cluster recover --undo", "node replace"],
+        empty: ["init --profile new", f"init --take-over --from {store} --key-file backup.key", f"init --join {token}", "dev"],
     }
     cluster.ok("profile create --profile rescue --data", node.data)
     for data, refused in commands.items():

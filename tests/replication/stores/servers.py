@@ -170,12 +170,12 @@ def put_file(cluster: Cluster, key: str, size: int = 300_000) -> bytes:
     """Uploads new content, which also stays in a local file with the name of the key."""
     content = random.randbytes(size)
     (cluster.directory / key).write_bytes(content)
-    cluster.ok(f"file put {COLLECTION} {key} {key}")
+    cluster.ok(f"put {COLLECTION} {key} --file {key}")
     return content
 
 
 def assert_has_file(cluster: Cluster, key: str, content: bytes, collection: str = COLLECTION, flags: str = "") -> None:
-    cluster.ok(f"file get {collection} {key} download {flags}")
+    cluster.ok(f"get {collection} {key} --output download {flags}")
     assert_same((cluster.directory / "download").read_bytes(), content)
 
 

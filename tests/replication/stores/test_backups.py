@@ -44,7 +44,7 @@ def test_a_backup_gives_a_collection_a_cluster_and_a_node(lab, server, round_tri
     node = join_from_backup(cluster, bucket)
     node.wait_until_voter()
     assert "took the state" in node.log.read_text()
-    cluster.ok("digest")
+    cluster.ok("cluster digest")
 
 
 def test_a_prune_says_what_it_has_deleted(lab, server):
@@ -101,7 +101,7 @@ def test_an_outage_delays_backups_but_not_writes_or_joins(lab, server, outage):
         node = join_from_backup(cluster, bucket)
         if outage == "hung":
             download = f"as backup: the node was started with --from {bucket.url}/backups"
-            wait_for("the download in the status", lambda: download in cluster.ok("transfer list --details"))
+            wait_for("the download in the status", lambda: download in cluster.ok("cluster transfer list --details"))
         assert_fails(cluster, restore, bucket.url)
         node.wait_until_voter()
         assert "instead of the backup" in node.log.read_text()

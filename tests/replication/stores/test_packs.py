@@ -15,7 +15,7 @@ PACKS = "files/packs/"
 def cluster_with_store(lab: Lab, bucket: Bucket, settings: dict | None = None) -> Cluster:
     """It has no cache, so every read reaches the store."""
     cluster = lab.cluster(settings={"files.cache_bytes": 0} | (settings or {}))
-    cluster.ok(f"file store prod {bucket.url}/files")
+    cluster.ok(f"namespace set prod --file-store {bucket.url}/files")
     return cluster
 
 
@@ -32,13 +32,13 @@ def test_packs_are_written_read_and_deleted(lab, server):
 
 
 def test_a_deletion_is_repeated_after_a_reset_of_its_connection(lab, server):
-    """`file store` tries the store with an object, and deletes that."""
+    """`namespace set --file-store` tries the store with an object, and deletes that."""
     bucket = Bucket(lab, server)
     cluster = lab.cluster()
     relay = bucket.relay
     relay.hang()
     delivered = resets = 0
-    command = cluster.begin(f"file store prod {bucket.url}/files --timeout {DEADLINE_SECONDS}s")
+    command = cluster.begin(f"namespace set prod --file-store {bucket.url}/files --timeout {DEADLINE_SECONDS}s")
     is_reset = False
     while command.poll() is None:
         time.sleep(0.3)
@@ -58,11 +58,11 @@ def test_a_slow_store_works_and_raises_no_alarm(lab, server):
     bucket = Bucket(lab, server, round_trip_ms=1000)
     cluster = cluster_with_store(lab, bucket)
     content = put_file(cluster, "file")
-    cluster.ok(f"file get {COLLECTION} file {bucket.url}/copy")
+    cluster.ok(f"get {COLLECTION} file --output {bucket.url}/copy")
     assert_same(bucket.read("copy"), content)
-    cluster.ok(f"file put {COLLECTION} back {bucket.url}/copy")
+    cluster.ok(f"put {COLLECTION} back --file {bucket.url}/copy")
     assert_has_file(cluster, "back", content)
-    cluster.ok("scrub --now")
+    cluster.ok("cluster scrub --now")
     assert "store_unreachable" not in cluster.nodes[0].log.read_text()
 
 
@@ -76,12 +76,12 @@ def test_an_outage_is_reported_and_is_not_taken_for_a_loss(lab, server, outage):
     (cluster.directory / "new").write_bytes(content[::-1])
     with bucket.outage(outage):
         begins(cluster, "store_unreachable")
-        assert_fails(cluster, f"file put {COLLECTION} new new --timeout 10s", bucket.url)
-        assert_fails(cluster, f"file get {COLLECTION} file download --timeout 10s", bucket.url)
+        assert_fails(cluster, f"put {COLLECTION} new --file new --timeout 10s", bucket.url)
+        assert_fails(cluster, f"get {COLLECTION} file --output download --timeout 10s", bucket.url)
         cluster.put()
     ends(cluster, "store_unreachable")
     assert_has_file(cluster, "file", content)
-    cluster.ok(f"file put {COLLECTION} new new")
+    cluster.ok(f"put {COLLECTION} new --file new")
     assert "packs_corrupt" not in cluster.nodes[0].log.read_text()
 
 
@@ -93,11 +93,11 @@ def test_lost_packs_are_found_and_a_backup_repairs_them(lab, server):
     cluster.ok(f"backup create {bucket.backups}")
     bucket.lose(PACKS)
 
-    cluster.ok(f"file put {COLLECTION} again a")
+    cluster.ok(f"put {COLLECTION} again --file a")
     assert_has_file(cluster, "again", contents["a"])
-    assert cluster.run("scrub --now").returncode > 0
+    assert cluster.run("cluster scrub --now").returncode > 0
     begins(cluster, "packs_corrupt")
-    assert [file["key"] for file in cluster.json("file corrupt")["files"]] == ["b", "c"]
+    assert [file["key"] for file in cluster.json("cluster corrupt")["files"]] == ["b", "c"]
 
     cluster.ok(f"backup repair {bucket.backups}")
     ends(cluster, "packs_corrupt")
@@ -113,7 +113,7 @@ def test_a_truncated_pack_is_corruption_and_not_an_outage(lab, server, left_byte
     content = put_file(cluster, "file", 3 * MIB)
     for key in bucket.keys(PACKS):
         server.write(bucket.name, key, bucket.read(key)[:left_bytes])
-    done = cluster.run(f"--json file get {COLLECTION} file download --offset 2MiB --timeout 60s")
+    done = cluster.run(f"--json get {COLLECTION} file --output download --offset 2MiB --timeout 60s")
     assert '"corrupt"' in done.stderr, done
-    cluster.ok(f"file put {COLLECTION} again file")
+    cluster.ok(f"put {COLLECTION} again --file file")
     assert_has_file(cluster, "file", content)

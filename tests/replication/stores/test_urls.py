@@ -1,4 +1,4 @@
-"""`import`, `export`, `file put` and `file get` with the URLs of objects."""
+"""`import`, `export`, `put` and `get` with the URLs of objects."""
 
 import json
 import signal
@@ -38,11 +38,11 @@ def test_an_import_reads_what_an_export_has_written(lab, server):
     assert_same(cluster.ok("export prod/copy - --format lines").encode(), lines)
 
     content = put_file(cluster, "file", PART_BYTES + 1)
-    cluster.ok(f"file get {COLLECTION} file {bucket.url}/a+b/größe%20")
+    cluster.ok(f"get {COLLECTION} file --output {bucket.url}/a+b/größe%20")
     assert_same(bucket.read("a+b/größe%20"), content)
-    cluster.ok(f"file put {COLLECTION} back {bucket.url}/a+b/größe%20")
+    cluster.ok(f"put {COLLECTION} back --file {bucket.url}/a+b/größe%20")
     assert_has_file(cluster, "back", content)
-    assert_fails(cluster, f"file get {COLLECTION} file {bucket.url}-absent/out", bucket.url)
+    assert_fails(cluster, f"get {COLLECTION} file --output {bucket.url}-absent/out", bucket.url)
     assert not list(cluster.directory.glob("*:"))
 
 

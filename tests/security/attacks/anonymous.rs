@@ -161,7 +161,7 @@ fn used_and_expired_tokens_cost_no_log_entries() {
     let used = cluster.token();
     let first = join(&used);
     let node = send(&cluster, first.clone()).unwrap().into_inner().node_id;
-    let expired = cluster.ok(&["token", "create", "--ttl", "1s"]);
+    let expired = cluster.ok(&["node", "add", "--ttl", "1s"]);
     std::thread::sleep(Duration::from_secs(2));
     let before = cluster.status_of(1)["last_index"].as_u64().unwrap();
     for _ in 0..REPLAYS {

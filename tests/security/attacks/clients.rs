@@ -84,7 +84,7 @@ fn a_disabled_client_loses_its_idle_connections() {
     let mut cluster = target();
     let runtime = runtime();
     let connection = runtime.block_on(attacker(&cluster).connect(0, 0)).unwrap();
-    cluster.ok(&["client", "disable", "mallory"]);
+    cluster.ok(&["client", "set", "mallory", "--disabled", "true"]);
     cluster.wait_for("the end of the connection", |_| (!connection.is_open()).then_some(()));
 }
 
@@ -267,11 +267,11 @@ fn list_services() -> tonic_reflection::pb::v1::ServerReflectionRequest {
 fn a_thief_cannot_block_the_administrator_that_is_made_from_the_data_of_a_node() {
     let cluster = target();
     cluster.ok(&["client", "create", "admin-1"]);
-    cluster.ok(&["client", "disable", "admin-1"]);
+    cluster.ok(&["client", "set", "admin-1", "--disabled", "true"]);
     for _ in 0..=CROSS_CERTIFICATES_MAX {
-        cluster.ok(&["ca", "rotate"]);
+        cluster.ok(&["cluster", "ca", "rotate"]);
     }
     let data = cluster.node(1).data.to_str().unwrap();
     cluster.ok(&["profile", "create", "--data", data, "--profile", "rescue"]);
-    cluster.ok(&["client", "disable", "admin", "--profile", "rescue"]);
+    cluster.ok(&["client", "set", "admin", "--disabled", "true", "--profile", "rescue"]);
 }

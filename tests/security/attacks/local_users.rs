@@ -5,7 +5,7 @@ use super::target;
 #[test]
 fn the_printed_join_command_does_not_reveal_the_token() {
     let mut cluster = target();
-    let created = cluster.ok(&["token", "create"]);
+    let created = cluster.ok(&["node", "add"]);
     let [token, command] = ["token", "command"].map(|field| created[field].as_str().unwrap());
     assert!(!command.contains(token), "the command contains the token");
     assert!(command.ends_with("--join-file token.txt"), "{command}");

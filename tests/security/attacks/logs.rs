@@ -51,7 +51,7 @@ fn refusals_of_a_client_are_logged_with_address_and_object_at_a_limited_rate() {
         let secret = v1::GetRequest { collection: name("payroll", "all"), ..get("key") };
         let read = async || api_of(&cluster, &client).records().get(secret.clone()).await;
         refused("a read without the grant", Code::PermissionDenied, read().await);
-        cluster.ok(&["client", "disable", "mallory"]);
+        cluster.ok(&["client", "set", "mallory", "--disabled", "true"]);
         for _ in 0..200 {
             refused("a disabled client", Code::Unauthenticated, read().await);
         }

@@ -96,12 +96,10 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             FindChunks(Write): ChunksRequest { namespace: text.clone(), ..Default::default() };
             PutChunks(Write): PutChunksRequest { namespace: text.clone(), ..Default::default() };
             ReadChunks(Read): ChunksRequest { namespace: text.clone(), ..Default::default() };
-            SetFileStore(Admin): SetFileStoreRequest::default();
             DescribeFileStorage(Operate): DescribeFileStorageRequest::default();
             CreateS3Key(Admin): CreateS3KeyRequest::default();
-            CheckPacks(Admin): CorruptionRequest::default();
-            ListCorruptFiles(Admin): CorruptionRequest::default();
-            ListLostChunks(Admin): CorruptionRequest::default();
+            CheckPacks(Admin): CheckPacksRequest::default();
+            ListLosses(Admin): ListLossesRequest::default();
             RepairChunks(Admin): RepairChunksRequest::default();
         }
         "Backups": {
@@ -143,15 +141,12 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Status(Operate): StatusRequest::default();
             ListNodes(Nothing): ListNodesRequest::default();
             CreateToken(Admin): CreateTokenRequest::default();
-            ListTokens(Admin): ListTokensRequest::default();
             ListAudit(Admin): ListAuditRequest::default();
-            RevokeToken(Admin): RevokeTokenRequest::default();
-            PromoteNode(Admin): PromoteNodeRequest { id: 99 };
-            RemoveNode(Admin): RemoveNodeRequest { id: 99, force: false };
+            ConfigureNode(Admin): ConfigureNodeRequest { id: 99, promote: true, priority: None };
+            RemoveNode(Admin): RemoveNodeRequest { id: 99, ..Default::default() };
             TransferLeader(Operate): TransferLeaderRequest { to: 99 };
             Digest(Operate): DigestRequest::default();
             StartScrub(Operate): ScrubRequest::default();
-            SetPriority(Admin): SetPriorityRequest { id: 99, priority: 1 };
             TrustNode(Admin): TrustNodeRequest { id: 99 };
             RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
             ConfirmClock(Admin): ConfirmClockRequest::default();
@@ -180,7 +175,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             ConfigureCollection(Own): ConfigureCollectionRequest {
                 collection: of("records"),
                 settings: Some(CollectionSettings { history_ms: Some(9), ..Default::default() }),
-                session: None,
+                ..Default::default()
             };
             RenameCollection(Own): RenameCollectionRequest {
                 from: of("none"),
@@ -196,22 +191,12 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 collection: of("none"),
                 ..Default::default()
             };
-            CloneCollection(Own): CloneCollectionRequest {
-                source: of("none"),
-                target: of("other"),
-                ..Default::default()
-            };
-            CloneNamespace(Own): CloneNamespaceRequest {
+            CreateClone(Own): CreateCloneRequest {
                 source: text.clone(),
                 target: text.clone(),
                 ..Default::default()
             };
-            SetTtl(Own): SetTtlRequest { scope: scope(), ..Default::default() };
             MaterializeCollection(Own): MaterializeCollectionRequest {
-                collection: of("records"),
-                ..Default::default()
-            };
-            MeasureSpace(Read): MeasureSpaceRequest {
                 collection: of("records"),
                 ..Default::default()
             };
@@ -235,8 +220,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             RenewHold(Nothing): RenewHoldRequest { hold, ttl_ms, session: None };
             CloseHold(Nothing): CloseHoldRequest { hold, session: None };
             MeasureUsage(Nothing): MeasureUsageRequest::default();
-            SetQuota(Admin): SetQuotaRequest { namespace: "none".into(), ..Default::default() };
-            SetProtection(Admin): SetProtectionRequest { namespace: "none".into(), ..Default::default() };
+            ConfigureNamespace(Admin): ConfigureNamespaceRequest { namespace: "none".into(), quota_bytes: Some(0), ..Default::default() };
             ListHolds(Nothing): ListHoldsRequest::default();
         }
         "Records": {
@@ -280,7 +264,6 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             CreateSnapshot(Operate): CreateSnapshotRequest::default();
             VerifySnapshot(Operate): VerifySnapshotRequest { id: "ab".repeat(32) };
             CompactLog(Operate): CompactLogRequest::default();
-            ListTransfers(Operate): ListTransfersRequest::default();
             CancelTransfer(Operate): CancelTransferRequest { receiver: 99 };
             LimitTransfers(Operate): LimitTransfersRequest::default();
         }
@@ -378,7 +361,7 @@ fn lists_show_only_what_a_client_may_read() {
         &["collection", "list"],
         &["collection", "list", "--dropped"],
         &["collection", "describe", "a/copy"],
-        &["collection", "describe", "a/copy", "--space"],
+        &["du"],
         &["hold", "list"],
         &["slot", "list"],
         &["mirror", "list"],
@@ -427,7 +410,9 @@ fn nothing_that_a_client_writes_is_applied_after_it_was_disabled() {
         });
         let writers: Vec<_> = writers.collect();
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        let disabled = tokio::task::block_in_place(|| cluster.ok(&["client", "disable", "app"]));
+        let disabled = tokio::task::block_in_place(|| {
+            cluster.ok(&["client", "set", "app", "--disabled", "true"])
+        });
         for writer in writers {
             let (written, failure) = writer.await.expect("the writer does not panic");
             assert!(written > 0, "{failure}");

@@ -134,7 +134,7 @@ fn a_token_admits_one_node_and_invalid_tokens_are_refused_with_the_reason() {
     let first = cluster.add();
     let second = cluster.add();
     let join = |cluster: &Cluster, number: usize, token: &str| {
-        let mut arguments = vec!["join".to_owned(), token.to_owned()];
+        let mut arguments = vec!["init".to_owned(), "--join".to_owned(), token.to_owned()];
         arguments.extend(cluster.node(number).flags());
         cluster.run(&arguments)
     };
@@ -143,7 +143,7 @@ fn a_token_admits_one_node_and_invalid_tokens_are_refused_with_the_reason() {
     let before = read_content(&cluster);
 
     let token: JoinToken = used.parse().unwrap();
-    let expiring = cluster.ok(&["token", "create", "--ttl", "2s"]);
+    let expiring = cluster.ok(&["node", "add", "--ttl", "2s"]);
     let expired = expiring["token"].as_str().unwrap().to_owned();
     std::thread::sleep(std::time::Duration::from_millis(2_010));
     let secret = JoinToken { secret: [7; 32], ..token.clone() }.to_string();

@@ -10,7 +10,8 @@ use ratoon_core::limits::{
     RAFT_FRAME_BYTES_MAX, REQUESTS_PER_RECEIVER_MAX,
 };
 use ratoon_core::proto::internal::v1::{
-    Envelope, MembershipCall, PeerRequest, ProposeCall, SnapshotReport, envelope, peer_request,
+    ChangeMembership, Envelope, MembershipCall, PeerRequest, ProposeCall, SnapshotReport, envelope,
+    peer_request,
 };
 use ratoon_core::types::{
     Action, Code, CollectionName, Command, Condition, NodeId, Request, Write, WriteBatch,
@@ -28,10 +29,10 @@ use crate::support::Cluster;
 /// Enrols a node without starting it. Returns its number.
 pub fn enrol(cluster: &mut Cluster) -> usize {
     let number = cluster.add();
-    let mut arguments = vec!["join".to_owned(), cluster.token()];
+    let mut arguments = vec!["init".to_owned(), "--join".to_owned(), cluster.token()];
     arguments.extend(cluster.node(number).flags());
     let joined = cluster.ok(&arguments);
-    cluster.node_mut(number).id = joined["node"].as_u64().expect("join prints the node id");
+    cluster.node_mut(number).id = joined["node"].as_u64().expect("init prints the node id");
     number
 }
 
@@ -166,7 +167,8 @@ fn propose(request: Bytes) -> Bytes {
 }
 
 fn membership(kind: i32, node: u64) -> Bytes {
-    let call = MembershipCall { kind, node, ..Default::default() };
+    let call =
+        MembershipCall { change: Some(ChangeMembership { kind, node }), ..Default::default() };
     encode_call(&PeerRequest { body: Some(peer_request::Body::Membership(call)), forwarded: None })
 }
 

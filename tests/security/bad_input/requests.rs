@@ -226,10 +226,10 @@ async fn check_collections(api: &Api) {
 
 async fn check_administration(api: &Api, leader: u64) {
     let mut cluster = api.cluster();
-    let promote = |id| v1::PromoteNodeRequest { id };
-    refused("node 0", Code::InvalidArgument, cluster.promote_node(promote(0)).await);
-    refused("node 99", Code::NodeNotFound, cluster.promote_node(promote(99)).await);
-    let remove = |id| v1::RemoveNodeRequest { id, force: false };
+    let promote = |id| v1::ConfigureNodeRequest { id, promote: true, priority: None };
+    refused("node 0", Code::InvalidArgument, cluster.configure_node(promote(0)).await);
+    refused("node 99", Code::NodeNotFound, cluster.configure_node(promote(99)).await);
+    let remove = |id| v1::RemoveNodeRequest { id, ..Default::default() };
     refused("node 99", Code::NodeNotFound, cluster.remove_node(remove(99)).await);
     refused("the leader", Code::MembershipRefused, cluster.remove_node(remove(leader)).await);
     let request = v1::TransferLeaderRequest { to: 99 };

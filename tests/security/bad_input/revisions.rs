@@ -33,7 +33,7 @@ async fn check_settings(api: &Api) {
     ] {
         let collection = name("lab", "notes");
         let settings = Some(settings);
-        let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
+        let request = v1::ConfigureCollectionRequest { collection, settings, ..Default::default() };
         let result = collections.configure_collection(request).await;
         refused("invalid settings", Code::InvalidArgument, result);
     }
@@ -60,10 +60,10 @@ async fn check_settings(api: &Api) {
 
 async fn check_clones(api: &Api) {
     let mut collections = api.collections();
-    let clone = |source, revision, target| v1::CloneCollectionRequest {
-        source: name("lab", source),
+    let clone = |source, revision, target| v1::CreateCloneRequest {
+        source: format!("lab/{source}"),
         revision,
-        target: name("lab", target),
+        target: format!("lab/{target}"),
         ..Default::default()
     };
     let cases = [
@@ -79,9 +79,9 @@ async fn check_clones(api: &Api) {
     ];
     for (code, request) in cases {
         let what = format!("{request:?}");
-        refused(&what, code, collections.clone_collection(request).await);
+        refused(&what, code, collections.create_clone(request).await);
     }
-    let request = |source: &str, target: &str, revision| v1::CloneNamespaceRequest {
+    let request = |source: &str, target: &str, revision| v1::CreateCloneRequest {
         source: source.into(),
         target: target.into(),
         revision,
@@ -92,9 +92,11 @@ async fn check_clones(api: &Api) {
         (Code::NamespaceNotFound, request("nowhere", "copy", None)),
         (Code::AlreadyExists, request("lab", "default", None)),
         (Code::TagNotFound, request("lab", "copy", tagged)),
+        (Code::InvalidArgument, request("lab", "copy/notes", None)),
+        (Code::InvalidArgument, request("lab/notes", "copy", None)),
     ] {
         let what = format!("{request:?}");
-        refused(&what, code, collections.clone_namespace(request).await);
+        refused(&what, code, collections.create_clone(request).await);
     }
 }
 
@@ -153,12 +155,6 @@ async fn check_pages(api: &Api) {
     let large = Bytes::from(vec![1; KEY_BYTES_MAX + 1]);
     let result = records.delete_range(range(large, Bytes::new())).await;
     refused("a bound longer than any key", Code::KeyTooLarge, result);
-    let collection = name("lab", "notes");
-    let cursor = Bytes::from_static(b"x");
-    let request =
-        v1::MeasureSpaceRequest { collection, read_keys: true, cursor, consistency: None };
-    let result = collections.measure_space(request).await;
-    refused("an invalid cursor", Code::CursorInvalid, result);
     let cursor = Bytes::from_static(b"x");
     let request = v1::ListDroppedRequest { cursor, ..Default::default() };
     let result = collections.list_dropped(request).await;

@@ -117,7 +117,8 @@ class Corpus:
         return dict.fromkeys(nested, True) | {
             "namespace": namespace, "scope": f"{namespace}/c", "clone": f"{namespace}/c", "name": "scratch-2",
             "CollectionName.name": "c", "Collection.name": other, "target": other, "to": other, "MergeRequest.target": None,
-            "CloneNamespaceRequest.source": "scratch", "CloneNamespaceRequest.target": "scratch-2",
+            "CreateCloneRequest.source": "scratch", "CreateCloneRequest.target": "scratch-2",
+            "ConfigureCollectionRequest.ttl_ms": None,
             "RenameCollectionRequest.from": True, "DiffRequest.to": "data/c", "TransferLeaderRequest.to": 9,
             "StartReplicationRequest.scope": "scratch/d", "StartReplicationRequest.source": "a/b", "ScrubRequest.collection": "scratch/c",
             "CreateTagRequest.namespace": None, "DropTagRequest.namespace": None, "ListTagsRequest.namespace": None,
@@ -128,7 +129,7 @@ class Corpus:
             "AcquireLockRequest.key": "grpc-lock",
             "key": "a", "keys": "a", "value": self.value, "PatchRequest.patch": '{"a":1}', "tag": "t", "message": "m",
             "data": chunk, "digest": blake3(chunk).digest(), "size": len(chunk), "last": 1, "with_content": 1,
-            "with_previous": 1, "read_keys": 1, "ttl_ms": 60_000, "answers_ahead": 63, "client": "scratch-2",
+            "with_previous": 1, "ttl_ms": 60_000, "answers_ahead": 63, "client": "scratch-2",
             # It is refused, and so the certificates stay valid.
             "grace_ms": 1 << 60,
         }  # fmt: skip

@@ -161,7 +161,7 @@ def test_a_disabled_client_cannot_keep_its_http2_connection_by_ignoring_the_shut
     with connect(target.addresses["http"]) as opened:
         opened.sendall(connection.data_to_send())
         next_event(opened, connection, h2.events.StreamEnded)
-        target.cluster.ok("client disable thief")
+        target.cluster.ok("client set thief --disabled true")
         wait_for("the node closes it", lambda: "the client has lost its access" in target.node.log.read_text())
 
 
@@ -202,7 +202,7 @@ def test_idle_connections_and_silent_uploads_stop_nobody_and_end_with_their_clie
         assert idle[-1].read().status == 200
     for identity in [signer, target.honest]:
         assert ask(S3("", "PUT", "/prod/b", body=os.urandom(MIB)), identity).status == 200
-    target.cluster.ok("client disable signer")
+    target.cluster.ok("client set signer --disabled true")
     assert all(call.socket.recv(1) == b"" for call in idle)
 
 

@@ -45,7 +45,7 @@ S3_PARAMETERS = """prefix delimiter marker key-marker upload-id-marker version-i
     continuation-token max-keys max-parts max-uploads max-buckets encoding-type versionId partNumber uploadId
     response-expires response-content-type x-amz-meta-a policy lifecycle restore select""".split()
 # They would invalidate the credentials of the test, or slow the node permanently.
-NOT_AS_ADMINISTRATOR = {"RotateAuthority", "SetQuota", "SetProtection", "SetFileStore", "SetBackup"}
+NOT_AS_ADMINISTRATOR = {"RotateAuthority", "ConfigureNamespace", "SetBackup"}
 
 
 class Mutator(Random):

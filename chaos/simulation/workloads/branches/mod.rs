@@ -111,7 +111,7 @@ impl Branches {
                 let ttl_ms = if random.chance(300) { random.magnitude(1_000, 20_000) } else { 0 };
                 let source = SOURCE.to_owned();
                 let target = CLONE.to_owned();
-                v1::CloneNamespaceRequest { source, target, ttl_ms, ..Default::default() }.into()
+                v1::CreateCloneRequest { source, target, ttl_ms, ..Default::default() }.into()
             }
             0 => Command::purge_namespace(name(CLONE)),
             1 | 2 => {

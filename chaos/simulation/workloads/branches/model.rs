@@ -168,7 +168,7 @@ impl Model {
             Command::CreateNamespace(create) if create.name == SOURCE => {
                 self.now.insert(SOURCE.to_owned(), Namespace::new());
             }
-            Command::CloneNamespace(clone) if clone.target == CLONE => {
+            Command::CreateClone(clone) if clone.target == CLONE => {
                 self.base = self.now[SOURCE].clone();
                 self.now.insert(CLONE.to_owned(), self.base.clone());
                 self.cloned_at = index;

@@ -86,8 +86,7 @@ fn has_key(content: &Content, key: &Bytes) -> bool {
 }
 
 fn protection(is_protected: bool) -> Command {
-    v1::SetProtectionRequest { namespace: NAMESPACES[SOURCE].into(), is_protected, session: None }
-        .into()
+    Command::set_protection(NAMESPACES[SOURCE], is_protected)
 }
 
 /// The side that a command changes without a merge.
@@ -97,7 +96,7 @@ fn changed_side(command: &Command) -> Option<usize> {
         Command::CreateCollection(create) => &create.collection,
         Command::DropCollection(drop) => &drop.collection,
         Command::RenameCollection(rename) => &rename.from,
-        Command::CloneNamespace(clone) => return side_of(&clone.target),
+        Command::CreateClone(clone) => return side_of(&clone.target),
         Command::DropNamespace(drop) => return side_of(&drop.name),
         _ => return None,
     };
@@ -184,8 +183,11 @@ impl Rearranged {
 
     /// Follows a successful command other than a merge.
     fn apply(&mut self, view: &dyn View, index: Index, command: &Command) -> Result<()> {
-        if let Command::SetProtection(request) = command {
-            self.is_protected = request.is_protected;
+        if let Command::ConfigureNamespace(request) = command
+            && request.namespace == NAMESPACES[SOURCE]
+            && let Some(is_protected) = request.is_protected
+        {
+            self.is_protected = is_protected;
         }
         let Some(number) = changed_side(command) else { return Ok(()) };
         ensure!(
@@ -201,7 +203,7 @@ impl Rearranged {
                 side.written
                     .insert(index, batch.writes.iter().map(|write| write.key.clone()).collect());
             }
-            Command::CloneNamespace(_) => {
+            Command::CreateClone(_) => {
                 self.sides.iter_mut().for_each(|side| side.shared_index = index)
             }
             _ => {}

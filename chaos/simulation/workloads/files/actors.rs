@@ -7,11 +7,10 @@ use bytes::Bytes;
 use ratoon_core::files::{File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of};
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::kv::View;
-use ratoon_core::proto::v1::SetFileStoreRequest;
 use ratoon_core::state::{files, read};
 use ratoon_core::types::{
     CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry, Failure,
-    FileCommand, Name, NodeId, OnConflict, Revision, SettingsChange, Write,
+    Name, NodeId, OnConflict, Revision, SettingsChange, Write,
 };
 
 use super::{Contents, Files, checks};
@@ -158,8 +157,7 @@ impl Files {
 }
 
 fn set_store(url: &str) -> Command {
-    let set = SetFileStoreRequest { namespace: namespace().to_string(), url: url.to_owned() };
-    Command::from(FileCommand::SetStore(set))
+    Command::set_file_store(namespace().as_str(), url)
 }
 
 fn restructure(random: &mut Random, view: &dyn View) -> Command {

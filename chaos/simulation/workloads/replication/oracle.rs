@@ -27,7 +27,7 @@ use super::{NAMESPACE, Plan};
 use crate::cluster::Entry;
 use crate::figures::Figures;
 use crate::model::draw::is_about_collection;
-use crate::model::fields::{collection_in, revision_in};
+use crate::model::fields::{collection_in, revision_in, scope_of};
 use ratoon_history::random::Random;
 
 /// Values by key, each with whether it expires.
@@ -214,8 +214,9 @@ impl Oracle {
             Some(Command::CreateNamespace(create)) if create.name == NAMESPACE => {
                 cluster.has_namespace = true;
             }
-            Some(Command::CloneCollection(clone)) => {
-                let clone = &now[collection_in(&clone.target).name.as_str()];
+            Some(Command::CreateClone(clone)) => {
+                let name = scope_of(&clone.target).name.expect("it clones only collections");
+                let clone = &now[name.as_str()];
                 cluster.bases.insert(clone.id, clone.records.clone());
             }
             _ => {}
@@ -555,8 +556,8 @@ impl Oracle {
 pub fn own_command(entry: &Entry) -> Option<&Command> {
     entry.command.as_ref().filter(|command| {
         let subject = match command {
-            Command::CloneCollection(clone) => &clone.target,
-            Command::Merge(v1::MergeRequest { clone: scope, .. })
+            Command::CreateClone(v1::CreateCloneRequest { target: scope, .. })
+            | Command::Merge(v1::MergeRequest { clone: scope, .. })
             | Command::StartReplication(v1::StartReplicationRequest { scope, .. })
             | Command::ChangeReplication(v1::ChangeReplicationRequest { scope, .. })
             | Command::ReceivePage(ReceivePage { scope, .. })

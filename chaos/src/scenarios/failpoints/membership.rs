@@ -54,13 +54,14 @@ pub async fn init(program: &Path, directory: &Path, failpoint: &str) -> Result<S
     Ok(outcome.to_owned())
 }
 
-/// `join` crashes at `failpoint` and is run again with the same join token.
+/// `init --join` crashes at `failpoint` and is run again with the same join token.
 pub async fn join(rig: &mut Rig, failpoint: &str) -> Result<String> {
     let number = rig.invite_learner().await?;
     let launcher = rig.cluster.launcher.clone();
     let node = rig.node(number);
     let token = node.token.take().context("a joiner has a token")?;
-    let arguments = |token: String| [vec!["join".to_owned()], node.flags(), vec![token]].concat();
+    let arguments =
+        |token: String| [vec!["init".into(), "--join".into(), token], node.flags()].concat();
     crash_at(&launcher, &arguments(token.clone()), failpoint)?;
     let second = launcher.run(&arguments(token), &[])?;
     ensure!(second.code == Some(0), "the second join: {second:?}");

@@ -6,7 +6,7 @@
 pub enum CrashScenario {
     /// `init` crashes. It is run again, and the node starts.
     Init,
-    /// `join` crashes. It is run again, the node starts, and is removed.
+    /// `init --join` crashes. It is run again, the node starts, and is removed.
     Join,
     /// The leader crashes while a client writes.
     Lead,
@@ -44,7 +44,7 @@ pub enum CrashScenario {
     Backup,
     /// `init --from` crashes, and is run again.
     Restore,
-    /// `recover` crashes, and is run again.
+    /// `cluster recover` crashes, and is run again.
     Recover,
     /// A node whose state cannot be opened crashes during its repair.
     Repair,

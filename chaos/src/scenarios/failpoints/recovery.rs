@@ -1,4 +1,4 @@
-//! `recover` crashes, and is run again.
+//! `cluster recover` crashes, and is run again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,8 @@ pub async fn recover(rig: &mut Rig, failpoint: &str) -> Result<String> {
     let launcher = &rig.cluster.launcher;
     let data = rig.cluster.node(leader).data.clone();
     let before = digests(&data)?;
-    let arguments = ["recover", "--take-over", "--data", &data.to_string_lossy()].map(String::from);
+    let arguments =
+        ["cluster", "recover", "--take-over", "--data", &data.to_string_lossy()].map(String::from);
     crash_at(launcher, &arguments, failpoint)?;
     let again = launcher.run(&arguments, &[])?;
     ensure!(again.code == Some(0), "the second run fails: {}", again.stderr);

@@ -1,7 +1,7 @@
 //! Two takeovers of one cluster.
 
 use super::*;
-use crate::proto::v1::{AnnounceTakeOverRequest, SetFileStoreRequest};
+use crate::proto::v1::AnnounceTakeOverRequest;
 use crate::recovery::rivals::own_take_over;
 
 fn successor(old: &Cluster) -> Cluster {
@@ -111,11 +111,7 @@ fn a_rotation_that_was_prepared_earlier_does_not_erase_a_rival() {
 }
 
 fn file_store() -> Command {
-    FileCommand::SetStore(SetFileStoreRequest {
-        namespace: "default".into(),
-        url: "s3://packs".into(),
-    })
-    .into()
+    Command::set_file_store("default", "s3://packs")
 }
 
 #[test]

@@ -100,9 +100,7 @@ fn it_follows_with_files_through_lost_answers_and_changes_of_the_leader() {
 fn every_stall_shows_at_both_ends_within_a_minute() {
     type Stall = fn(&mut Cluster, &Cluster);
     let fill_quota: Stall = |site, centre| {
-        centre
-            .run(v1::SetQuotaRequest { namespace: "default".into(), bytes_max: 1, session: None })
-            .unwrap();
+        centre.run(Command::set_quota("default", 1)).unwrap();
         site.write_file("f", &noise(1, 3_000));
     };
     let drop_source: Stall = |site, _| {

@@ -7,7 +7,7 @@ use super::{Effect, Plan, Rules, hash_from, known};
 use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX, PRIORITY_MAX};
 use crate::proto::internal::v1 as internal;
 use crate::proto::keyring::decode_keyring;
-use crate::proto::{DecodeError, addresses_from, node_id, v1};
+use crate::proto::{DecodeError, addresses_from, node_id};
 use crate::state::audit::Audit;
 use crate::state::key::AuditPart;
 use crate::types::{Digest, MembershipChange, Reply, ScrubCommand, TokenId};
@@ -78,42 +78,40 @@ pub fn record_rival(message: internal::RecordRival) -> Result<Plan, DecodeError>
     Ok(Rules::admin().audit(audit).call(move |execution| execution.record_rival(epoch)))
 }
 
-pub fn set_node_addresses(message: internal::SetNodeAddresses) -> Result<Plan, DecodeError> {
+pub fn update_node(message: internal::UpdateNode) -> Result<Plan, DecodeError> {
     let node = node_id(message.node)?;
-    let addresses = addresses_from(message.addresses)?;
-    Ok(Rules::admin().call(move |execution| execution.set_node_addresses(node, &addresses)))
-}
-
-pub fn set_priority(request: v1::SetPriorityRequest) -> Result<Plan, DecodeError> {
-    let node = node_id(request.id)?;
-    let priority = request.priority;
-    if priority.unsigned_abs() > PRIORITY_MAX {
-        let problem =
-            format!("the priority {priority} is not between -{PRIORITY_MAX} and {PRIORITY_MAX}");
+    let addresses =
+        message.addresses.map(|addresses| addresses_from(Some(addresses))).transpose()?;
+    let priority = message.priority;
+    if priority.is_some_and(|priority| priority.unsigned_abs() > PRIORITY_MAX) {
+        let problem = format!("a priority is between -{PRIORITY_MAX} and {PRIORITY_MAX}");
         return Err(DecodeError::refused(problem));
     }
-    Ok(Rules::admin()
-        .audit(Audit::access("set priority", format!("{priority} of node {node}")))
-        .call(move |execution| execution.set_priority(node, priority)))
+
+    // Nodes update their addresses by themselves, which is not worth a line.
+    let audit = priority
+        .map(|priority| Audit::access("set priority", format!("{priority} of node {node}")));
+    Ok(Rules::admin().audit(audit).call(move |execution| {
+        if let Some(addresses) = addresses {
+            execution.set_node_addresses(node, &addresses)?;
+        }
+        if let Some(priority) = priority {
+            execution.set_priority(node, priority)?;
+        }
+        Ok(Reply::Done)
+    }))
 }
 
-pub fn add_learner(message: internal::AddLearner) -> Result<Plan, DecodeError> {
-    let node = node_id(message.node)?;
-    Ok(Rules::admin().effect(Effect::Membership(MembershipChange::AddLearner(node))))
-}
-
-pub fn promote_node(message: internal::PromoteNode) -> Result<Plan, DecodeError> {
-    let node = node_id(message.node)?;
-    Ok(Rules::admin()
-        .audit(Audit::access("promote node", node).routine_for_nodes())
-        .effect(Effect::Membership(MembershipChange::Promote(node))))
-}
-
-pub fn remove_node(message: internal::RemoveNode) -> Result<Plan, DecodeError> {
-    let node = node_id(message.node)?;
-    Ok(Rules::admin()
-        .audit(Audit::access("remove node", node))
-        .effect(Effect::Membership(MembershipChange::Remove(node))))
+pub fn change_membership(message: internal::ChangeMembership) -> Result<Plan, DecodeError> {
+    let change = MembershipChange::try_from(message)?;
+    let audit = match change {
+        MembershipChange::AddLearner(_) => None,
+        MembershipChange::Promote(node) => {
+            Some(Audit::access("promote node", node).routine_for_nodes())
+        }
+        MembershipChange::Remove(node) => Some(Audit::access("remove node", node)),
+    };
+    Ok(Rules::admin().audit(audit).effect(Effect::Membership(change)))
 }
 
 pub fn set_pin(message: internal::SetPin) -> Result<Plan, DecodeError> {

@@ -8,9 +8,10 @@ use crate::proto::{
     DecodeError, collection_from, invalid, namespace_from, revision_from, settings_from, v1,
 };
 use crate::state::audit::Audit;
+use crate::state::catalog;
 use crate::state::collections::Disposal;
 use crate::types::{
-    CloneCollection, Dependants, Failure, Name, NamespacePattern, Permission, Scope,
+    CloneCollection, Dependants, Failure, Name, NamespacePattern, Permission, Reply, Scope,
     SettingsChange, ShownDuration, ShownSize,
 };
 
@@ -40,32 +41,74 @@ pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Result<Plan, DecodeE
     }))
 }
 
-pub fn clone_namespace(request: v1::CloneNamespaceRequest) -> Result<Plan, DecodeError> {
-    let source = namespace_from(&request.source)?;
-    let target = namespace_from(&request.target)?;
-    let revision = revision_from(request.revision)?;
-    let ttl_ms = ttl_from(request.ttl_ms)?;
-    let guests = guests_from(&request.grants)?;
-    let shared = request.grants.iter().map(|grant| format!(" for {grant}")).collect::<String>();
-    Ok(Rules::needs(Permission::Read, &source)
-        .and_needs(Permission::Own, &target)
-        .stores_data()
-        .audit(Audit::new_clone("clone namespace", format!("{source} to {target}{shared}")))
-        .call(move |execution| {
-            let reply = execution.clone_namespace(&source, &target, &revision)?;
-            execution.set_ttl(&(&target).into(), ttl_ms)?;
-            execution.invite(&target, &guests)?;
-            Ok(reply)
-        }))
+pub fn configure_namespace(request: v1::ConfigureNamespaceRequest) -> Result<Plan, DecodeError> {
+    let pattern: NamespacePattern = request.namespace.parse()?;
+    let changes = describe_settings(&request).join(", ");
+    if changes.is_empty() {
+        return Err(no_settings().into());
+    }
+
+    let v1::ConfigureNamespaceRequest { quota_bytes, is_protected, file_store, ttl_ms, .. } =
+        request;
+    let ttl_ms = ttl_ms.map(ttl_from).transpose()?;
+    let needs_row = is_protected.is_some() || file_store.is_some() || ttl_ms.is_some();
+    let name = match &pattern {
+        _ if !needs_row => None,
+        NamespacePattern::Exact(name) => Some(name.clone()),
+        NamespacePattern::Prefix(_) => return Err(invalid("a pattern has only a quota").into()),
+    };
+
+    // The other settings are meant to restrict the owners.
+    let is_only_ttl = quota_bytes.is_none() && is_protected.is_none() && file_store.is_none();
+    let object = format!("{pattern}: {changes}");
+    let rules = match &name {
+        Some(name) if is_only_ttl => Rules::needs(Permission::Own, name)
+            .audit(Audit::data("configure namespace", object).within(name)),
+        _ => Rules::admin().audit(Audit::access("configure namespace", object)),
+    };
+
+    Ok(rules.call(move |execution| {
+        if let Some(bytes_max) = quota_bytes {
+            execution.set_quota(&pattern, bytes_max)?;
+        }
+        let Some(name) = name else { return Ok(Reply::Done) };
+
+        catalog::require_namespace(&execution.transaction, &name)?;
+        if let Some(url) = file_store {
+            execution.set_file_store(&name, &url)?;
+        }
+        if let Some(is_protected) = is_protected {
+            execution.set_protection(&name, is_protected)?;
+        }
+        if let Some(ttl_ms) = ttl_ms {
+            // The protection may have changed just now.
+            execution.require_unprotected(&name)?;
+            execution.set_ttl(&(&name).into(), ttl_ms)?;
+        }
+        Ok(Reply::Done)
+    }))
 }
 
-pub fn set_ttl(request: v1::SetTtlRequest) -> Result<Plan, DecodeError> {
-    let scope: Scope = request.scope.parse()?;
-    let ttl_ms = ttl_from(request.ttl_ms)?;
-    let shown = ttl_ms.map_or("none".to_owned(), |ms| ShownDuration(ms).to_string());
-    Ok(Rules::needs(Permission::Own, &scope.namespace)
-        .audit(Audit::data("set ttl", format!("{scope} to {shown}")).within(scope.clone()))
-        .call(move |execution| execution.set_ttl(&scope, ttl_ms)))
+/// The settings of a request, for the audit log.
+fn describe_settings(request: &v1::ConfigureNamespaceRequest) -> Vec<String> {
+    let quota = request.quota_bytes.map(|bytes| match bytes {
+        0 => "no quota".to_owned(),
+        bytes => format!("quota {}", ShownSize(bytes)),
+    });
+    let protection = request.is_protected.map(|is_protected| format!("protected {is_protected}"));
+    let store = request.file_store.as_ref().map(|url| format!("file store {url:?}"));
+    [quota, protection, store, request.ttl_ms.map(describe_ttl)].into_iter().flatten().collect()
+}
+
+fn describe_ttl(ttl_ms: u64) -> String {
+    match ttl_ms {
+        0 => "no ttl".to_owned(),
+        ms => format!("ttl {}", ShownDuration(ms)),
+    }
+}
+
+fn no_settings() -> Failure {
+    invalid("the request has no settings to change")
 }
 
 fn ttl_from(ttl_ms: u64) -> Result<Option<u64>, Failure> {
@@ -93,25 +136,6 @@ fn guests_from(grants: &[String]) -> Result<Vec<(Name, Permission)>, Failure> {
     Ok(guests.into_iter().collect())
 }
 
-pub fn set_quota(request: v1::SetQuotaRequest) -> Result<Plan, DecodeError> {
-    let pattern: NamespacePattern = request.namespace.parse()?;
-    let bytes_max = request.bytes_max;
-    let limit = if bytes_max == 0 { "none".to_owned() } else { ShownSize(bytes_max).to_string() };
-    Ok(Rules::admin()
-        .audit(Audit::access("set quota", format!("{pattern} to {limit}")))
-        .call(move |execution| execution.set_quota(&pattern, bytes_max)))
-}
-
-/// Protects a namespace, or lifts its protection. Only administrators may, because the protection
-/// is meant to restrict the owners.
-pub fn set_protection(request: v1::SetProtectionRequest) -> Result<Plan, DecodeError> {
-    let name = namespace_from(&request.namespace)?;
-    let action = if request.is_protected { "protect namespace" } else { "unprotect namespace" };
-    Ok(Rules::admin()
-        .audit(Audit::access(action, &name))
-        .call(move |execution| execution.set_protection(&name, request.is_protected)))
-}
-
 pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     let settings = settings_from(request.settings)?;
@@ -126,12 +150,24 @@ pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, D
 pub fn configure_collection(request: v1::ConfigureCollectionRequest) -> Result<Plan, DecodeError> {
     let name = collection_from(request.collection)?;
     let settings = settings_from(request.settings)?;
-    if settings == SettingsChange::default() {
-        return Err(invalid("the request has no settings to change").into());
-    }
-    Ok(Rules::needs(Permission::Own, &name.namespace)
-        .audit(Audit::data("configure collection", &name).within(&name.namespace))
-        .call(move |execution| execution.configure_collection(&name, &settings)))
+    let has_settings = settings != SettingsChange::default();
+    let ttl_ms = request.ttl_ms.map(ttl_from).transpose()?;
+
+    let audit = match request.ttl_ms.map(describe_ttl) {
+        Some(ttl) => Audit::data("configure collection", format!("{name}: {ttl}")).within(&name),
+        None if has_settings => Audit::data("configure collection", &name).within(&name.namespace),
+        None => return Err(no_settings().into()),
+    };
+
+    Ok(Rules::needs(Permission::Own, &name.namespace).audit(audit).call(move |execution| {
+        if has_settings {
+            execution.configure_collection(&name, &settings)?;
+        }
+        if let Some(ttl_ms) = ttl_ms {
+            execution.set_ttl(&(&name).into(), ttl_ms)?;
+        }
+        Ok(Reply::Done)
+    }))
 }
 
 pub fn rename_collection(request: v1::RenameCollectionRequest) -> Result<Plan, DecodeError> {
@@ -171,24 +207,40 @@ pub fn truncate_collection(request: v1::TruncateCollectionRequest) -> Result<Pla
         .call(move |execution| execution.truncate_collection(&name)))
 }
 
-pub fn clone_collection(request: v1::CloneCollectionRequest) -> Result<Plan, DecodeError> {
-    let clone = CloneCollection {
-        source: collection_from(request.source)?,
-        revision: revision_from(request.revision)?,
-        target: collection_from(request.target)?,
-        settings: settings_from(request.settings)?,
-    };
+pub fn create_clone(request: v1::CreateCloneRequest) -> Result<Plan, DecodeError> {
+    let source: Scope = request.source.parse()?;
+    let target: Scope = request.target.parse()?;
+    let revision = revision_from(request.revision)?;
+    let settings = settings_from(request.settings)?;
     let ttl_ms = ttl_from(request.ttl_ms)?;
-    let object = format!("{} to {}", clone.source, clone.target);
-    Ok(Rules::needs(Permission::Read, &clone.source.namespace)
-        .and_needs(Permission::Own, &clone.target.namespace)
+    let guests = guests_from(&request.grants)?;
+
+    let action = match (&source.name, &target.name) {
+        (Some(_), Some(_)) if guests.is_empty() => Ok("clone collection"),
+        (None, None) if settings == SettingsChange::default() => Ok("clone namespace"),
+        (Some(_), Some(_)) => Err("only the clone of a namespace takes grants"),
+        (None, None) => Err("only the clone of a collection takes settings"),
+        _ => Err("a collection is cloned into a collection, and a namespace into a namespace"),
+    };
+    let shared = request.grants.iter().map(|grant| format!(" for {grant}")).collect::<String>();
+    let audit = Audit::new_clone(action.map_err(invalid)?, format!("{source} to {target}{shared}"));
+
+    let rules = Rules::needs(Permission::Read, &source.namespace)
+        .and_needs(Permission::Own, &target.namespace)
         .stores_data()
-        .audit(Audit::new_clone("clone collection", object))
-        .call(move |execution| {
-            let reply = execution.clone_collection(&clone)?;
-            execution.set_ttl(&(&clone.target).into(), ttl_ms)?;
-            Ok(reply)
-        }))
+        .audit(audit);
+    Ok(rules.call(move |execution| {
+        let reply = if let Some((source, target)) = source.collection().zip(target.collection()) {
+            execution.clone_collection(&CloneCollection { source, revision, target, settings })?
+        } else {
+            let reply =
+                execution.clone_namespace(&source.namespace, &target.namespace, &revision)?;
+            execution.invite(&target.namespace, &guests)?;
+            reply
+        };
+        execution.set_ttl(&target, ttl_ms)?;
+        Ok(reply)
+    }))
 }
 
 pub fn materialize_collection(

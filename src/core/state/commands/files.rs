@@ -26,10 +26,6 @@ pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
         FileCommand::PlacePrefix(place) => {
             Rules::needs_in_unparsed(Permission::Own, &place.namespace)
         }
-        FileCommand::SetStore(store) => {
-            let object = format!("{} to {:?}", store.namespace, store.url);
-            Rules::admin().audit(Audit::access("set file store", object))
-        }
         FileCommand::SetS3Key(key) => {
             Rules::admin().audit(Audit::access("create s3 key", &key.client))
         }

@@ -65,17 +65,14 @@ commands! {
 
     CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;
     DropNamespace(v1::DropNamespaceRequest) => collections::drop_namespace;
-    CloneNamespace(v1::CloneNamespaceRequest) => collections::clone_namespace;
-    SetTtl(v1::SetTtlRequest) => collections::set_ttl;
-    SetQuota(v1::SetQuotaRequest) => collections::set_quota;
-    SetProtection(v1::SetProtectionRequest) => collections::set_protection;
+    ConfigureNamespace(v1::ConfigureNamespaceRequest) => collections::configure_namespace;
     CreateCollection(v1::CreateCollectionRequest) => collections::create_collection;
     ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
     RenameCollection(v1::RenameCollectionRequest) => collections::rename_collection;
     DropCollection(v1::DropCollectionRequest) => collections::drop_collection;
     UndropCollection(v1::UndropCollectionRequest) => collections::undrop_collection;
     TruncateCollection(v1::TruncateCollectionRequest) => collections::truncate_collection;
-    CloneCollection(v1::CloneCollectionRequest) => collections::clone_collection;
+    CreateClone(v1::CreateCloneRequest) => collections::create_clone;
     MaterializeCollection(v1::MaterializeCollectionRequest) => collections::materialize_collection;
 
     CreateTag(v1::CreateTagRequest) => retention::create_tag;
@@ -131,11 +128,8 @@ commands! {
     RedeemToken(internal::RedeemToken) => cluster::redeem_token;
     RotateAuthority => cluster::rotate_authority;
     RecordRival(internal::RecordRival) => cluster::record_rival;
-    SetNodeAddresses(internal::SetNodeAddresses) => cluster::set_node_addresses;
-    SetPriority(v1::SetPriorityRequest) => cluster::set_priority;
-    AddLearner(internal::AddLearner) => cluster::add_learner;
-    PromoteNode(internal::PromoteNode) => cluster::promote_node;
-    RemoveNode(internal::RemoveNode) => cluster::remove_node;
+    UpdateNode(internal::UpdateNode) => cluster::update_node;
+    ChangeMembership(internal::ChangeMembership) => cluster::change_membership;
     SetPin(internal::SetPin) => cluster::set_pin;
     ReleasePin(internal::ReleasePin) => cluster::release_pin;
     StepClock(internal::StepClock) => cluster::step_clock;
@@ -187,7 +181,7 @@ pub fn stores_data(command: &Command) -> bool {
 fn normalized(mut command: Command) -> Command {
     match &mut command {
         Command::CreateCollection(v1::CreateCollectionRequest { settings, .. })
-        | Command::CloneCollection(v1::CloneCollectionRequest { settings, .. }) => {
+        | Command::CreateClone(v1::CreateCloneRequest { settings, .. }) => {
             settings.get_or_insert_default();
         }
         Command::SetRemote(request) if request.resume => {

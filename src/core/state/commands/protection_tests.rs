@@ -2,16 +2,11 @@
 #![allow(clippy::unwrap_used)]
 
 use super::tests::table;
-use crate::proto::v1;
 use crate::state::read;
 use crate::state::testing::*;
 
 /// The table of commands names these namespaces.
 const NAMESPACES: [&str; 3] = ["default", "a", "b"];
-
-fn protect(namespace: &str, is_protected: bool) -> Command {
-    v1::SetProtectionRequest { namespace: namespace.into(), is_protected, session: None }.into()
-}
 
 /// `a/c` has a tag, and is a clone of `free/c` with a TTL.
 fn prepared() -> Replica {
@@ -62,11 +57,11 @@ fn further_changes() -> Vec<Command> {
 fn no_command_but_a_merge_changes_a_protected_namespace() {
     let mut protected = prepared();
     for namespace in NAMESPACES {
-        protected.run(protect(namespace, true)).unwrap();
+        protected.run(Command::set_protection(namespace, true)).unwrap();
     }
     let mut lifted = protected.fork();
     for namespace in NAMESPACES {
-        lifted.run(protect(namespace, false)).unwrap();
+        lifted.run(Command::set_protection(namespace, false)).unwrap();
     }
     let before = covered(&protected);
     let mut changes = 0;
@@ -95,7 +90,7 @@ fn no_command_but_a_merge_changes_a_protected_namespace() {
 #[test]
 fn a_protected_namespace_can_be_tagged_cloned_checked_and_merged_into() {
     let mut replica = Replica::with_records();
-    replica.run(protect("default", true)).unwrap();
+    replica.run(Command::set_protection("default", true)).unwrap();
     replica.run(create_tag("c", "v1", Revision::Now)).unwrap();
     replica.write(vec![write("a", Condition::Always, Action::Check)]).unwrap();
     assert_refused(replica.run(create_with_history("c", 0)), Code::AlreadyExists);
@@ -111,7 +106,30 @@ fn a_namespace_cannot_be_protected_while_a_change_is_in_flight() {
     let before = Revision::Index(replica.state.applied());
     replica.edit("c", "a=2 b=2");
     let began = replica.begin_merge(Command::reset(collection("c"), before, 1));
-    assert_refused(replica.run(protect("default", true)), Code::CollectionBusy);
+    assert_refused(replica.run(Command::set_protection("default", true)), Code::CollectionBusy);
     replica.finish_merge(began).unwrap();
-    replica.run(protect("default", true)).unwrap();
+    replica.run(Command::set_protection("default", true)).unwrap();
+}
+
+#[test]
+fn the_settings_of_a_namespace_change_together_or_not_at_all() {
+    let mut replica = Replica::with_records();
+    replica.run(Command::clone_namespace(name("default"), name("pr"), Revision::Now)).unwrap();
+    let request = |namespace: &str, is_protected| crate::proto::v1::ConfigureNamespaceRequest {
+        namespace: namespace.to_owned(),
+        quota_bytes: Some(1 << 20),
+        is_protected: Some(is_protected),
+        ttl_ms: Some(60_000),
+        ..Default::default()
+    };
+
+    assert_refused(replica.run(request("pr", true)), Code::ReadOnly);
+    assert_refused(replica.run(request("p*", false)), Code::InvalidArgument);
+    assert_eq!(read::list_quotas(&replica.view(), 0).unwrap(), []);
+    replica.edit("pr/c", "a=2");
+
+    replica.run(Command::set_protection("pr", true)).unwrap();
+    replica.run(request("pr", false)).unwrap();
+    let pr = read::list_namespaces(&replica.view()).unwrap().remove(1);
+    assert!(!pr.is_protected && pr.expires_unix_ms.is_some(), "{pr:?}");
 }

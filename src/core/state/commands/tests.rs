@@ -69,7 +69,8 @@ fn records_and_collections() -> Vec<Row> {
         (Command::clone_namespace(name("a"), name("b"), Revision::Now), "a=read, b=own, stores, Clones of clients: clone namespace <a to b>"),
         (Command::purge_namespace(name("a")), "a=own, Data of clients: purge namespace <a>"),
         (Command::purge_collection(c()), "a=own, Data of clients: purge collection <a/c>"),
-        (Command::set_ttl("a/c", 60_000), "a=own, Data of clients: set ttl <a/c to 1m>"),
+        (Command::set_ttl("a/c", 60_000), "a=own, Data of clients: configure collection <a/c: ttl 1m>"),
+        (Command::set_ttl("a", 0), "a=own, Data of clients: configure namespace <a: no ttl>"),
         (internal::Expire {}.into(), "admin"),
         (Command::create_collection(c()), "a=own, stores, Data of clients: create collection <a/c>"),
         (Command::configure_collection(c(), history(1)), "a=own, Data of clients: configure collection <a/c>"),
@@ -83,8 +84,10 @@ fn records_and_collections() -> Vec<Row> {
         (Command::materialize_collection(c(), false), "a=own, Data of clients: materialize collection <a/c>"),
         (Command::create_tag(tag), "a=own, metered, Data of clients: create tag <a/c@t>"),
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
-        (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
-        (v1::SetProtectionRequest { namespace: "a".into(), is_protected: true, session: None }.into(), "admin, Access of all: protect namespace <a>"),
+        (Command::set_quota("a", 0), "admin, Access of all: configure namespace <a: no quota>"),
+        (Command::set_protection("a", true), "admin, Access of all: configure namespace <a: protected true>"),
+        (Command::set_file_store("a", "s3://b"), r#"admin, Access of all: configure namespace <a: file store "s3://b">"#),
+        (v1::ConfigureNamespaceRequest { namespace: "a".into(), quota_bytes: Some(1), ttl_ms: Some(60_000), ..Default::default() }.into(), "admin, Access of all: configure namespace <a: quota 1 B, ttl 1m>"),
         (Command::open_hold(hold), "a=read"),
         (v1::RenewHoldRequest { hold: 1, ttl_ms: 1, session: None }.into(), ""),
         (Command::close_hold(1), ""),
@@ -147,14 +150,12 @@ fn changes_and_replications() -> Vec<Row> {
 fn files_and_garbage() -> Vec<Row> {
     let add = || internal::AddChunks { namespace: "a".into(), ..Default::default() };
     let new_pack = || internal::AddChunks { pack: Some(Default::default()), ..add() };
-    let store = v1::SetFileStoreRequest { namespace: "a".into(), url: "s3://b".into() };
     let backup = v1::SetBackupRequest { url: "s3://b".into(), action: v1::BackupAction::Create.into(), ..Default::default() };
     vec![
         (FileCommand::Add(add()).into(), "a=write, metered"),
         (FileCommand::Add(new_pack()).into(), "a=write, stores, metered"),
         (FileCommand::Hold(Default::default()).into(), "admin, metered"),
         (FileCommand::Sweep(Default::default()).into(), "admin, metered"),
-        (FileCommand::SetStore(store).into(), r#"admin, metered, Access of all: set file store <a to "s3://b">"#),
         (FileCommand::SetS3Key(internal::S3Key { client: "app".into(), ..Default::default() }).into(), "admin, metered, Access of all: create s3 key <app>"),
         (FileCommand::PlacePrefix(internal::PlacePrefix { namespace: "a".into(), prefix: "p".into() }).into(), "a=own, metered"),
         (FileCommand::DropBucket(internal::DropBucket { namespace: "a".into(), ..Default::default() }).into(), "a=own, metered, Data of clients: drop namespace <a>"),
@@ -190,7 +191,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::rotate_authority(Keyring::default()), "admin, Access of all: rotate ca <af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262>"),
         (internal::RecordRival { epoch: 7 }.into(), "admin, Access of all: meet rival <epoch 7>"),
         (Command::set_node_addresses(node, addresses("two")), "admin"),
-        (v1::SetPriorityRequest { id: 2, priority: -1 }.into(), "admin, Access of all: set priority <-1 of node 2>"),
+        (Command::set_priority(node, -1), "admin, Access of all: set priority <-1 of node 2>"),
         (Command::add_learner(node), "admin"),
         (Command::promote_node(node), "admin, Access of clients: promote node <2>"),
         (Command::remove_node(node), "admin, Access of all: remove node <2>"),

@@ -14,7 +14,7 @@ use crate::kv::{Batch, Family, View};
 use crate::limits::KIB;
 use crate::pack::PackId;
 use crate::proto::internal::v1::{ChunkRow, PackRow};
-use crate::proto::v1::{CorruptFile, ListCorruptFilesResponse, ListLostChunksResponse};
+use crate::proto::v1::{CorruptFile, ListLossesResponse};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
 use crate::state::{read, rows};
@@ -54,7 +54,7 @@ impl Search<'_> {
 
     /// Returns one page of the affected files. The cursor is the last record that was read, or a
     /// collection with an empty key.
-    fn page(mut self, cursor: Bytes) -> Result<ListCorruptFilesResponse, RequestError> {
+    fn page(mut self, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
         let last = CorruptFile::decode(cursor).map_err(|_| invalid_cursor())?;
         let mut collections = rows::collections(None);
         if !last.collection.is_empty() {
@@ -67,10 +67,10 @@ impl Search<'_> {
             let after = if collection == last.collection { last.key.clone() } else { Bytes::new() };
             if let Some(key) = self.scan(&name, after, &mut files)? {
                 let cursor = CorruptFile { collection, key }.encode_to_vec().into();
-                return Ok(ListCorruptFilesResponse { files, cursor });
+                return Ok(ListLossesResponse { files, cursor, ..Default::default() });
             }
         }
-        Ok(ListCorruptFilesResponse { files, cursor: Bytes::new() })
+        Ok(ListLossesResponse { files, ..Default::default() })
     }
 
     /// Adds the affected files of one collection to `files`. If the page fills up, returns the key
@@ -122,19 +122,16 @@ pub fn is_corrupt(view: &dyn View, roots: &[ChunkRef]) -> Result<bool, RequestEr
 }
 
 /// A page of the current files that have content in corrupt packs.
-pub fn corrupt_files(
-    view: &dyn View,
-    cursor: Bytes,
-) -> Result<ListCorruptFilesResponse, RequestError> {
+pub fn corrupt_files(view: &dyn View, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
     if storage(view)?.corrupt_packs == 0 {
-        return Ok(ListCorruptFilesResponse::default());
+        return Ok(ListLossesResponse::default());
     }
     Search { view, is_lost: &|_, pack| pack.is_corrupt, read_rows: 0 }.page(cursor)
 }
 
 /// A page of the chunks in corrupt packs. The cursor is the digest of the next chunk.
-pub fn lost_chunks(view: &dyn View, cursor: Bytes) -> Result<ListLostChunksResponse, RequestError> {
-    let mut page = ListLostChunksResponse::default();
+pub fn lost_chunks(view: &dyn View, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
+    let mut page = ListLossesResponse::default();
     if storage(view)?.corrupt_packs == 0 {
         return Ok(page);
     }

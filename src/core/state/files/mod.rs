@@ -28,7 +28,6 @@ use crate::types::{
 use ratoon_api::files::{ChunkRef, chunks_of};
 
 use super::apply::Execution;
-use super::catalog;
 use super::collections::{Disposal, limit_reached};
 use super::error::{RequestError, StateError};
 use super::key::Key;
@@ -78,11 +77,6 @@ impl Execution<'_> {
             FileCommand::Add(add) => self.add_chunks(add)?,
             FileCommand::Hold(hold) => self.hold_packs(hold)?,
             FileCommand::Sweep(sweep) => return self.sweep_chunks(*sweep),
-            FileCommand::SetStore(set) => {
-                let namespace = Name::parse("namespace", &set.namespace)?;
-                catalog::require_namespace(&self.transaction, &namespace)?;
-                self.set_file_store(&namespace, &set.url)?;
-            }
             FileCommand::DropBucket(bucket) => self.drop_bucket(bucket)?,
             FileCommand::PlacePrefix(place) => {
                 self.place_prefix(&CollectionName::parse(&place.namespace, &place.prefix)?)?;

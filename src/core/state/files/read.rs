@@ -137,7 +137,7 @@ pub fn describe_storage(view: &dyn View) -> Result<FileStorage, StateError> {
     let held = read::nodes(view)?
         .into_iter()
         .map(|node| (node.id.0, totals.packs - totals.lacking(node.id)));
-    Ok(FileStorage { stores: stores(view)?.current, held_packs: held.collect(), ..totals })
+    Ok(FileStorage { held_packs: held.collect(), ..totals })
 }
 
 pub fn stores(view: &dyn View) -> Result<FileStores, StateError> {

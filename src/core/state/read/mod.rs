@@ -22,7 +22,6 @@ pub(super) mod read_view;
 pub(super) mod reversal;
 mod scan;
 mod sources;
-mod space;
 mod usage;
 
 use std::cell::Cell;
@@ -71,7 +70,6 @@ pub use modified::{modified_unix_ms, published_unix_ms};
 pub use range_deletions::ROW_COST_BYTES;
 pub use scan::scan;
 pub use sources::view_for;
-pub use space::space;
 pub use usage::{UsageOptions, usage};
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
@@ -202,6 +200,7 @@ pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError
             created_index: row.created_index,
             created_unix_ms: row.created_unix_ms,
             quota: None,
+            file_store: None,
             is_protected: row.is_protected(),
             source: catalog::source_of(view, &row)?.map(|source| source.to_string()),
             expires_unix_ms: expires_unix_ms(view, Expiring::Namespace(name))?,

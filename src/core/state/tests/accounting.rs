@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::{Chunk, File};
 
-use super::quotas::{set_quota, used};
+use super::quotas::used;
 use crate::pack::Pack;
 use crate::proto::internal::v1::{AddChunks, NewPack, ReceivePage, SweepChunks, Upload};
 use crate::proto::{loaded_to, v1};
@@ -135,7 +135,7 @@ pub fn two_namespaces(pattern: &str, bytes_max: u64) -> Replica {
     }
     upload(&mut replica, "default", &content(0)).unwrap();
     put_file(&mut replica, "c", &content(0)).unwrap();
-    replica.run(set_quota(pattern, bytes_max)).unwrap();
+    replica.run(Command::set_quota(pattern, bytes_max)).unwrap();
     replica
 }
 
@@ -148,7 +148,7 @@ fn charged(replica: &Replica) -> u64 {
     let usage = read::usage(&replica.view(), &options).unwrap();
     assert_eq!(usage.namespaces[0].used.unwrap().charged_bytes, Some(charged));
     let mut recounted = replica.fork();
-    recounted.run(set_quota("l*", 1)).unwrap();
+    recounted.run(Command::set_quota("l*", 1)).unwrap();
     assert_eq!(used(&recounted, "lab"), charged);
     charged
 }

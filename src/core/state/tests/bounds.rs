@@ -7,7 +7,6 @@ use ratoon_api::files::Chunk;
 use super::accounting::{
     content, list_of, put_file, sweep_after, two_namespaces, upload, upload_list,
 };
-use super::quotas::set_quota;
 use crate::limits::{
     BATCH_READ_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, NOTES_ANSWER_BYTES_MAX,
     RANGE_BOUNDS_BYTES_MAX, RANGE_CACHE_BYTES_MAX,
@@ -253,8 +252,8 @@ fn deleted_content_beyond_the_allowance_stops_uploads_until_it_is_swept() {
             sweep_after(&mut replica, 0);
         }
         // A new quota counts the same.
-        replica.run(set_quota("lab", 0)).unwrap();
-        replica.run(set_quota("lab", MIB as u64)).unwrap();
+        replica.run(Command::set_quota("lab", 0)).unwrap();
+        replica.run(Command::set_quota("lab", MIB as u64)).unwrap();
         assert_refused(upload_list(&mut replica, "lab", list_of(&content(0))), Code::QuotaExceeded);
         sweep_after(&mut replica, 0);
         upload(&mut replica, "lab", &content(1)).unwrap();

@@ -176,11 +176,7 @@ fn a_merge_does_not_bring_back_what_the_source_has_dropped() {
 #[test]
 fn an_added_collection_counts_for_the_quota() {
     let mut replica = cloned_namespace();
-    let quota = crate::proto::v1::SetQuotaRequest {
-        namespace: "default".into(),
-        bytes_max: 5,
-        session: None,
-    };
+    let quota = Command::set_quota("default", 5);
     replica.run(quota).unwrap();
     replica.run(create_with_history("lab/f", 0)).unwrap();
     replica.edit("lab/f", "a=123456");

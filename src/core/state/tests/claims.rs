@@ -7,7 +7,6 @@ use super::accounting::{
 };
 use super::quotas::used;
 use crate::proto::internal::v1::AddChunks;
-use crate::proto::v1::SetFileStoreRequest;
 use crate::state::testing::*;
 use crate::state::{files, read};
 
@@ -91,8 +90,7 @@ fn a_right_guess_expires_and_is_charged_like_a_wrong_one() {
 #[test]
 fn only_an_operator_sees_that_a_file_for_an_object_store_was_on_the_nodes_already() {
     let mut replica = two_namespaces("lab", u64::MAX);
-    let store = SetFileStoreRequest { namespace: "lab".into(), url: "s3://packs".into() };
-    replica.run(FileCommand::SetStore(store)).unwrap();
+    replica.run(Command::set_file_store("lab", "s3://packs")).unwrap();
     upload(&mut replica, "lab", &content(0)).unwrap();
     put_file(&mut replica, "lab/c", &content(0)).unwrap();
     for (grant, store_bytes) in [("lab=write", content(0).reference.size), ("operate", 0)] {

@@ -41,7 +41,7 @@ fn set_disabled(disabled: bool) -> Command {
 
 fn clone_for(target: &str, grants: &[&str]) -> Command {
     let grants = grants.iter().map(ToString::to_string).collect();
-    v1::CloneNamespaceRequest {
+    v1::CreateCloneRequest {
         source: "default".into(),
         target: target.into(),
         grants,

@@ -7,11 +7,11 @@ use crate::state::key::{self, AuditPart};
 use crate::state::testing::*;
 use crate::state::{read, rows};
 
-fn clone_default(target: &str, ttl_ms: u64, grants: &[&str]) -> v1::CloneNamespaceRequest {
+fn clone_default(target: &str, ttl_ms: u64, grants: &[&str]) -> v1::CreateCloneRequest {
     let source = "default".into();
     let target = target.into();
     let grants = grants.iter().map(|grant| (*grant).to_owned()).collect();
-    v1::CloneNamespaceRequest { source, target, ttl_ms, grants, ..Default::default() }
+    v1::CreateCloneRequest { source, target, ttl_ms, grants, ..Default::default() }
 }
 
 fn put_in(namespace: &str) -> Command {

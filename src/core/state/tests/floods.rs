@@ -3,7 +3,7 @@
 use ratoon_api::files::Chunk;
 
 use super::accounting::upload;
-use super::quotas::{set_quota, used};
+use super::quotas::used;
 use crate::kv::Family;
 use crate::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB};
 use crate::proto::v1;
@@ -58,7 +58,7 @@ fn create_in_many_namespaces(replica: &mut Replica, round: &str) -> Result<Reply
         later => format!("default{later}"),
     };
     if round > 0 && round.is_multiple_of(PER_NAMESPACE) {
-        replica.run(set_quota("default*", QUOTA_BYTES as u64))?;
+        replica.run(Command::set_quota("default*", QUOTA_BYTES as u64))?;
         replica.run(Command::create_namespace(name(&namespace)))?;
     }
     replica.run(create_with_history(&format!("{namespace}/c{round}"), 0))
@@ -78,7 +78,7 @@ fn long_key(round: &str) -> String {
 
 fn limited() -> Replica {
     let mut replica = Replica::with_history(0);
-    replica.run(set_quota("default", QUOTA_BYTES as u64)).unwrap();
+    replica.run(Command::set_quota("default", QUOTA_BYTES as u64)).unwrap();
     replica
 }
 
@@ -123,7 +123,7 @@ fn metadata_stops_at_its_allowance_but_blocks_neither_puts_nor_drops() {
 fn metadata_moves_with_its_collection_and_is_refunded() {
     let mut replica = limited();
     replica.run(Command::create_namespace(name("lab"))).unwrap();
-    replica.run(set_quota("lab", 1)).unwrap();
+    replica.run(Command::set_quota("lab", 1)).unwrap();
     for (what, flood) in OF_METADATA {
         flood(&mut replica, "0").expect(what);
     }
@@ -180,7 +180,7 @@ fn put_long_type(replica: &mut Replica, key: &str) -> Result<Reply, Failure> {
 fn content_types_and_ends_are_charged_and_refunded() {
     const RECORD_BYTES: u64 = 3 + 64 + CONTENT_TYPE_BYTES_MAX as u64 - 32;
     let mut replica = Replica::with_history(0);
-    replica.run(set_quota("default", QUOTA_BYTES as u64)).unwrap();
+    replica.run(Command::set_quota("default", QUOTA_BYTES as u64)).unwrap();
     put_long_type(&mut replica, "new").unwrap();
     delete_up_to_long_key(&mut replica);
     assert_eq!(used(&replica, "default"), RECORD_BYTES);

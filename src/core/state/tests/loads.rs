@@ -160,7 +160,7 @@ fn a_refused_run_changes_nothing_and_the_load_goes_on() {
     let mut replica = with_writers();
     let limit = SettingsChange { value_bytes_max: Some(100), ..SettingsChange::default() };
     replica.run(Command::configure_collection(collection("c"), limit)).unwrap();
-    let quota = v1::SetQuotaRequest { namespace: "default".into(), bytes_max: 400, session: None };
+    let quota = Command::set_quota("default", 400);
     replica.run(quota).unwrap();
     let load = Load::begin(&mut replica, "c").unwrap();
     load.send(&mut replica, "c=2 e=2").unwrap();

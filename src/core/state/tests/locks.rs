@@ -1,7 +1,6 @@
 //! Locks: one holder at a time, whatever happens to their collection.
 
 use crate::kv::Family;
-use crate::proto::v1;
 use crate::state::testing::*;
 use crate::state::{read, rows};
 
@@ -106,9 +105,7 @@ fn a_lock_and_a_record_may_have_the_same_key() {
 fn a_quota_limits_the_locks_of_a_namespace_but_not_their_renewals() {
     let mut replica = Replica::with_collection();
     let fence = acquire(&mut replica, &cron()).unwrap();
-    replica
-        .run(v1::SetQuotaRequest { namespace: "default".into(), bytes_max: 1, session: None })
-        .unwrap();
+    replica.run(Command::set_quota("default", 1)).unwrap();
     let charge = |replica: &Replica| {
         read::quota_of(&replica.view(), &name("default")).unwrap().unwrap().metadata_bytes
     };

@@ -170,7 +170,7 @@ fn releasing_a_pin_twice_is_harmless() {
 
 #[test]
 fn a_priority_is_stored_until_its_node_is_removed() {
-    let set = |id, priority| crate::proto::v1::SetPriorityRequest { id, priority };
+    let set = |id, priority| Command::set_priority(NodeId(id), priority);
     let mut replica = Replica::new();
     replica.enrol("two");
     replica.run(set(2, -3)).unwrap();

@@ -49,7 +49,6 @@ mod serial_order;
 mod sessions;
 mod sharing;
 mod sources;
-mod space;
 mod staging;
 mod tokens;
 mod visibility;

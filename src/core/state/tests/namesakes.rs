@@ -83,7 +83,7 @@ impl Past {
     fn open_ways(&self, client: &RegisteredClient) -> String {
         let view = &self.replica.view();
         let runs = |command: Command| self.replica.fork().run_as(client, command).is_ok();
-        let clone = v1::CloneNamespaceRequest {
+        let clone = v1::CreateCloneRequest {
             source: "pr".into(),
             target: "copy".into(),
             revision: (&Revision::Index(self.index)).into(),

@@ -5,10 +5,6 @@ use crate::state::quotas::VERSION_OVERHEAD_BYTES;
 use crate::state::read;
 use crate::state::testing::*;
 
-pub fn set_quota(namespace: &str, bytes_max: u64) -> v1::SetQuotaRequest {
-    v1::SetQuotaRequest { namespace: namespace.to_owned(), bytes_max, session: None }
-}
-
 pub fn used(replica: &Replica, namespace: &str) -> u64 {
     read::quota_of(&replica.view(), &name(namespace)).unwrap().unwrap().used_bytes
 }
@@ -25,7 +21,7 @@ fn put_hundred(collection: &str, key: &str) -> Command {
 /// The collection `c` has no history, and has used up the quota of its namespace.
 fn full() -> Replica {
     let mut replica = Replica::with_history(0);
-    replica.run(set_quota("default", 200)).unwrap();
+    replica.run(Command::set_quota("default", 200)).unwrap();
     replica.run(put_hundred("c", "a")).unwrap();
     replica.run(put_hundred("c", "b")).unwrap();
     replica
@@ -34,7 +30,7 @@ fn full() -> Replica {
 #[test]
 fn a_batch_beyond_the_quota_is_refused_as_a_whole() {
     let mut replica = Replica::with_collection();
-    replica.run(set_quota("default", 150)).unwrap();
+    replica.run(Command::set_quota("default", 150)).unwrap();
     assert_refused(
         replica.write(vec![put("a", &filling("v")), put("b", &filling("v"))]),
         Code::QuotaExceeded,
@@ -73,12 +69,10 @@ fn no_command_carries_data_past_a_quota() {
     let source = || Some((&collection("c")).into());
     let mut replica = full();
     replica.run(v1::CreateNamespaceRequest { name: "lab".into(), session: None }).unwrap();
-    replica.run(set_quota("lab", 150)).unwrap();
+    replica.run(Command::set_quota("lab", 150)).unwrap();
     let rename = v1::RenameCollectionRequest { from: source(), to: lab(), ..Default::default() };
     assert_refused(replica.run(rename), Code::QuotaExceeded);
-    replica
-        .run(v1::CloneCollectionRequest { source: source(), target: lab(), ..Default::default() })
-        .unwrap();
+    replica.run(clone_now("c", "lab/c")).unwrap();
     let materialize = v1::MaterializeCollectionRequest { collection: lab(), ..Default::default() };
     assert_refused(replica.run(materialize), Code::QuotaExceeded);
     let writes =
@@ -94,9 +88,9 @@ fn no_command_carries_data_past_a_quota() {
 #[test]
 fn a_quota_counts_what_was_stored_before_it_and_can_be_removed() {
     let mut replica = full();
-    replica.run(set_quota("default", 0)).unwrap();
+    replica.run(Command::set_quota("default", 0)).unwrap();
     replica.run(put_hundred("c", "x")).unwrap();
-    replica.run(set_quota("default", 350)).unwrap();
+    replica.run(Command::set_quota("default", 350)).unwrap();
     assert_refused(replica.run(put_hundred("c", "y")), Code::QuotaExceeded);
     let listed = |percent| read::list_quotas(&replica.view(), percent).unwrap().len();
     assert_eq!((listed(80), listed(90)), (1, 0));
@@ -105,8 +99,8 @@ fn a_quota_counts_what_was_stored_before_it_and_can_be_removed() {
 #[test]
 fn a_pattern_limits_the_sum_of_its_namespaces_including_dropped_ones() {
     let mut replica = Replica::with_collection();
-    replica.run(set_quota("lab-*", 250)).unwrap();
-    replica.run(set_quota("lab-3", 1_000)).unwrap();
+    replica.run(Command::set_quota("lab-*", 250)).unwrap();
+    replica.run(Command::set_quota("lab-3", 1_000)).unwrap();
     for clone in ["lab", "lab-1", "lab-2", "lab-3"] {
         replica.run(Command::clone_namespace(name("default"), name(clone), Revision::Now)).unwrap();
     }
@@ -119,7 +113,7 @@ fn a_pattern_limits_the_sum_of_its_namespaces_including_dropped_ones() {
     assert_refused(replica.run(put_hundred("lab-3/c", "a")), Code::QuotaExceeded);
     let shown = read::quota_of(&replica.view(), &name("lab-3")).unwrap().unwrap();
     assert_eq!((shown.pattern(), shown.used_bytes), ("lab-*", 200));
-    replica.run(set_quota("lab-*", 0)).unwrap();
+    replica.run(Command::set_quota("lab-*", 0)).unwrap();
     replica.run(put_hundred("lab-3/c", "a")).unwrap();
 }
 

@@ -196,9 +196,7 @@ fn kept_keys_of_interleaved_runs_are_all_found_and_then_deleted_in_steps() {
 #[test]
 fn kept_keys_that_the_collection_lacks_must_fit_the_quota() {
     let mut replica = filled();
-    replica
-        .run(v1::SetQuotaRequest { namespace: "default".into(), bytes_max: 2_000, session: None })
-        .unwrap();
+    replica.run(Command::set_quota("default", 2_000)).unwrap();
     let mut load = Load::begin(&mut replica, None, 0);
     load.send(&mut replica, "pa pb").unwrap();
     assert_refused(load.send(&mut replica, &"k".repeat(4_000)), Code::QuotaExceeded);

@@ -163,13 +163,7 @@ fn a_revert_does_not_take_the_writes_of_others_for_part_of_an_import() {
 #[test]
 fn no_merge_or_revert_takes_a_tag_from_a_protected_namespace() {
     let mut replica = branched(Replica::new());
-    replica
-        .run(v1::SetProtectionRequest {
-            namespace: "shop".into(),
-            is_protected: true,
-            session: None,
-        })
-        .unwrap();
+    replica.run(Command::set_protection("shop", true)).unwrap();
     change(&mut replica, "pr", "create c");
     let added = complete(&mut replica, "pr", merge(OnConflict::Refuse, 0)).unwrap();
     replica.fork().run(revert("shop", added, OnConflict::Refuse, 0)).unwrap();

@@ -6,7 +6,7 @@ use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
 
 use super::accounting::{DAY_MS, add, content, list_of, put_file, upload, upload_list};
 use super::claims::sees;
-use super::quotas::{set_quota, used};
+use super::quotas::used;
 use crate::codec::stored::Account;
 use crate::limits::CHUNK_NAMESPACES_MAX;
 use crate::proto::internal::v1::{AddChunks, SweepChunks};
@@ -54,7 +54,7 @@ fn world() -> Replica {
     let mut replica = Replica::new();
     for namespace in ["a", "b", "c", "victim"] {
         replica.run(Command::create_namespace(name(namespace))).unwrap();
-        replica.run(set_quota(namespace, u64::MAX)).unwrap();
+        replica.run(Command::set_quota(namespace, u64::MAX)).unwrap();
         replica.run(create_with_history(&format!("{namespace}/x"), 0)).unwrap();
     }
     replica
@@ -130,7 +130,7 @@ impl Actor {
             Step::ReplaceNamespace => {
                 replica.run(Command::purge_namespace(namespace.clone()))?;
                 replica.run(Command::create_namespace(namespace.clone()))?;
-                return replica.run(set_quota(namespace.as_str(), u64::MAX)).map(drop);
+                return replica.run(Command::set_quota(namespace.as_str(), u64::MAX)).map(drop);
             }
             Step::Wait(ms) => {
                 wait(replica, ms);

@@ -136,7 +136,7 @@ fn receive_one_row(replica: &mut Replica) {
 fn add_by_merge(replica: &mut Replica) -> &'static str {
     let source = "default".into();
     let target = "branch".into();
-    replica.run(v1::CloneNamespaceRequest { source, target, ..Default::default() }).unwrap();
+    replica.run(v1::CreateCloneRequest { source, target, ..Default::default() }).unwrap();
     replica.run(Command::create_collection(collection("branch/added"))).unwrap();
     put_files(replica, "branch/added", "other");
     put_files(replica, "branch/added", "wanted");
@@ -203,7 +203,7 @@ fn every_version_shown_works_in_reads_conditions_and_resets() {
 fn the_history_of_an_added_collection_shows_no_value_that_had_expired_before_the_merge() {
     let mut replica = Replica::with_collection();
     let (source, target) = ("default".into(), "branch".into());
-    replica.run(v1::CloneNamespaceRequest { source, target, ..Default::default() }).unwrap();
+    replica.run(v1::CreateCloneRequest { source, target, ..Default::default() }).unwrap();
     replica.run(Command::create_collection(collection("branch/added"))).unwrap();
     replica.run(expiring("branch/added", "early", 500)).unwrap();
     replica.run(expiring("branch/added", "late", HOUR_MS)).unwrap();

@@ -42,7 +42,7 @@ export function transfersPage({ status }) {
             unreported.map(({ receiver }) =>
                 note("warning", `Node ${receiver} does not answer`, "The others keep a snapshot or the log for it.")),
             running.size + unreported.length === 0 &&
-                empty("No transfer is in progress. `ratoon token create` lets a new node join.")),
+                empty("No transfer is in progress. `ratoon node add` lets a new node join.")),
         section("Finished", finishedTable(finished)),
     ];
 }

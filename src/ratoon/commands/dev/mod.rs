@@ -22,7 +22,7 @@ use ratoon_cli::console;
 use ratoon_cli::context::Context;
 use ratoon_cli::end::signal_with_grace;
 use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
-use ratoon_cli::node_commands::DevArguments;
+use ratoon_cli::node_commands::{DevArguments, DevVerb};
 use ratoon_client::{Client, Profile};
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
 use ratoon_core::proto::v1::CreateAccessTokenRequest;
@@ -42,8 +42,11 @@ const FIRST_COLLECTION: &str = "default/demo";
 const RESERVED_SETTINGS: [&str; 2] = ["advertise.raft", "advertise.bulk"];
 
 pub async fn run(context: &Context, arguments: DevArguments) -> Result<(), CliError> {
-    if let Some(verb) = arguments.verb {
-        return remote::run(context, verb).await;
+    match arguments.verb {
+        Some(DevVerb::Step(step)) => return remote::step(context, step).await,
+        Some(DevVerb::Check { report }) => return remote::check(context, report.as_deref()).await,
+        Some(DevVerb::Chaos(arguments)) => return super::chaos::run(context, arguments).await,
+        None => {}
     }
     if arguments.manual {
         return manual::run(context).await;

@@ -1,8 +1,10 @@
 //! The subcommands of `dev`: each sends one request to the gateway of the running cluster.
 
+use std::path::Path;
+
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::DevVerb;
+use ratoon_cli::node_commands::steps::Step;
 use ratoon_client::Profile;
 use ratoon_core::types::{Code, Failure};
 use ratoon_runner::Report;
@@ -12,25 +14,25 @@ use super::directory::{Credentials, credentials_of};
 use super::gateway::local_client;
 use crate::commands::chaos::{present, require_writable};
 
-pub async fn run(context: &Context, verb: DevVerb) -> Result<(), CliError> {
+pub async fn step(context: &Context, step: Step) -> Result<(), CliError> {
     let credentials = find_cluster(context)?;
-    match verb {
-        DevVerb::Step(step) => {
-            if let Some(percent) = step.aim().and_then(|aim| aim.at) {
-                context.output.note(&format!("waiting until a transfer is at {percent}%"));
-            }
-            let done = post(context, &credentials, "step", step.to_string()).await?;
-            let message = done["message"].as_str().unwrap_or_default().to_owned();
-            context.output.result(done, &message)
-        }
-        DevVerb::Check { report: page } => {
-            page.as_deref().map_or(Ok(()), require_writable)?;
-            context.output.note("healing all nodes, waiting for their transfers, and checking");
-            let answer = post(context, &credentials, "check", String::new()).await?;
-            let report: Report = serde_json::from_value(answer).map_err(CliError::defect)?;
-            present(context, &report, report.summary(), page.as_deref())
-        }
+    if let Some(percent) = step.aim().and_then(|aim| aim.at) {
+        context.output.note(&format!("waiting until a transfer is at {percent}%"));
     }
+
+    let done = post(context, &credentials, "step", step.to_string()).await?;
+    let message = done["message"].as_str().unwrap_or_default().to_owned();
+    context.output.result(done, &message)
+}
+
+pub async fn check(context: &Context, page: Option<&Path>) -> Result<(), CliError> {
+    let credentials = find_cluster(context)?;
+    page.map_or(Ok(()), require_writable)?;
+    context.output.note("healing all nodes, waiting for their transfers, and checking");
+
+    let answer = post(context, &credentials, "check", String::new()).await?;
+    let report: Report = serde_json::from_value(answer).map_err(CliError::defect)?;
+    present(context, &report, report.summary(), page)
 }
 
 /// Finds the credentials of the running `ratoon dev`. The profile `default` may belong to a real

@@ -114,9 +114,7 @@ fn files_beyond_the_budget_are_estimated() {
 #[test]
 fn an_upload_beyond_the_quota_is_refused_before_its_record() {
     let mut replica = Replica::with_collection();
-    replica
-        .run(v1::SetQuotaRequest { namespace: "default".into(), bytes_max: 3_500, session: None })
-        .unwrap();
+    replica.run(Command::set_quota("default", 3_500)).unwrap();
     put_file(&mut replica, "c", "ab").unwrap();
     assert_refused(put_file(&mut replica, "c", "cd"), Code::QuotaExceeded);
     assert_eq!(files::storage(&replica.view()).unwrap().bytes, 2_000);

@@ -63,7 +63,7 @@ fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
             let page = replication::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
             replica.receive("m", &Page { caught_up: false, ..page }.encode_to_vec()).unwrap();
         }
-        replica.run(set_quota("default", 1)).unwrap();
+        replica.run(Command::set_quota("default", 1)).unwrap();
         replica.run(change("m", action)).unwrap();
         loop {
             replica.assert_shows("m", "later={\"v\":1}");

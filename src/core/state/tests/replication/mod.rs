@@ -8,7 +8,7 @@ use prost::Message;
 use ratoon_fuzz::{Target, Verdict};
 
 use super::feeds::Watch;
-use super::quotas::{filling, set_quota, used};
+use super::quotas::{filling, used};
 use crate::kv::Family;
 use crate::proto::decode_bounded;
 use crate::proto::internal::v1::{Page, PageRequest};
@@ -113,7 +113,7 @@ impl Replica {
 fn a_mirror_replaces_content_that_fills_its_quota_but_does_not_outgrow_it() {
     let mut replica = Replica::mirrored(&[]);
     replica.run(Command::create_namespace(name("site"))).unwrap();
-    replica.run(set_quota("site", 270)).unwrap();
+    replica.run(Command::set_quota("site", 270)).unwrap();
     replica.run(start("site/m", "c", 0)).unwrap();
     for (writes, letter) in [("a=? b=?", "1"), ("a=? b=?", "2"), ("a- b- x=? y=?", "3")] {
         replica.edit("c", &writes.replace('?', &filling(letter)));
