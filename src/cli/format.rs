@@ -11,4 +11,6 @@ pub enum Format {
     Lines,
     /// One record per line, with key, value and content type; supports any bytes.
     Jsonl,
+    /// A header, and one row per JSON object; an import takes the key from the column --key.
+    Csv,
 }

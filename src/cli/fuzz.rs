@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 
-use super::import::elements::ElementReader;
+use super::import::elements::{Container, ElementReader};
 use super::import::lines::{KeyPath, Line, LineReader};
 use super::{address, parse, record_json, text};
 use ratoon_api::types::{Record, Revision};
@@ -170,7 +170,7 @@ fn elements_of_an_array() {
         let arrays: Result<Vec<Vec<serde_json::Value>>, _> = arrays.collect();
         let expected = arrays.ok().map(|arrays| arrays.concat());
         let elements = bounded(input, || {
-            let mut reader = ElementReader::new(input, true, usize::MAX).unwrap();
+            let mut reader = ElementReader::new(input, Some(Container::Array), usize::MAX).unwrap();
             let mut elements = Some(Vec::new());
             while let Some(line) = reader.next_element().unwrap() {
                 let element = match line {

@@ -72,7 +72,7 @@ impl Arguments {
         Ok(export::Arguments {
             source: self.target,
             path: self.output.expect("clap requires it"),
-            format: Format::Tree,
+            format: Some(Format::Tree),
             prefix: text::escape(&prefix).into(),
             force: true,
         })

@@ -63,6 +63,11 @@ impl Listing {
         }
     }
 
+    /// The same list with fewer names.
+    pub fn first(&self, names_max: usize) -> Listing {
+        Listing { count: self.count, names: self.names.iter().take(names_max).cloned().collect() }
+    }
+
     /// The names, one per line, and the number of further ones.
     pub fn text(&self) -> String {
         let mut lines: Vec<String> = self.names.iter().map(|name| format!("  {name}")).collect();

@@ -153,3 +153,31 @@ fn a_signal_cancels_a_large_merge_and_says_so() {
     let says_so = printed.contains("nothing was changed") || printed.contains("not confirmed");
     assert!(says_so, "{printed}");
 }
+
+#[test]
+fn a_table_with_a_key_of_two_columns_is_imported_and_exported_unchanged() {
+    let cluster = Cluster::of_one(&[]);
+    let table = "page,category,sort\n7001,Ports,DOCKSIDE\n7001,Towns,\n7002,Ports,\"\nOLD QUAY\"\n";
+    std::fs::write(cluster.directory().join("links.csv"), table).unwrap();
+
+    let refused = cluster.script("ratoon import links.csv links --create --key page");
+    assert!(refused.stdout.contains("repeat --key"), "{refused:?}");
+
+    script(&cluster, "ratoon import links.csv links --create --key page --key category");
+    let keys = script(&cluster, "ratoon scan links --keys-only");
+    assert_eq!(keys, "7001/Ports\n7001/Towns\n7002/Ports\n");
+    script(&cluster, "ratoon export links out.csv; cmp links.csv out.csv");
+}
+
+#[test]
+fn an_object_of_records_is_imported_as_the_hint_says() {
+    let cluster = Cluster::of_one(&[]);
+    let object = r#"{"AD": {"iso": "AD", "name": "Andorra"}, "AE": {"iso": "AE"}}"#;
+    std::fs::write(cluster.directory().join("countries.json"), object).unwrap();
+
+    let refused = cluster.script("ratoon import countries.json countries --create --key iso");
+    assert!(refused.stdout.contains("use --object instead of --key"), "{refused:?}");
+
+    script(&cluster, "ratoon import countries.json countries --create --object");
+    assert_eq!(script(&cluster, "ratoon get countries AD"), r#"{"iso":"AD","name":"Andorra"}"#);
+}

@@ -29,7 +29,8 @@ pub async fn get(context: &Context, arguments: get::Arguments) -> Result<Preview
 }
 
 pub async fn export(context: &Context, arguments: export::Arguments) -> Result<Preview, CliError> {
-    let export::Arguments { source, path, format, prefix, force } = arguments;
+    let format = arguments.format();
+    let export::Arguments { source, path, prefix, force, .. } = arguments;
     let client = context.client(&source)?;
     client.describe_collection(&source.collection).await?;
     let path = match path {

@@ -3,6 +3,7 @@
 //! A tree is written only after all keys were checked to be safe paths. A file appears under its
 //! name only when it is complete.
 
+mod columns;
 mod path;
 mod sink;
 mod tree;
@@ -17,6 +18,7 @@ use clap::Args;
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use self::columns::Columns;
 use self::path::PathChecker;
 use self::sink::{RemoteFile, Sink};
 use super::address::{self, Address};
@@ -46,15 +48,17 @@ Formats:
   lines  One value per line, unchanged: the inverse of importing JSON lines.
   jsonl  One record per line with key, value and content type; supports any bytes, and files. `import --format
          jsonl` reads it.
+  csv    One row per record, which must be a JSON object, and one column per field. Unless the
+         fields contain the keys, the first column is `_key`.
 
 A failed export to a file leaves no file. A directory that is not empty requires --force; its other
 files remain, and equal files are not written again.
 
-PATH `-` writes lines or jsonl to stdout. jsonl marks its first and last line with a tab, so that
+PATH `-` writes any format but a tree to stdout. jsonl marks its first and last line with a tab, so that
 `ratoon import` detects a truncated export. With any other reader of the pipe, use `set -o pipefail`
 to notice a failed export.
 
-A URL names one object, which gets lines or jsonl. It appears only when it is complete. The
+A URL names one object, which cannot be a tree. It appears only when it is complete. The
 credentials of the store come from the environment of this command.
 
 Exit codes:
@@ -66,6 +70,7 @@ Exit codes:
 Examples:
   ratoon export lab/photos photos/
   ratoon export prod/users users.jsonl --format lines
+  ratoon export shop/products products.csv
   ratoon export prod/users s3://company-exports/users.jsonl --format jsonl
   set -o pipefail; ratoon export prod/users - --format jsonl | gzip > users.gz
   ratoon export prod/users@-10m before.jsonl --format jsonl
@@ -80,15 +85,30 @@ pub struct Arguments {
     /// The directory or file to write, `-` for stdout, or an s3, gs or az URL.
     #[arg(value_parser = location::writable())]
     pub path: Location,
-    /// Output format.
-    #[arg(long, default_value = "tree")]
-    pub format: Format,
+    /// Output format [default: csv or jsonl if PATH has that extension, and otherwise tree].
+    #[arg(long)]
+    pub format: Option<Format>,
     /// Only keys with this prefix. A tree omits it from the names of its files.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: OsString,
     /// Write into a directory that is not empty, or replace a file or an object.
     #[arg(long)]
     pub force: bool,
+}
+
+impl Arguments {
+    pub fn format(&self) -> Format {
+        let name = match &self.path {
+            Location::Local(path) => path.as_os_str().as_encoded_bytes(),
+            Location::Url(url) => url.as_bytes(),
+        };
+        match self.format {
+            Some(format) => format,
+            None if name.ends_with(b".csv") => Format::Csv,
+            None if name.ends_with(b".jsonl") => Format::Jsonl,
+            None => Format::Tree,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -132,7 +152,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let described = source.client.describe_collection(&source.collection).await?;
     let bytes = described.collection.unwrap_or_default().estimated_bytes();
     source.client = context.patient(&source.client);
-    let Arguments { path: target, format, force, .. } = arguments;
+    let format = arguments.format();
+    let Arguments { path: target, force, .. } = arguments;
     let is_tree = format == Format::Tree;
     match &target {
         Location::Local(path) => {
@@ -143,6 +164,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         }
         Location::Url(_) => check_format_of_object(format)?,
     }
+    let columns = if format == Format::Csv {
+        find_columns(context, &source).await?
+    } else {
+        Columns::default()
+    };
+
     let started = Instant::now();
     let whole = source.prefix.is_empty() && source.revision == Revision::Now;
     let progress = match whole {
@@ -153,12 +180,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let counts = match target {
         Location::Local(path) => {
             let interruption = interruption(sink::has_temporary_files(&path));
-            copy(&source, move || Sink::open(&path, format), progress, interruption).await?
+            copy(&source, move || Sink::open(&path, format, columns), progress, interruption)
+                .await?
         }
         Location::Url(url) => {
             let mode = if force { PutMode::Overwrite } else { PutMode::Create };
             let fill = async |writer: &mut object::Writer| {
-                write_lines(&source, format, writer, progress).await
+                write_lines(&source, format, &columns, writer, progress).await
             };
             object::write(context, &url, mode, fill).await?
         }
@@ -210,16 +238,19 @@ pub fn check_format_of_object(format: Format) -> Result<(), CliError> {
 async fn write_lines(
     source: &Source,
     format: Format,
+    columns: &Columns,
     writer: &mut object::Writer,
     progress: Progress,
 ) -> Result<Counts, CliError> {
     let mut counts = Counts::default();
     let mut marker = Marker::of(format);
+    writer.write(&columns.header()).await?;
+
     let mut pages = source.pages(false);
     while let Some(page) = pages.next(u64::MAX).await? {
         let mut lines = Vec::new();
         for record in &page.records {
-            let line = sink::line(record, format)?;
+            let line = sink::line(record, format, columns)?;
             if record.file().is_some() {
                 writer.write(&marker.mark(std::mem::take(&mut lines))).await?;
                 let mut file = source.client.read_file(
@@ -247,6 +278,20 @@ async fn write_lines(
 /// The revision of a page. Its files must be read at that revision, even if they were replaced since.
 fn pinned(revision: &Revision, index: u64) -> Revision {
     if *revision == Revision::Now { Revision::Index(index) } else { revision.clone() }
+}
+
+/// Reads all records for the header of a CSV file.
+async fn find_columns(context: &Context, source: &Source) -> Result<Columns, CliError> {
+    let progress = Progress::unbounded(context.output, "finding the columns");
+    let mut columns = Columns::default();
+    let mut pages = source.pages(false);
+    while let Some(page) = pages.next(u64::MAX).await? {
+        for record in &page.records {
+            progress.add(record.value.len() as u64);
+            columns.add(record)?;
+        }
+    }
+    Ok(columns)
 }
 
 /// Fails unless every key can be a file below `root`.

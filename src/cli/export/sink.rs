@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+use super::columns::Columns;
 use super::path::PathChecker;
 use super::tree::{Content, TreeWriter, check_root, has_size};
 use crate::export_marks::Marker;
@@ -60,7 +61,7 @@ impl RemoteFile {
 
 pub enum Sink {
     Tree(TreeWriter, PathChecker),
-    Lines(Output, Format, Marker),
+    Lines(Output, Format, Columns, Marker),
 }
 
 pub enum Output {
@@ -113,11 +114,15 @@ fn directory_of(path: &Path) -> &Path {
 }
 
 impl Sink {
-    pub fn open(path: &Path, format: Format) -> Result<Self, CliError> {
+    /// `columns` is empty unless the format is CSV.
+    pub fn open(path: &Path, format: Format, columns: Columns) -> Result<Self, CliError> {
         if format == Format::Tree {
             return Ok(Sink::Tree(TreeWriter::create(path)?, PathChecker::below(path)?));
         }
-        Ok(Sink::Lines(Output::open(path)?, format, Marker::of(format)))
+
+        let mut output = Output::open(path)?;
+        output.write(&columns.header())?;
+        Ok(Sink::Lines(output, format, columns, Marker::of(format)))
     }
 
     /// Writes one record; returns false if the target already had it, or if `finish` will list it
@@ -142,8 +147,8 @@ impl Sink {
                     None => tree.write(&record.key, &record.value),
                 }
             }
-            Sink::Lines(output, format, marker) => {
-                let line = line(record, *format)?;
+            Sink::Lines(output, format, columns, marker) => {
+                let line = line(record, *format, columns)?;
                 if let Some(mut file) = file {
                     while let Some(content) = file.next_lines()? {
                         output.write(&marker.mark(content))?;
@@ -159,7 +164,7 @@ impl Sink {
     pub fn finish(self) -> Result<(), CliError> {
         match self {
             Sink::Tree(tree, _) => tree.finish(),
-            Sink::Lines(mut output, _, marker) => {
+            Sink::Lines(mut output, .., marker) => {
                 output.write(&marker.end())?;
                 output.finish()
             }
@@ -217,8 +222,8 @@ fn stream_failed() -> impl FnOnce(io::Error) -> CliError {
 }
 
 /// Encodes a record as one line.
-pub fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
-    if format == Format::Lines && record.file().is_some() {
+pub fn line(record: &Record, format: Format, columns: &Columns) -> Result<Vec<u8>, CliError> {
+    if format != Format::Jsonl && record.file().is_some() {
         let message = format!(
             "{} is a file, whose content does not fit into a line",
             text::escape(&record.key)
@@ -230,6 +235,7 @@ pub fn line(record: &Record, format: Format) -> Result<Vec<u8>, CliError> {
         ));
     }
     let mut line = match format {
+        Format::Csv => return columns.row(record),
         Format::Jsonl => record_json::encode(record, true).to_string().into_bytes(),
         Format::Lines | Format::Tree => {
             let problem = if record.value.contains(&b'\n') {
@@ -269,12 +275,12 @@ mod tests {
     fn a_file_appears_under_its_name_only_when_it_is_complete() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("out");
-        let mut open = Sink::open(&path, Format::Lines).unwrap();
+        let mut open = Sink::open(&path, Format::Lines, Columns::default()).unwrap();
         open.write(&record("a", "{1}"), None).unwrap();
         drop(open);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "no temporary file remains");
 
-        let mut open = Sink::open(&path, Format::Lines).unwrap();
+        let mut open = Sink::open(&path, Format::Lines, Columns::default()).unwrap();
         open.write(&record("a", "{1}"), None).unwrap();
         open.write(&record("b", "{2}\r"), None).unwrap();
         assert!(!path.exists());
@@ -298,10 +304,10 @@ mod tests {
     #[test]
     fn values_that_are_not_lines_are_refused_with_their_key() {
         for value in ["a\nb", "", " \t"] {
-            let error = line(&record("k", value), Format::Lines).unwrap_err();
+            let error = line(&record("k", value), Format::Lines, &Columns::default()).unwrap_err();
             assert_eq!((error.exit, error.code), (3, "not_a_line"));
         }
-        let json = line(&record("k", "a\nb"), Format::Jsonl).unwrap();
+        let json = line(&record("k", "a\nb"), Format::Jsonl, &Columns::default()).unwrap();
         let expected =
             r#"{"content_type":"","key":"k","value":"a\nb","value_bytes":3,"version":3}"#;
         assert_eq!(json, format!("{expected}\n").into_bytes());
@@ -311,7 +317,7 @@ mod tests {
     fn an_unsafe_key_does_not_stop_an_export_that_has_already_started() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("out");
-        let mut open = Sink::open(&root, Format::Tree).unwrap();
+        let mut open = Sink::open(&root, Format::Tree, Columns::default()).unwrap();
         open.write(&record("a", "1"), None).unwrap();
         assert!(!open.write(&record("a/b", "1"), None).unwrap());
         assert!(open.write(&record("b", "1"), None).unwrap());

@@ -1,11 +1,13 @@
-//! Reads the records of one file: JSON lines, a JSON array, multi-line JSON documents, or CSV with
-//! a header. The format is detected from the first bytes.
+//! Reads the records of one file: JSON lines, a JSON array, multi-line JSON documents, CSV with a
+//! header, or the members of a JSON object. Except for the last, the format is detected from the
+//! first bytes.
 
 use bytes::Bytes;
+use serde::de::IgnoredAny;
 
 use super::duplicates::LineNumber;
-use super::elements::ElementReader;
-use super::lines::{KeyPath, Line, LineReader};
+use super::elements::{Container, ElementReader};
+use super::lines::{KeyPath, Line, LineReader, NOT_UTF8};
 use super::rows::{RowReader, delimiter};
 use super::source::{Input, Source, foreign_format};
 use crate::export_marks::Marks;
@@ -17,21 +19,31 @@ use ratoon_api::types::Record;
 /// MIME type of a value that is a JSON document.
 pub const JSON: &str = "application/json";
 
+/// Where the key of each document is.
+#[derive(Clone, Debug)]
+pub enum Keys {
+    /// In these fields, which are joined by slashes. There is at least one.
+    Fields(Vec<KeyPath>),
+    /// The documents are the members of an object, and their names are the keys.
+    Members,
+    /// Each document is a whole record, as an export writes it.
+    Exported,
+}
+
 /// How documents become records.
 #[derive(Clone, Copy, Debug)]
 pub struct Mapping<'a> {
     /// Prefix for all keys.
     pub prefix: &'a [u8],
-    /// The field with the key; None: documents are whole records.
-    pub key: Option<&'a KeyPath>,
+    pub keys: &'a Keys,
     pub value_bytes_max: usize,
 }
 
 pub struct Documents<'a> {
     source: &'a Source,
     mapping: Mapping<'a>,
-    /// For a CSV file, the column with the key. It overrides the key path of the mapping.
-    column: Option<KeyPath>,
+    /// For a CSV file, the columns with the key. They override the fields of the mapping.
+    columns: Option<Keys>,
     reader: Reader,
     /// Documents read so far.
     count: u64,
@@ -60,24 +72,38 @@ impl<'a> Documents<'a> {
             return Err(unknown_format(format!("{source} is {what}"), hint));
         }
         // Even the export of an empty collection has its marks, and a compressed file its header.
-        if (head.is_empty() && mapping.key.is_none()) || source.is_empty_archive() {
+        if (head.is_empty() && matches!(mapping.keys, Keys::Exported)) || source.is_empty_archive()
+        {
             return Err(truncated(source));
         }
-        let limit = match mapping.key {
-            Some(_) => mapping.value_bytes_max,
-            None => RECORD_LINE_BYTES_MAX,
+
+        let limit = match mapping.keys {
+            Keys::Fields(_) => mapping.value_bytes_max,
+            Keys::Members | Keys::Exported => RECORD_LINE_BYTES_MAX,
         };
         let start = head.trim_ascii_start();
         let first_line = start.split(|&byte| byte == b'\n').next().unwrap_or_default();
-        let is_array = start.starts_with(b"[");
+        let container = match (mapping.keys, start.first()) {
+            (Keys::Members, Some(b'{')) => Some(Container::Object),
+            (Keys::Members, _) => {
+                return Err(unknown_format(format!("{source} is no JSON object"), "omit --object"));
+            }
+            (_, Some(b'[')) => Some(Container::Array),
+            _ => None,
+        };
         // Only a document of several lines has a line with nothing but its opening bracket.
-        if is_array || first_line.trim_ascii_end() == b"{" {
-            let elements = ElementReader::new(input, is_array, limit).map_err(failed())?;
+        if container.is_some() || first_line.trim_ascii_end() == b"{" {
+            let elements = ElementReader::new(input, container, limit).map_err(failed())?;
             return Ok(Documents::new(source, mapping, Reader::Elements(elements)));
         }
-        let column = mapping.key.map(KeyPath::to_string);
+
+        let columns: Vec<String> = match mapping.keys {
+            Keys::Fields(paths) => paths.iter().map(KeyPath::to_string).collect(),
+            Keys::Members | Keys::Exported => Vec::new(),
+        };
+        let column = columns.first();
         let is_object = start.is_empty() || start.starts_with(b"{");
-        let delimiter = match &column {
+        let delimiter = match column {
             Some(column) if !is_object => delimiter(&head, column),
             _ => None,
         };
@@ -101,18 +127,18 @@ impl<'a> Documents<'a> {
         let rows = RowReader::new(input, delimiter).map_err(failed())?.map_err(|problem| {
             unknown_format(format!("{source} {problem}"), "give each column its own name")
         })?;
-        let column = Some(KeyPath::field(&column));
-        Ok(Documents { column, ..Documents::new(source, mapping, Reader::Rows(rows)) })
+        let columns = Some(Keys::Fields(columns.iter().map(|name| KeyPath::field(name)).collect()));
+        Ok(Documents { columns, ..Documents::new(source, mapping, Reader::Rows(rows)) })
     }
 
     fn new(source: &'a Source, mapping: Mapping<'a>, reader: Reader) -> Self {
-        Documents { source, mapping, column: None, reader, count: 0, marks: Marks::default() }
+        Documents { source, mapping, columns: None, reader, count: 0, marks: Marks::default() }
     }
 
     /// Whether the format marks its end, so that a truncation would have been noticed. Call it
     /// after the last document.
     pub fn marks_its_end(&self) -> bool {
-        matches!(&self.reader, Reader::Elements(elements) if elements.is_one_array())
+        matches!(&self.reader, Reader::Elements(elements) if elements.is_one_container())
             || self.marks.are_present()
     }
 
@@ -153,7 +179,9 @@ impl<'a> Documents<'a> {
             None if !self.marks.are_paired() => return Err(truncated(self.source)),
             line => line,
         };
-        let key = self.column.as_ref().or(self.mapping.key);
+        let mapping =
+            Mapping { keys: self.columns.as_ref().unwrap_or(self.mapping.keys), ..self.mapping };
+        let is_export = matches!(mapping.keys, Keys::Exported);
         if let Some(Line::Whole(text)) = &line {
             self.marks.count(text);
         }
@@ -163,10 +191,10 @@ impl<'a> Documents<'a> {
                 Ok(Document::TooLarge(None, format!("has {}", text::size(bytes))))
             }
             Line::Whole(line) if line.trim_ascii().is_empty() => Ok(Document::Blank),
-            Line::Whole(line) if key.is_none() && crate::file_lines::is_content(line) => {
+            Line::Whole(line) if is_export && crate::file_lines::is_content(line) => {
                 Ok(Document::Blank)
             }
-            Line::Whole(line) => record_of(line, self.mapping, key),
+            Line::Whole(line) => record_of(line, mapping),
         }))
     }
 }
@@ -183,18 +211,35 @@ fn unknown_format(message: String, hint: &str) -> CliError {
     CliError::refused("unknown_format", format!("{message}; nothing was written"), hint)
 }
 
-fn record_of(line: &[u8], mapping: Mapping<'_>, key: Option<&KeyPath>) -> Result<Document, String> {
-    let Mapping { prefix, value_bytes_max, .. } = mapping;
-    let mut record = match key {
-        None => record_json::decode(line)?,
-        Some(path) => Record {
-            key: path.key_of(line)?.into(),
-            value: Bytes::copy_from_slice(line),
-            version: 0,
-            content_type: JSON.to_owned(),
-            expires_unix_ms: None,
-        },
+/// Splits the member of an object, `"name":value`.
+fn split_member(member: &[u8]) -> Result<(String, &[u8]), String> {
+    let member = str::from_utf8(member).map_err(|_| NOT_UTF8)?;
+    let mut names = serde_json::Deserializer::from_str(member).into_iter::<String>();
+    let name = names.next().and_then(Result::ok);
+    let value = member[names.byte_offset()..].strip_prefix(':');
+    let (name, value) = name.zip(value).ok_or("is not a name, a colon and a value")?;
+
+    serde_json::from_str::<IgnoredAny>(value).map_err(|error| format!("is not JSON: {error}"))?;
+    Ok((name, value.as_bytes()))
+}
+
+fn record_of(line: &[u8], mapping: Mapping<'_>) -> Result<Document, String> {
+    let Mapping { prefix, keys, value_bytes_max } = mapping;
+    let json = |key: Vec<u8>, value| Record {
+        key: key.into(),
+        value: Bytes::copy_from_slice(value),
+        content_type: JSON.to_owned(),
+        ..Record::default()
     };
+    let mut record = match keys {
+        Keys::Fields(paths) => {
+            let parts = paths.iter().map(|path| path.key_of(line));
+            json(parts.collect::<Result<Vec<_>, _>>()?.join(&b'/'), line)
+        }
+        Keys::Members => split_member(line).map(|(name, value)| json(name.into(), value))?,
+        Keys::Exported => record_json::decode(line)?,
+    };
+
     if !prefix.is_empty() {
         record.key = [prefix, &record.key].concat().into();
     }

@@ -1,4 +1,5 @@
-//! Splits JSON arrays, or multi-line JSON documents, into single documents.
+//! Splits JSON arrays, objects, or a series of multi-line JSON documents into single documents.
+//! The document of an object's member is `"name":value`.
 //!
 //! Each document becomes one line: whitespace between its tokens is removed, everything else stays
 //! as it is. Its syntax is checked later, like that of a line.
@@ -10,9 +11,9 @@ use super::lines::Line;
 /// Reads documents of at most `limit` bytes; longer ones are only counted.
 pub struct ElementReader<R> {
     input: R,
-    /// Whether the documents are the elements of arrays.
-    is_array: bool,
-    has_further_array: bool,
+    /// What encloses the documents, if anything does.
+    container: Option<Container>,
+    has_further_container: bool,
     document: Document,
     /// The current line, starting at 1.
     line: u64,
@@ -21,14 +22,36 @@ pub struct ElementReader<R> {
     position: Position,
 }
 
+#[derive(Clone, Copy)]
+pub enum Container {
+    Array,
+    Object,
+}
+
+impl Container {
+    fn opening(self) -> u8 {
+        match self {
+            Container::Array => b'[',
+            Container::Object => b'{',
+        }
+    }
+
+    fn closing(self) -> u8 {
+        match self {
+            Container::Array => b']',
+            Container::Object => b'}',
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     /// Before a document, or before the end.
     Before,
     /// Before an element, because a comma came last.
     AfterComma,
-    /// After the closing bracket of the array.
-    AfterArray,
+    /// After the closing bracket of the container.
+    AfterContainer,
     End,
 }
 
@@ -49,13 +72,13 @@ enum Step {
     Inside,
     /// The byte closed the outermost bracket of the document.
     Complete,
-    /// The byte does not belong to the document: it is a `,` or a bracket of the array around it.
+    /// The byte does not belong to the document: it is a `,` or a bracket of its container.
     Outside,
 }
 
 /// What has ended a document.
 enum Ending {
-    /// Its outermost bracket, outside an array.
+    /// Its outermost bracket, outside a container.
     OwnBracket,
     /// A byte that does not belong to it.
     Byte(u8),
@@ -124,8 +147,8 @@ impl Document {
 }
 
 impl<R: BufRead> ElementReader<R> {
-    /// Creates a reader. `is_array` says that the input starts with `[`.
-    pub fn new(input: R, is_array: bool, limit: usize) -> io::Result<Self> {
+    /// Creates a reader. The input must start with the opening bracket of `container`.
+    pub fn new(input: R, container: Option<Container>, limit: usize) -> io::Result<Self> {
         let document = Document {
             text: Vec::new(),
             limit,
@@ -138,16 +161,16 @@ impl<R: BufRead> ElementReader<R> {
         let position = Position::Before;
         let mut reader = ElementReader {
             input,
-            is_array,
-            has_further_array: false,
+            container,
+            has_further_container: false,
             document,
             line: 1,
             number: 1,
             position,
         };
-        if is_array {
+        if let Some(container) = container {
             let opening = reader.next_token()?;
-            assert_eq!(opening, Some(b'['));
+            assert_eq!(opening, Some(container.opening()));
         }
         Ok(reader)
     }
@@ -157,28 +180,29 @@ impl<R: BufRead> ElementReader<R> {
         self.number
     }
 
-    /// Whether the input is a single array, whose closing bracket rules out truncation. Call it
+    /// Whether the input is a single container, whose closing bracket rules out truncation. Call it
     /// after the last document.
-    pub fn is_one_array(&self) -> bool {
-        self.is_array && !self.has_further_array
+    pub fn is_one_container(&self) -> bool {
+        self.container.is_some() && !self.has_further_container
     }
 
     pub fn next_element(&mut self) -> io::Result<Option<Line<'_>>> {
-        // An empty array has no element, and any number of them may follow each other.
+        // An empty container has no element, and any number of them may follow each other.
         loop {
             match self.position {
                 Position::Before | Position::AfterComma => {}
-                Position::AfterArray => {
+                Position::AfterContainer => {
                     let after = self.next_token()?;
                     self.number = self.line;
                     match after {
                         // Several concatenated arrays, such as the responses of a server.
-                        Some(b'[') => {
-                            self.has_further_array = true;
+                        Some(byte) if Some(byte) == self.container.map(Container::opening) => {
+                            self.has_further_container = true;
                             self.position = Position::Before;
                         }
                         Some(_) => {
-                            let problem = "follows the end of an array, and is no other array";
+                            let problem =
+                                "follows the end of an array or object, and is no other one";
                             return Ok(Some(self.give_up(problem.into())));
                         }
                         None => return Ok(None),
@@ -187,21 +211,27 @@ impl<R: BufRead> ElementReader<R> {
                 Position::End => return Ok(None),
             }
             let ending = self.read_document()?;
-            let is_array = self.is_array;
+            let closing = self.container.map(Container::closing);
             let is_empty = self.document.length == 0;
             match ending {
                 Ending::OwnBracket => {}
-                Ending::Byte(b',') if is_array && !is_empty => self.position = Position::AfterComma,
-                Ending::Byte(b']') if is_array && !is_empty => self.position = Position::AfterArray,
-                Ending::Byte(b']') if is_array && self.position == Position::Before => {
-                    self.position = Position::AfterArray;
+                Ending::Byte(b',') if closing.is_some() && !is_empty => {
+                    self.position = Position::AfterComma
+                }
+                Ending::Byte(byte) if Some(byte) == closing && !is_empty => {
+                    self.position = Position::AfterContainer
+                }
+                Ending::Byte(byte)
+                    if Some(byte) == closing && self.position == Position::Before =>
+                {
+                    self.position = Position::AfterContainer;
                     continue;
                 }
                 Ending::Byte(byte) => {
                     let problem = format!("has an unexpected `{}`", char::from(byte));
                     return Ok(Some(self.give_up(problem)));
                 }
-                Ending::Input if is_empty && !is_array => return Ok(None),
+                Ending::Input if is_empty && closing.is_none() => return Ok(None),
                 Ending::Input => {
                     let problem = "starts a document or an array without an end";
                     return Ok(Some(self.give_up(problem.into())));
@@ -218,7 +248,7 @@ impl<R: BufRead> ElementReader<R> {
                 self.number = self.line;
             }
             match self.document.push(byte) {
-                Step::Complete if !self.is_array => return Ok(Ending::OwnBracket),
+                Step::Complete if self.container.is_none() => return Ok(Ending::OwnBracket),
                 Step::Inside | Step::Complete => {}
                 Step::Outside => return Ok(Ending::Byte(byte)),
             }
@@ -271,7 +301,8 @@ mod tests {
 
     /// Documents with their line numbers.
     fn read(input: &str, is_array: bool, limit: usize) -> Vec<(u64, String)> {
-        let mut reader = ElementReader::new(input.as_bytes(), is_array, limit).unwrap();
+        let container = is_array.then_some(Container::Array);
+        let mut reader = ElementReader::new(input.as_bytes(), container, limit).unwrap();
         let mut read = Vec::new();
         while let Some(line) = reader.next_element().unwrap() {
             let text = match line {

@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 
 use prost::Message;
 
+use super::documents::Keys;
 use super::input::Input;
 use crate::content;
 use crate::failure::CliError;
@@ -36,7 +37,9 @@ pub async fn read(
 
 /// Uploads the content of the files in an export. Call it before their records are written.
 pub async fn upload_exported(input: &Input, mut upload: Upload) -> Result<(), CliError> {
-    let Input::Documents { sources, key: None, .. } = input.clone() else { return Ok(()) };
+    let Input::Documents { sources, keys: Keys::Exported, .. } = input.clone() else {
+        return Ok(());
+    };
     let uploading = tokio::task::spawn_blocking(move || {
         for source in sources {
             let (_, export) =

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::documents::{Document, Documents, Mapping};
+use super::documents::{Document, Documents, Keys, Mapping};
 use super::duplicates::{DuplicateFinder, LineNumber};
 use super::lines::KeyPath;
 use super::source::{FileState, Source, is_stdin};
@@ -22,6 +22,12 @@ use crate::text::{self, Listing};
 use ratoon_api::limits::{IMPORT_DUPLICATES_SKIPPED_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_api::types::Record;
 
+/// Problems that a refusal lists. They are usually alike, and more would push the first off the screen.
+const PROBLEMS_SHOWN_MAX: usize = 5;
+
+const OBJECT_HINT: &str =
+    "if the file is one JSON object whose members are the records, use --object instead of --key";
+
 /// An input whose paths exist and have the right type.
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -31,8 +37,7 @@ pub enum Input {
         sources: Vec<Source>,
         /// Prefix for all keys.
         prefix: Vec<u8>,
-        /// The field with the key; None: documents are whole records.
-        key: Option<KeyPath>,
+        keys: Keys,
     },
 }
 
@@ -107,8 +112,10 @@ pub struct Wanted<'a> {
     pub paths: &'a [PathBuf],
     /// The format. If it is `None`, a directory is a tree, and files with --key are documents.
     pub format: Option<Format>,
-    /// Value of --key.
-    pub key: Option<&'a KeyPath>,
+    /// Values of --key.
+    pub key: &'a [KeyPath],
+    /// Each file is one object, whose members are the records.
+    pub is_object: bool,
     /// Prefix for all keys; may be empty.
     pub prefix: &'a [u8],
     /// Follow the symbolic links in a tree.
@@ -120,15 +127,20 @@ impl Input {
     pub fn choose(wanted: Wanted<'_>) -> Result<Input, CliError> {
         let directories = wanted.paths.iter().map(|path| is_directory(path));
         let directories: Vec<bool> = directories.collect::<Result<_, _>>()?;
-        let format = match (wanted.format, wanted.key) {
+        let keys = match wanted.key {
+            _ if wanted.is_object => Some(Keys::Members),
+            [] => None,
+            paths => Some(Keys::Fields(paths.to_vec())),
+        };
+        let format = match (wanted.format, &keys) {
             (Some(format), _) => format,
             (None, Some(_)) => Format::Lines,
             (None, None) if directories.iter().all(|&directory| directory) => Format::Tree,
             (None, None) => {
                 return Err(CliError::usage(
-                    "a file is imported record by record, and needs --key or --format",
-                    "name the field or column with the key: --key FIELD; or use --format jsonl for \
-                     an export in that format",
+                    "a file is imported record by record, and needs --key, --object or --format",
+                    "name the field or column with the key: --key FIELD; use --object for one JSON \
+                     object of records, or --format jsonl for an export in that format",
                 ));
             }
         };
@@ -143,7 +155,7 @@ impl Input {
                 format!("this format requires {needs}"),
             ));
         }
-        match (format, wanted.key) {
+        let keys = match (format, keys) {
             (Format::Tree, None) => {
                 return Ok(Input::Tree(tree::roots(
                     wanted.paths,
@@ -151,27 +163,28 @@ impl Input {
                     wanted.follow_links,
                 )?));
             }
-            (Format::Lines, Some(_)) | (Format::Jsonl, None) => {}
-            (Format::Lines, None) => {
+            (Format::Lines | Format::Csv, Some(keys)) => keys,
+            (Format::Jsonl, None) => Keys::Exported,
+            (Format::Lines | Format::Csv, None) => {
                 return Err(CliError::usage(
-                    "--format lines needs a key",
+                    "this format needs a key",
                     "name the field that contains the key: --key FIELD",
                 ));
             }
             (Format::Tree | Format::Jsonl, Some(_)) => {
                 return Err(CliError::usage(
-                    "--key only works with --format lines",
+                    "--key only works with the formats lines and csv",
                     "omit it: this format contains the keys",
                 ));
             }
-        }
+        };
         if wanted.paths.iter().filter(|path| is_stdin(path)).count() > 1 {
             return Err(CliError::usage("stdin can be read only once", "write `-` once"));
         }
         Ok(Input::Documents {
             sources: wanted.paths.iter().map(|path| Source::new(path)).collect::<Result<_, _>>()?,
             prefix: wanted.prefix.to_vec(),
-            key: wanted.key.cloned(),
+            keys,
         })
     }
 
@@ -179,21 +192,31 @@ impl Input {
     pub fn plan(&self, skip: Skip, seen: &mut dyn FnMut(Seen<'_>)) -> Result<Plan, CliError> {
         let plan = match self {
             Input::Tree(roots) => plan_tree(roots, skip, seen),
-            Input::Documents { sources, prefix, key } => {
+            Input::Documents { sources, prefix, keys } => {
                 let value_bytes_max = skip.value_bytes_max();
-                let mapping = Mapping { prefix, key: key.as_ref(), value_bytes_max };
+                let mapping = Mapping { prefix, keys, value_bytes_max };
                 plan_documents(sources, mapping, skip, seen)?
             }
         };
+
+        // An object of records looks like a single document that lacks its key, or is too large.
+        let may_be_object = matches!(self, Input::Documents { keys: Keys::Fields(_), .. })
+            && plan.records == 0
+            && plan.bad_lines.count + plan.too_large.count == 1;
+        let hint = |usual| if may_be_object { OBJECT_HINT } else { usual };
+
         if plan.bad_lines.count > 0 && !skip.bad_lines {
             return Err(CliError::refused(
                 "bad_lines",
                 format!(
                     "{} cannot be imported; nothing was written\n{}",
                     text::counted(plan.bad_lines.count, "line"),
-                    plan.bad_lines.text()
+                    plan.bad_lines.first(PROBLEMS_SHOWN_MAX).text()
                 ),
-                "correct these lines; without --replace, --skip-bad-lines imports the others",
+                hint(
+                    "correct these lines, or repeat --key if the key has several fields; without \
+                     --replace, --skip-bad-lines imports the other lines",
+                ),
             ));
         }
         if plan.too_large.count > 0 && !skip.too_large {
@@ -203,9 +226,9 @@ impl Input {
                     "{} over the limits (keys 4 KiB, values {}); nothing was written\n{}",
                     text::counted(plan.too_large.count, "record"),
                     text::size(skip.value_bytes_max() as u64),
-                    plan.too_large.text()
+                    plan.too_large.first(PROBLEMS_SHOWN_MAX).text()
                 ),
-                "--skip-too-large imports the others",
+                hint("--skip-too-large imports the others"),
             ));
         }
         Ok(plan)
@@ -224,9 +247,9 @@ impl Input {
         let mut unread = Listing::default();
         match self {
             Input::Tree(roots) => read_tree(roots, skip, each, &mut unread),
-            Input::Documents { sources, prefix, key } => {
+            Input::Documents { sources, prefix, keys } => {
                 let value_bytes_max = skip.value_bytes_max();
-                let mapping = Mapping { prefix, key: key.as_ref(), value_bytes_max };
+                let mapping = Mapping { prefix, keys, value_bytes_max };
                 for (number, source) in sources.iter().enumerate() {
                     let file = number as u32;
                     match read_documents(source, file, mapping, plan, skip, each, &mut unread) {

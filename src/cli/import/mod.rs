@@ -58,7 +58,7 @@ a header, whose rows become JSON objects. The key is the string or integer in th
 --key, the value is the document. Files compressed with gzip or zstd are decompressed.
 
 The input is checked first. If a value is over 4 MiB, a line has no key, or two lines have the same
-key, all problems are listed and nothing is written. Records that the collection already has are not
+key, the first problems are listed and nothing is written. Records that the collection already has are not
 written again. Expired records (--format jsonl) are skipped and counted.
 
 Records of the collection that are not in the input remain, unless you pass --replace. Together with
@@ -82,6 +82,8 @@ Examples:
   ratoon import users.jsonl.gz prod/users --key id
   ratoon import products.csv shop/products --key sku --replace --dry-run
   ratoon import products.csv shop/products --key sku --replace --max-removed 5%
+  ratoon import links.csv wiki/links --key page --key category
+  ratoon import countries.json geo/countries --object
   ratoon import events.jsonl lab/events --key meta.event_id --prefix 2026/
   curl https://example.com/feed.json | ratoon import - lab/feed --key id
   ratoon import backup.jsonl lab/copy --format jsonl --create";
@@ -96,8 +98,12 @@ pub struct Arguments {
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
     pub target: Address,
     /// The field or column that holds the key. A dot selects a nested field, or is part of a name.
+    /// If it is repeated, the key is the values of all these fields, joined by slashes.
     #[arg(long, value_name = "FIELD")]
-    key: Option<KeyPath>,
+    key: Vec<KeyPath>,
+    /// The file is one JSON object: the names of its members are the keys.
+    #[arg(long, conflicts_with_all = ["key", "format"])]
+    object: bool,
     /// Input format, if it cannot be inferred from the paths and --key.
     #[arg(long)]
     format: Option<Format>,
@@ -144,7 +150,8 @@ impl Arguments {
             paths,
             target,
             prefix,
-            key: None,
+            key: Vec::new(),
+            object: false,
             format: None,
             create: false,
             replace: false,
@@ -364,14 +371,15 @@ async fn open(
             }
         }
     }
-    let Arguments { format, follow_links, .. } = *arguments;
+    let Arguments { format, object, follow_links, .. } = *arguments;
     let key = arguments.key.clone();
     // This blocks until stdin reaches EOF.
     let choosing = tokio::task::spawn_blocking(move || {
         Input::choose(Wanted {
             paths: &paths,
             format,
-            key: key.as_ref(),
+            key: &key,
+            is_object: object,
             prefix: &prefix,
             follow_links,
         })

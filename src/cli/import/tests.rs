@@ -10,7 +10,7 @@ use crate::export_marks::Marker;
 use crate::failure::CliError;
 use crate::format::Format;
 use crate::record_json;
-use ratoon_api::limits::{IMPORT_LISTED_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_api::types::Record;
 
 fn choose(
@@ -20,10 +20,16 @@ fn choose(
     prefix: &str,
 ) -> Result<Input, CliError> {
     let paths: Vec<PathBuf> = paths.iter().map(|path| path.to_path_buf()).collect();
-    let key: Option<KeyPath> = key.map(|key| key.parse().unwrap());
-    let key = key.as_ref();
+    let key: &[KeyPath] = &Vec::from_iter(key.map(|key| key.parse().unwrap()));
     let prefix = prefix.as_bytes();
-    Input::choose(Wanted { paths: &paths, format, key, prefix, follow_links: false })
+    Input::choose(Wanted {
+        paths: &paths,
+        format,
+        key,
+        is_object: false,
+        prefix,
+        follow_links: false,
+    })
 }
 
 fn skipping(too_large: bool) -> Skip {
@@ -276,15 +282,43 @@ fn bad_lines_and_duplicate_keys_are_reported_with_file_and_line() {
     assert!(refused.message.contains(&duplicate), "{}", refused.message);
 }
 
+fn members(content: &str) -> Result<Vec<(String, String)>, CliError> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, content).unwrap();
+    let paths = &[file.path().to_owned()];
+    let wanted =
+        Wanted { paths, format: None, key: &[], is_object: true, prefix: b"", follow_links: false };
+    let input = Input::choose(wanted)?;
+    plan(&input, false)?;
+    Ok(records(&input, false).iter().map(text).collect())
+}
+
+#[test]
+fn the_members_of_an_object_become_records_and_keep_their_values() {
+    let read =
+        members(" {\"a\\\":,}\" : {\"n\": 1.50},\n \"\\u00e9\": [1, \"}\"], \"c\": 7}\n").unwrap();
+    let expected = [("a\":,}", r#"{"n":1.50}"#), ("é", r#"[1,"}"]"#), ("c", "7")];
+    assert_eq!(read, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    assert_eq!(members("{ }").unwrap(), []);
+}
+
+#[test]
+fn a_malformed_or_truncated_object_is_refused() {
+    for content in ["", "[1]", r#"{"a":1"#, r#"{"a":1,}"#, r#"{"a" 1}"#, "{1:1}", r#"{"a":}"#] {
+        assert!(members(content).is_err(), "{content}");
+    }
+    assert!(members(r#"{"a":1,"a":2}"#).unwrap_err().message.contains("the same key"));
+}
+
 #[test]
 fn a_message_lists_the_first_names_and_counts_the_rest() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("in");
-    fs::write(&path, "{}\n".repeat(IMPORT_LISTED_MAX + 5)).unwrap();
+    fs::write(&path, "{}\n".repeat(200)).unwrap();
     let input = choose(&[&path], None, Some("id"), "").unwrap();
     let message = plan(&input, false).unwrap_err().to_string();
-    assert!(message.ends_with("and 5 more"), "{message}");
-    assert_eq!(message.lines().count(), IMPORT_LISTED_MAX + 2);
+    assert!(message.ends_with("and 195 more"), "{message}");
+    assert_eq!(message.lines().count(), 7);
 }
 
 #[test]
