@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -100,6 +100,7 @@ impl Context {
     pub fn client_of(&self, cluster: Option<&str>) -> Result<Client, CliError> {
         let profile = self.profile_of(cluster)?;
         self.warn_if_exposed(&Profile::locate(&self.config_directory()?, &profile)?);
+        self.warn_if_dev_is_bypassed(&profile);
         let client = self.connect(&profile)?;
         if self.global.stale {
             // If there are several clients, the age of one is enough.
@@ -185,6 +186,25 @@ impl Context {
     /// The reporter for every wait on another machine.
     pub fn waiting(&self) -> Waiting {
         Waiting::new(self.output, self.began)
+    }
+
+    /// Whoever has just started `ratoon dev` expects commands to go there, but the profile `default`
+    /// takes precedence, and may be that of a production cluster.
+    fn warn_if_dev_is_bypassed(&self, profile: &str) {
+        static WARNED: Once = Once::new();
+
+        let Ok(directory) = self.config_directory() else { return };
+        let path = |name| Profile::path_in(&directory, name).unwrap_or_default();
+        // The symbolic link exists only while `ratoon dev` runs.
+        let dev = path(Profile::DEV);
+        if profile == "default" && dev.is_symlink() && dev.exists() && path(profile).exists() {
+            WARNED.call_once(|| {
+                self.output.note(
+                    "warning: this command uses the profile `default`, not the cluster of \
+                     `ratoon dev`; `export RATOON_PROFILE=dev` selects that",
+                );
+            });
+        }
     }
 
     fn warn_if_exposed(&self, profile: &Path) {

@@ -1,6 +1,7 @@
 //! Checks the documentation: its links, its examples and its generated pages.
 
 mod examples;
+mod first_cluster;
 mod pages;
 mod reference;
 mod tutorial;

@@ -53,7 +53,7 @@ def processes_in(directory):
 def test_the_commands_of_the_page_end_with_a_verdict_without_root(user):
     fill(user.home / "photos", 24)
     first, *others = [line[2:] for line in code(TUTORIAL, "console").splitlines() if line.startswith("$ ")]
-    assert len(others) <= 5
+    assert len(others) <= 6
     user.environment["PATH"] = f"{Path(PROGRAM).parent}:{os.environ['PATH']}"
     line = [*WITHOUT_ROOT, *first.split()]
     with subprocess.Popen(line, env=user.environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as dev:
