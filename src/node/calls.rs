@@ -10,11 +10,12 @@ use futures::future::join_all;
 use super::peers::CallError;
 use super::pending::{Origin, Outcome};
 use super::shared::Shared;
-use super::{Handle, addresses, status};
+use super::{Handle, addresses, shared_directory, status};
 use crate::meters::trace::{self, Stage};
 use ratoon_core::limits;
 use ratoon_core::proto::internal::v1::{
-    CancelTransferCall, DigestCall, EventLog, StatusCall, peer_request, peer_response,
+    CancelTransferCall, DigestCall, EventLog, FindObjectCall, StatusCall, peer_request,
+    peer_response,
 };
 use ratoon_core::proto::v1;
 use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
@@ -23,6 +24,8 @@ use ratoon_core::types::{Code, Failure, Index, NodeId, Role, Term};
 
 /// Timeout for a peer's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Timeout for a peer's look into a directory. A client waits meanwhile, and must not time out.
+const FIND_OBJECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a peer's content digest; the same as a client's.
 const DIGEST_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
 /// Only a backstop: the leader answers when its log makes no progress, and a dead leader's
@@ -125,6 +128,15 @@ pub(super) async fn cancel_transfer_of(shared: &Shared, peer: NodeId) -> Result<
     ask(shared, peer, body, STATUS_TIMEOUT).await.map(|_| ())
 }
 
+/// Asks a peer whether it sees an object.
+pub(super) async fn find_object_on(
+    shared: &Shared,
+    peer: NodeId,
+    call: FindObjectCall,
+) -> Result<(), Failure> {
+    ask(shared, peer, peer_request::Body::FindObject(call), FIND_OBJECT_TIMEOUT).await.map(drop)
+}
+
 /// Submits a request to the core and waits for its answer.
 pub(super) async fn ask_core(
     shared: &Shared,
@@ -194,6 +206,7 @@ pub(super) async fn answer(
             answer.map(|answer| Some(peer_response::Body::Scrub(answer)))
         }
         Ok(Call::CancelTransfer) => shared.snapshots.cancel().map(|()| None),
+        Ok(Call::FindObject(call)) => shared_directory::answer(&call).await.map(|()| None),
         Ok(Call::Addresses(known)) => addresses::answer(shared, from, caller, known)
             .map(|known| Some(peer_response::Body::Addresses(known))),
         Err(failure) => {

@@ -36,6 +36,7 @@ mod runner;
 mod runtimes;
 mod salvage;
 mod shared;
+mod shared_directory;
 mod snapshots;
 mod start;
 mod status;

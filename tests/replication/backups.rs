@@ -216,3 +216,19 @@ fn a_join_from_a_backup_is_a_transfer_that_keeps_what_is_right_of_an_earlier_dow
     assert!(done.number("received_bytes") + (11 << 20) < done.number("total_bytes"), "{done:?}");
     cluster.wait_until_equal();
 }
+
+#[test]
+fn a_directory_that_the_voters_do_not_share_is_refused() {
+    let cluster = Cluster::of_one(&[]).with_voters(2);
+    cluster.ok(&["backup", "key", "key"]);
+    // Only the process of node 1 has this thread, so the path leads nowhere on node 2.
+    let own = format!("file:///proc/self/task/{}/cwd/own", cluster.node(1).pid().unwrap());
+    let first = cluster.node(1).addresses.api;
+
+    let schedule = format!("backup schedule {own} --key-file key --endpoint {first}");
+    run(&cluster, &format!("fails invalid_argument {schedule}; grep 'node 2 does not see' error"));
+    assert_eq!(cluster.ok(&["backup", "list"])["backups"], serde_json::json!([]));
+
+    run(&cluster, "ratoon backup schedule $PWD/shared --key-file key");
+    assert_eq!(run(&cluster, "find own shared -name 'probe-*'"), "");
+}

@@ -6,9 +6,9 @@ use super::refuse_loopback;
 use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
 use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
-    Done, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse,
-    ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall,
-    TransferLeaderCall, peer_request, peer_response,
+    Done, FindObjectCall, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest,
+    PeerResponse, ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer,
+    ScrubCall, TransferLeaderCall, peer_request, peer_response,
 };
 use crate::proto::v1::ClusterEvent;
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
@@ -31,6 +31,7 @@ pub enum Call {
     /// The content digest at an index.
     Digest(Index),
     CancelTransfer,
+    FindObject(FindObjectCall),
     Scrub(ScrubCall),
     /// The addresses that the caller knows. The response contains what this node knows.
     Addresses(Known),
@@ -125,6 +126,7 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
         Body::Events(log) => Call::Events(log.events),
         Body::Digest(call) => Call::Digest(call.index),
         Body::CancelTransfer(_) => Call::CancelTransfer,
+        Body::FindObject(call) => Call::FindObject(call),
         Body::Addresses(known) => Call::Addresses(decode_known(known)?),
     })
 }

@@ -390,6 +390,18 @@ impl Backups for FilesService {
         if BackupAction::try_from(request.action).is_err() {
             return Err(Failure::new(Code::InvalidArgument, "the action is unknown"));
         }
+
+        // Any voter may lead, and must then find the earlier backups. A known destination is not
+        // probed again: if its volume were unmounted, the probe would create the directory anew.
+        let state = self.handle.current_view(types::Consistency::Stale { min_index: 0 })?;
+        let known = backups::list(&*state.view, state.now)?;
+        drop(state);
+        if !request.key.is_empty() && known.iter().all(|backup| backup.url != request.url) {
+            let handle = self.handle.clone();
+            let url = request.url.clone();
+            spawn(async move { handle.require_shared_directory(&url).await }).await?;
+        }
+
         let command = BackupCommand::Set(request);
         self.execute(&client, Command::from(command)).await.map(|index| SetBackupResponse { index })
     }
