@@ -227,6 +227,9 @@ pub fn quota_text(quota: Option<&v1::Quota>) -> String {
     if quota.uploaded_bytes > 0 {
         shown += &format!(" ({} in unfinished uploads)", text::size(quota.uploaded_bytes));
     }
+    if quota.deleted_bytes > 0 {
+        shown += &format!(", and {} of deleted files", text::size(quota.deleted_bytes));
+    }
     shown
 }
 

@@ -104,12 +104,11 @@ pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
     Ok(bytes)
 }
 
-/// The error for a key that is too large. It has the same error code as in every other interface,
-/// and the exit code of an invalid argument.
+/// The error for a key that is too large, with the same codes as if the cluster had refused it.
 fn key_too_large(key: &[u8]) -> CliError {
     let message = format!("the key has {} bytes", key.len());
     let hint = format!("keys have at most {KEY_BYTES_MAX} bytes");
-    CliError { code: Code::KeyTooLarge.as_str(), ..CliError::usage(message, hint) }
+    CliError::refused(Code::KeyTooLarge.as_str(), message, hint)
 }
 
 /// A cursor printed by `scan`.

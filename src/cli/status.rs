@@ -169,7 +169,7 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
 }
 
 fn nodes_table(status: &v1::StatusResponse) -> String {
-    let header = ["NODE", "ROLE", "API", "APPLIED", "LOG", "STATE", "UP", "VERSION"];
+    let header = ["NODE", "ROLE", "API", "APPLIED", "LOG", "UP", "VERSION"];
     let rows = status.nodes.iter().map(|node| {
         let address = node.addresses.clone().unwrap_or_default().api;
         let mut row = vec![node.id.to_string(), role_text(node.role(), node.reachable), address];
@@ -179,7 +179,6 @@ fn nodes_table(status: &v1::StatusResponse) -> String {
         row.extend([
             node.applied_index.to_string(),
             text::size(node.log_bytes),
-            text::size(node.state_bytes),
             text::seconds(node.uptime_ms),
             node.version.clone(),
         ]);

@@ -40,9 +40,9 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct LimitArguments {
-    /// Bytes per second, for example 20MiB; `none` removes the limit.
+    /// Bytes per second, for example 20MiB; `none` removes the limit. [default: show the limit]
     #[arg(value_name = "RATE", value_parser = parse::byte_rate)]
-    bytes_per_second: u64,
+    bytes_per_second: Option<u64>,
     /// Limit only this node.
     #[arg(long, value_name = "NODE", value_parser = parse::node_id)]
     node: Option<NodeId>,

@@ -322,8 +322,8 @@ impl Client {
     }
 
     /// Limits how many bytes per second the called node sends and receives in transfers (0: no
-    /// limit). The limit applies until the node restarts. Returns the limit.
-    pub async fn limit_transfers(&self, bytes_per_second: u64) -> Result<u64, Failure> {
+    /// limit). The limit applies until the node restarts. Returns the limit; `None` only reads it.
+    pub async fn limit_transfers(&self, bytes_per_second: Option<u64>) -> Result<u64, Failure> {
         let request = v1::LimitTransfersRequest { bytes_per_second };
         // Setting a limit is idempotent, so it may be retried like a read.
         let answer = self.call(Kind::Read, request, rpc::snapshots::limit_transfers).await?;

@@ -306,10 +306,12 @@ impl Handle {
         calls::cancel_transfer_of(&self.shared, receiver).await
     }
 
-    /// Sets this node's bulk rate limit in bytes per second; 0 removes it.
-    pub async fn limit_transfers(&self, bytes_per_second: u64) -> Result<u64, Failure> {
-        self.shared.snapshots.limit(bytes_per_second)?;
-        Ok(bytes_per_second)
+    /// Sets this node's bulk rate limit in bytes per second, if given; 0 removes it. Returns the limit.
+    pub async fn limit_transfers(&self, bytes_per_second: Option<u64>) -> Result<u64, Failure> {
+        if let Some(bytes_per_second) = bytes_per_second {
+            self.shared.snapshots.limit(bytes_per_second)?;
+        }
+        Ok(self.shared.snapshots.transport.bytes_per_second())
     }
 
     /// Like `health`, for a request to `/readyz`, which may come from a load balancer.

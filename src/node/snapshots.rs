@@ -81,7 +81,7 @@ pub(super) struct Snapshots {
     live: Arc<Live<StateDb>>,
     pub store: Arc<DiskSnapshotStore>,
     pub records: JoinRecords,
-    transport: Arc<Transport>,
+    pub transport: Arc<Transport>,
     receiver: ReceiverHandle,
     pub sender: SenderHandle,
     /// Taken by `run`, once.

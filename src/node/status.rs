@@ -182,6 +182,11 @@ pub(super) async fn cluster(
             .map(|node| async move { (node, calls::status_of(shared, node.id, call).await) });
         for (node, answer) in join_all(answers).await {
             let mut status = answer.unwrap_or_else(|_| unreachable_status(node, &published));
+            if status.role() == v1::NodeRole::Enrolled {
+                // A new node learns that it is a member only from its first snapshot.
+                let role = role_of(node.id, &published.raft_status.conf_state, None);
+                status.set_role(role_to_proto(role));
+            }
             shared.seen_transfers.lock().complete(shared.clock.now(), &mut status);
             statuses.push(status);
         }

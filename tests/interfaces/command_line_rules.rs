@@ -374,6 +374,18 @@ fn a_dry_run_fails_as_its_command_does() {
 }
 
 #[test]
+fn a_key_and_a_value_that_are_too_large_exit_alike() {
+    let cluster = Cluster::of_one(&[]);
+    cluster.ok(&["collection", "create", "c", "--value-bytes-max", "1"]);
+
+    for (key, code) in [("k".repeat(4097), "key_too_large"), ("k".into(), "value_too_large")] {
+        let outcome = cluster.script(&format!("ratoon put c {key} value --json"));
+        assert_eq!(outcome.code, Some(3), "{code}");
+        assert_eq!(outcome.document().unwrap()["code"], code);
+    }
+}
+
+#[test]
 fn every_command_says_in_a_pipe_that_it_waits_for_a_silent_cluster() {
     let silent = silent_port();
     let setup = Setup::new(silent.local_addr().unwrap());

@@ -73,3 +73,13 @@ fn a_learner_is_promoted_only_if_its_other_settings_are_valid() {
     let node = node(&cluster);
     assert_eq!((&node["role"], &node["priority"]), (&json!("follower"), &json!(-5)));
 }
+
+#[test]
+fn the_rate_limit_of_transfers_can_be_read_back() {
+    let cluster = Cluster::of_one(&[]);
+    let limit = || run(&cluster, "ratoon cluster transfer limit");
+    assert_eq!(limit(), "node 1  no limit\n");
+
+    cluster.ok(&["cluster", "transfer", "limit", "2MiB"]);
+    assert_eq!(limit(), "node 1  2.00 MiB/s\n");
+}

@@ -46,7 +46,7 @@ macro_rules! conditions {
 conditions! {
     /// A node is unreachable.
     NodeUnreachable = "node_unreachable", Warning, after 5 s,
-        "start it, or repair its network; if it is lost: `ratoon node remove`, and add a new node";
+        "start it, or repair its network; if it is lost: `ratoon node replace`";
     /// A node knows no leader, so it refuses writes and linearizable reads.
     NoLeader = "no_leader", Critical, after 5 s,
         "start the other voters, or repair the network to them; only if a quorum is lost for good, not just cut off: `ratoon cluster recover`";

@@ -207,7 +207,7 @@ impl Code {
             Code::RecordNotFound => "`ratoon scan NS/NAME` shows the keys",
             Code::AlreadyExists => "choose another name, or drop the old one first",
             Code::NamespaceNotEmpty => {
-                "drop its collections first; `ratoon collection list` shows them"
+                "`ratoon namespace drop --recursive` also drops its collections"
             }
             Code::LimitReached => "drop what you no longer need, then try again",
             Code::Incompatible => "`ratoon cluster upgrade` shows the releases of the nodes",

@@ -111,18 +111,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_working_cluster_is_told_to_remove_a_node_and_only_one_that_may_be_lost() {
+    fn only_a_working_cluster_is_told_to_replace_a_node_and_only_one_that_may_be_lost() {
         let advice = |state, cause| {
             let status = NodeStatus { leader: 1, data_age_ms: Some(0), ..leaderless(state, cause) };
             unreachable(&status, 2)
         };
-        assert!(advice(State::Unreachable, Cause::Unknown).contains("remove"));
+        assert!(advice(State::Unreachable, Cause::Unknown).contains("replace"));
         assert!(advice(State::Unreachable, Cause::WrongAddress).contains("--peer"));
         assert!(advice(State::Blocked, Cause::WrongAddress).contains("--peer"));
         assert!(advice(State::Blocked, Cause::Unknown).contains("UDP"));
-        assert!(!advice(State::Up, Cause::Unknown).contains("remove"));
+        assert!(!advice(State::Up, Cause::Unknown).contains("replace"));
         assert!(
-            !unreachable(&leaderless(State::Unreachable, Cause::Unknown), 2).contains("remove")
+            !unreachable(&leaderless(State::Unreachable, Cause::Unknown), 2).contains("replace")
         );
     }
 }

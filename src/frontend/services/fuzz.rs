@@ -211,7 +211,10 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         ),
         ("remove-node", example(9, &RemoveNodeRequest { id: 3, ..Default::default() })),
         ("verify-snapshot", example(10, &verify)),
-        ("limit-transfers", example(11, &LimitTransfersRequest { bytes_per_second: 1 << 20 })),
+        (
+            "limit-transfers",
+            example(11, &LimitTransfersRequest { bytes_per_second: Some(1 << 20) }),
+        ),
         ("list-dropped", example(12, &dropped)),
     ]
 }

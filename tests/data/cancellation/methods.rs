@@ -137,7 +137,7 @@ fn administration() -> Vec<Method> {
         compact_log();
         list_transfers();
         cancel_transfer(NO_NODE);
-        limit_transfers(0);
+        limit_transfers(None);
         set_backup(Default::default());
         list_backups();
         set_remote(&name("far"), &trial.direct.profile(), true);

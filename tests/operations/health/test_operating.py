@@ -67,7 +67,7 @@ def test_a_new_node_that_is_cut_off_is_not_told_to_recover_or_to_remove_a_node(l
     new.set_link("bulk", is_cut=True)
     new.launch()
     wait_for("its conditions", lambda: all(is_open_in_log(new, code) for code in ("no_leader", "node_unreachable")))
-    assert not re.search("ratoon (cluster recover|node remove)", new.log.read_text())
+    assert not re.search("ratoon (cluster recover|node replace)", new.log.read_text())
 
 
 def test_the_lists_come_from_a_node_that_is_not_cut_off(lab):

@@ -87,7 +87,7 @@ pub async fn adopt(rig: &mut Rig, failpoint: &str) -> Result<String> {
     let number = rig.invite_learner().await?;
     // The limit is set at the source: the limit of a receiver does not stop data that is already
     // sent.
-    rig.cluster.client_of(leader).limit_transfers(SLOW).await?;
+    rig.cluster.client_of(leader).limit_transfers(Some(SLOW)).await?;
     start_with_failpoint(rig.node(number), failpoint)?;
     let client = rig.cluster.client_of(number).with_timeout(Duration::from_secs(2));
     let begun = rig.cluster.wait_for("a partially pulled part", async |_| {

@@ -42,6 +42,7 @@ impl Account {
             used_bytes: clamped(self.charge.total()),
             uploaded_bytes: clamped(self.charge.uploaded_bytes),
             metadata_bytes: clamped(self.charge.metadata_bytes),
+            deleted_bytes: clamped(self.charge.deleted_bytes),
             pattern: matches!(pattern, NamespacePattern::Prefix(_)).then(|| pattern.to_string()),
         }
     }

@@ -7,12 +7,10 @@ use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
 use super::accounting::{DAY_MS, add, content, list_of, put_file, upload, upload_list};
 use super::claims::sees;
 use super::quotas::used;
-use crate::codec::stored::Account;
 use crate::limits::CHUNK_NAMESPACES_MAX;
 use crate::proto::internal::v1::{AddChunks, SweepChunks};
-use crate::state::key::Key;
 use crate::state::testing::*;
-use crate::state::{files, read, rows};
+use crate::state::{files, read};
 
 const GRACE_MS: u64 = DAY_MS / 4;
 const OWN_NAMESPACES: [&str; 3] = ["a", "b", "c"];
@@ -189,10 +187,9 @@ fn steps_in(places: &'static [&'static str]) -> impl Strategy<Value = (&'static 
 }
 
 /// The charge of a namespace, and its deleted content that awaits the sweep.
-fn charges(replica: &Replica, namespace: &str) -> (u64, i128) {
-    let key = Key::Account(NamespacePattern::Exact(name(namespace)));
-    let account: Account = rows::find(&replica.view(), &key).unwrap().unwrap();
-    (used(replica, namespace), account.charge.deleted_bytes)
+fn charges(replica: &Replica, namespace: &str) -> (u64, u64) {
+    let quota = read::quota_of(&replica.view(), &name(namespace)).unwrap().unwrap();
+    (quota.used_bytes, quota.deleted_bytes)
 }
 
 /// What an attacker who guesses `tree(1)` sees after each step, while the victim works with `tree(secret)`.
