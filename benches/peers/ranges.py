@@ -78,7 +78,7 @@ class Cluster(Ratoon):
     def collect_garbage(self) -> None:
         """Expires the history, and returns once the members have deleted the replaced versions."""
         before = self.collected_rows()
-        run(*self.command, "collection", "set", COLLECTION, "--history", "0s")
+        run(*self.command, "collection", "set", COLLECTION, "--history", "0s", "--yes")
         wait_until("garbage is collected", lambda: self.collected_rows() > before)
         # This outlasts the pause between two passes.
         while (rows := self.collected_rows()) > before:
@@ -125,7 +125,7 @@ class Cluster(Ratoon):
 
     def verify(self, nodes: int) -> None:
         """So many nodes, with the receiver among them, must have the same content."""
-        command = [*self.command, "--json", "digest"]
+        command = [*self.command, "--json", "cluster", "digest"]
         answers = json.loads(run(*command, check=False))["digests"]
         digests = [answer["digest"] for answer in answers if not answer["error"]]
         if len(digests) != nodes or len(set(digests)) != 1:
@@ -167,7 +167,7 @@ def differences(cluster: Cluster) -> Figures:
     received, details = measure(lambda: cluster.catch_up(receiver.restart))
     yield f"1 % changed: {received / cluster.state_bytes:.1%} of the state", details
 
-    cluster.call(f"collection drop {CLONE} --purge")
+    cluster.call(f"collection drop {CLONE} --purge --yes")
     cluster.overwrite(cluster.records)
     cluster.collect_garbage()
     all_changed, details = measure(lambda: cluster.catch_up(receiver.restart))
@@ -230,7 +230,7 @@ def longest_pause(samples: list[tuple[float, int]]) -> float:
 def limited_join(cluster: Cluster, members: int) -> float:
     cluster.start_with(members)
     for node in range(1, members + 1):
-        cluster.call(f"transfer limit {SOURCE_RATE} --node {node}")
+        cluster.call(f"cluster transfer limit {SOURCE_RATE} --node {node}")
     cluster.network.link.set_shape(Shape(mbit_per_second=200, round_trip_ms=10))
     seconds = cluster.join()
     cluster.verify(nodes=members + 1)

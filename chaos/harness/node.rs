@@ -157,7 +157,7 @@ impl Node {
         self.data.join("REMOVED").exists()
     }
 
-    /// The flags that `init`, `join` and `start` have in common.
+    /// The flags that `init` and `start` have in common.
     pub fn flags(&self) -> Vec<String> {
         let Addresses { raft, raft_advertised, bulk, bulk_advertised, api, http } = self.addresses;
         let mut flags = vec!["--data".to_owned(), self.data.display().to_string()];
@@ -368,19 +368,21 @@ fn end(child: &mut Child) {
 /// Starts a shell that kills the process `pid` as soon as this process has exited for any reason.
 /// Kill the watchdog before you wait for the process: later, another process may have the id.
 pub fn watchdog(pid: u32) -> std::io::Result<Child> {
-    kill_at_end(&pid.to_string())
+    run_at_end(&format!("kill -s KILL {pid}"), "")
 }
 
-/// Like `watchdog`, for the whole process group that `pid` leads.
-pub fn group_watchdog(pid: u32) -> std::io::Result<Child> {
-    kill_at_end(&format!("-{pid}"))
+/// Like `watchdog`, for the whole process group that `pid` leads, and for each process that has left the
+/// group but has inherited `marker`, a variable like `NAME=VALUE`.
+pub fn group_watchdog(pid: u32, marker: &str) -> std::io::Result<Child> {
+    let marked = r#"grep -lzxFs -- "$0" /proc/[0-9]*/environ | cut -d / -f 3"#;
+    run_at_end(&format!("kill -s KILL -- -{pid} $({marked})"), marker)
 }
 
-fn kill_at_end(target: &str) -> std::io::Result<Child> {
+fn run_at_end(script: &str, argument: &str) -> std::io::Result<Child> {
     use std::os::unix::process::CommandExt as _;
     Command::new("/bin/sh")
         // Its standard input is closed when this process exits.
-        .args(["-c", "read -r line; kill -s KILL -- \"$0\"", target])
+        .args(["-c", &format!("read -r line; {script}"), argument])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -406,6 +408,18 @@ mod tests {
 
     fn process_exists(pid: u32) -> bool {
         std::path::Path::new(&format!("/proc/{pid}")).exists()
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_watchdog_of_a_group_kills_a_process_that_has_left_it() {
+        let mut leader = Command::new("sleep").arg("600").spawn().unwrap();
+        let value = leader.id().to_string();
+        let mut stray =
+            Command::new("setsid").args(["sleep", "600"]).env("OF", &value).spawn().unwrap();
+        group_watchdog(leader.id(), &format!("OF={value}")).unwrap().wait().unwrap();
+        assert!(!stray.wait().unwrap().success());
+        leader.kill().and_then(|()| leader.wait()).unwrap();
     }
 
     #[test]

@@ -67,7 +67,9 @@ impl Workload {
         command.env("PATH", std::env::join_paths(path)?).kill_on_drop(true);
         let mut process =
             command.spawn().with_context(|| format!("start the workload {}", program.display()))?;
-        let group = Group(group_watchdog(process.id().context("the workload has no id")?)?);
+        let marker = format!("RATOON_CHAOS_DONE={}", done.display());
+        let group =
+            Group(group_watchdog(process.id().context("the workload has no id")?, &marker)?);
         let timeline = cluster.timeline.clone();
         timeline.note(format!("your workload starts; its output goes to {}", output.display()));
         let ending = AbortOnDropHandle::new(tokio::spawn(async move {

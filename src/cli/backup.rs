@@ -251,7 +251,14 @@ async fn request(
         document["points"] = progress.points.into();
         document["oldest_unix_ms"] = progress.oldest_unix_ms.into();
     }
-    context.output.result(document, &shown)
+    context.output.result(document, &shown)?;
+
+    if progress.left_out_packs > 0 {
+        let message = "the backup lacks files of which the cluster has no intact copy";
+        let hint = "`ratoon cluster corrupt` lists them; `--allow-missing` restores the rest";
+        return Err(CliError::incomplete(message, hint));
+    }
+    Ok(())
 }
 
 fn warnings(backups: &[Backup]) -> Vec<String> {

@@ -14,7 +14,7 @@ use super::parse;
 use super::settings_flags::SettingsFlags;
 use super::undo::{self, Undo};
 use ratoon_api::proto::collection_from;
-use ratoon_api::types::{Code, Dependants, Failure, Name, Scope, SettingsChange};
+use ratoon_api::types::{Code, Dependants, Failure, Name, Scope};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
@@ -28,8 +28,8 @@ pub enum Verb {
     Set(SetArguments),
     /// List collections with their record counts and sizes.
     List(ListArguments),
-    /// Show one collection: its settings, lineage, tags, retention holds and clones.
-    Describe(DescribeArguments),
+    /// Show one collection: its settings, lineage, tags, clones and named watches.
+    Describe(Target),
     /// Rename a collection, in the same namespace or into another.
     Rename(RenameArguments),
     /// Cancel the merge, restore or import in progress on a collection. None of it takes effect.
@@ -83,6 +83,10 @@ pub struct SetArguments {
     /// The collection.
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
     pub target: Address,
+    /// For a clone: purge it after this time, counted from now, or `never`. A purged clone cannot be
+    /// restored. Renaming it removes its TTL.
+    #[arg(long, value_name = "DURATION", value_parser = parse::clone_ttl_ms)]
+    ttl: Option<u64>,
     #[command(flatten)]
     settings: SettingsFlags,
 }
@@ -92,17 +96,6 @@ pub struct ListArguments {
     /// List only the collections of this namespace.
     #[arg(value_name = "NAMESPACE", value_parser = parse::namespace)]
     namespace: Option<Name>,
-}
-
-#[derive(Debug, Args)]
-pub struct DescribeArguments {
-    /// The collection.
-    #[arg(value_name = "NS/NAME", value_parser = address::collection)]
-    target: Address,
-    /// Also read all keys, to compute the bytes that the collection shares with others, and the
-    /// bytes that are retained only for this collection.
-    #[arg(long)]
-    space: bool,
 }
 
 #[derive(Debug, Args)]
@@ -135,16 +128,22 @@ pub struct DropArguments {
 }
 
 impl SetArguments {
-    /// The change of settings that the flags ask for. Fails if they change nothing.
-    pub fn change(&self) -> Result<SettingsChange, CliError> {
-        if self.settings == SettingsFlags::default() {
+    /// Fails if the flags change nothing.
+    pub fn request(&self) -> Result<v1::ConfigureCollectionRequest, CliError> {
+        if self.settings == SettingsFlags::default() && self.ttl.is_none() {
             return Err(CliError::usage(
                 "no setting given",
                 "`ratoon collection set --help` lists the settings, and `ratoon collection describe` \
                  shows their values",
             ));
         }
-        Ok(self.settings.change())
+
+        Ok(v1::ConfigureCollectionRequest {
+            collection: Some((&self.target.collection).into()),
+            settings: Some(self.settings.change()),
+            ttl_ms: self.ttl,
+            session: None,
+        })
     }
 }
 
@@ -201,7 +200,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 )
                 .await
         }
-        Verb::Describe(arguments) => describe_one(context, arguments).await,
+        Verb::Describe(Target { target }) => {
+            let found = context.client(&target)?.describe_collection(&target.collection).await?;
+            output.result(describe::details_document(&found), &describe::details_text(&found))
+        }
         Verb::Rename(RenameArguments { from, to }) => {
             context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
             let client = context.client(&from)?;
@@ -263,26 +265,9 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
 }
 
 async fn set(context: &Context, arguments: SetArguments) -> Result<(), CliError> {
-    let settings = arguments.change()?;
-    let target = arguments.target;
-    let client = context.client(&target)?;
-    let index = client.configure_collection(&target.collection, &settings).await?;
-    changed(context, &target, index, "changed collection")
-}
-
-async fn describe_one(context: &Context, arguments: DescribeArguments) -> Result<(), CliError> {
-    let DescribeArguments { target, space } = arguments;
-    let client = context.client(&target)?;
-    let found = client.describe_collection(&target.collection).await?;
-    let space = match space {
-        true => {
-            let client = context.patient(&client);
-            Some(client.measure_space(&target.collection, true).await?)
-        }
-        false => None,
-    };
-    let document = describe::details_document(&found, space.as_ref());
-    context.output.result(document, &describe::details_text(&found, space.as_ref()))
+    let request = arguments.request()?;
+    let index = context.client(&arguments.target)?.configure_collection_with(request).await?;
+    changed(context, &arguments.target, index, "changed collection")
 }
 
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {

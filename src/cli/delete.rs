@@ -10,7 +10,7 @@ use serde_json::json;
 use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
-use super::undo::{self, Undo};
+use super::undo::{self, Keys, Undo};
 use super::{parse, text};
 use ratoon_api::types::{
     CollectionName, Condition, DeleteRange, Failure, KeyBounds, Revision, ScanOptions, ScanShow,
@@ -22,9 +22,12 @@ use ratoon_client::Client;
 const COUNTING_MAX: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
+Deleting a directory, a prefix or a range is atomic, and needs the grant NS=own.
+
 Examples:
   ratoon delete prod/users alice
   ratoon delete prod/users alice --if-version 41
+  ratoon delete lab/models v1 -r                   the directory v1/
   ratoon delete prod/users --prefix test/          all keys with this prefix
   ratoon delete prod/users --prefix t --dry-run    only count them
   ratoon delete prod/users --range alice bob       from alice to before bob
@@ -46,6 +49,9 @@ pub struct Arguments {
     pub target: Address,
     /// The key.
     key: Option<OsString>,
+    /// KEY is a directory: delete all keys below it.
+    #[arg(long, short, conflicts_with_all = ["prefix", "range", "all", "if_version"])]
+    recursive: bool,
     /// Delete all keys with this prefix.
     #[arg(long)]
     prefix: Option<OsString>,
@@ -73,6 +79,9 @@ impl Arguments {
         let collection = self.target.collection.clone();
         let bound = |text| parse::key_bound(text, self.key_hex);
         let KeyBounds { start, end } = match (&self.key, &self.prefix, &self.range[..]) {
+            (Some(key), _, _) if self.recursive => {
+                KeyBounds::of_prefix(parse::directory(key, self.key_hex)?)
+            }
             (Some(key), _, _) => {
                 let write = Write::delete(&collection, parse::key(key, self.key_hex)?);
                 let condition = self.if_version.map_or(Condition::Always, Condition::Version);
@@ -100,10 +109,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         Deletion::One(write) => {
             let written = client.write([write.clone()]).await?;
             if written.existed != [true] {
-                return Err(CliError::record_not_found(name, &write.key));
+                let mut error = CliError::record_not_found(name, &write.key);
+                error.hint += "; if this is a directory, add --recursive";
+                return Err(error);
             }
             let index = written.version;
-            let undo = Undo::restore(context, cluster, &name.into(), index - 1, Some(&write.key));
+            let undo =
+                Undo::restore(context, cluster, &name.into(), index - 1, Keys::One(&write.key));
             let shown = format!("deleted {} in {name}", text::escape(&write.key));
             undo::report(context, json!({"existed": true, "index": index}), &shown, [undo])
         }

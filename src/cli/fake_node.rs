@@ -141,7 +141,7 @@ impl Records for FakeNode {
     unimplemented_methods! {
         delete_range: DeleteRangeRequest => DeleteRangeResponse;
         acquire_lock: AcquireLockRequest => AcquireLockResponse;
-        renew_lock: RenewLockRequest => RenewLockResponse;
+        list_locks: ListLocksRequest => ListLocksResponse;
         release_lock: ReleaseLockRequest => ReleaseLockResponse;
         history: HistoryRequest => HistoryResponse;
         patch: PatchRequest => PatchResponse;
@@ -277,9 +277,7 @@ impl Changes for FakeNode {
     type WatchStream = futures::stream::Empty<Result<v1::WatchResponse, Status>>;
 
     unimplemented_methods! {
-        set_slot: SetSlotRequest => SetSlotResponse;
-        drop_slot: DropSlotRequest => DropSlotResponse;
-        list_slots: ListSlotsRequest => ListSlotsResponse;
+        set_watch: SetWatchRequest => SetWatchResponse;
         log: LogRequest => LogResponse;
         diff: DiffRequest => DiffResponse;
         cancel_merge: CancelMergeRequest => CancelMergeResponse;
@@ -377,27 +375,13 @@ impl Collections for FakeNode {
         list_collections: ListCollectionsRequest => ListCollectionsResponse;
         configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
         rename_collection: RenameCollectionRequest => RenameCollectionResponse;
-        clone_collection: CloneCollectionRequest => CloneCollectionResponse;
-        clone_namespace: CloneNamespaceRequest => CloneNamespaceResponse;
+        create_clone: CreateCloneRequest => CreateCloneResponse;
         materialize_collection: MaterializeCollectionRequest => MaterializeCollectionResponse;
-        measure_space: MeasureSpaceRequest => MeasureSpaceResponse;
         measure_usage: MeasureUsageRequest => Usage;
-        set_ttl: SetTtlRequest => SetTtlResponse;
-        set_quota: SetQuotaRequest => SetQuotaResponse;
-        set_protection: SetProtectionRequest => SetProtectionResponse;
+        configure_namespace: ConfigureNamespaceRequest => ConfigureNamespaceResponse;
         create_tag: CreateTagRequest => CreateTagResponse;
         drop_tag: DropTagRequest => DropTagResponse;
         list_tags: ListTagsRequest => ListTagsResponse;
-        open_hold: OpenHoldRequest => OpenHoldResponse;
-        renew_hold: RenewHoldRequest => RenewHoldResponse;
-        list_holds: ListHoldsRequest => ListHoldsResponse;
-    }
-
-    async fn close_hold(
-        &self,
-        _: Request<v1::CloseHoldRequest>,
-    ) -> Result<Response<v1::CloseHoldResponse>, Status> {
-        Err(refusal(Code::HoldExpired))
     }
 
     async fn create_namespace(

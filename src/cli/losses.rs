@@ -3,9 +3,10 @@
 //! Commands that can be undone need no preview, and say how instead: see `undo.rs`. Those that need
 //! `--force` or `--overwrite ID` have already asked, by their refusal without that flag.
 
+use std::fmt::Display;
 use std::io::{IsTerminal, Write as _};
 
-use ratoon_api::types::{DeleteRange, Name, Revision, SettingsChange};
+use ratoon_api::types::{DeleteRange, Name, Revision};
 use ratoon_api::v1;
 use serde_json::json;
 
@@ -88,7 +89,10 @@ async fn losses(context: &Context, verb: &Verb) -> Result<Option<Vec<Loss>>, Cli
             dropped(&arguments.affected(&context.default_client()?).await?, arguments.purge)
         }
         Verb::Collection(collection::Verb::Set(arguments)) => {
-            shortened_history(context, &arguments.target, &arguments.change()?).await?
+            shortened_lifetimes(context, &arguments.target, arguments.request()?).await?
+        }
+        Verb::Namespace(namespace::Verb::Set(arguments)) => {
+            expiring_namespace(context, arguments.request()).await?
         }
         Verb::Tag(tag::Verb::Drop { target, tag }) => dropped_tag(context, target, tag).await?,
         Verb::Mirror(mirror::Verb::Promote { target, force: true, .. }) => {
@@ -128,17 +132,19 @@ fn dropped(collections: &[v1::Collection], is_purged: bool) -> Vec<Loss> {
     collections.iter().map(loss).collect()
 }
 
-async fn shortened_history(
+async fn shortened_lifetimes(
     context: &Context,
     target: &Address,
-    new: &SettingsChange,
+    request: v1::ConfigureCollectionRequest,
 ) -> Result<Vec<Loss>, CliError> {
-    if new.history_ms.or(new.undo_ms).is_none() {
+    let new = request.settings.unwrap_or_default();
+    if new.history_ms.or(new.undo_ms).or(request.ttl_ms).is_none() {
         return Ok(Vec::new());
     }
     let name = &target.collection;
-    let found = context.client(target)?.describe_collection(name).await?.collection;
-    let old = found.and_then(|found| found.settings).unwrap_or_default();
+    let found = context.client(target)?.describe_collection(name).await?;
+    let found = found.collection.unwrap_or_default();
+    let old = found.settings.unwrap_or_default();
 
     let periods = [
         (new.history_ms, old.history_ms, "the versions that were replaced"),
@@ -148,7 +154,27 @@ async fn shortened_history(
         let age = text::duration(new_ms.filter(|ms| Some(*ms) < old_ms)?);
         Some(for_good(format!("delete in {name} {what} more than {age} ago")))
     });
-    Ok(losses.collect())
+    Ok(losses.chain(first_ttl(name, found.expires_unix_ms, request.ttl_ms)).collect())
+}
+
+async fn expiring_namespace(
+    context: &Context,
+    request: v1::ConfigureNamespaceRequest,
+) -> Result<Vec<Loss>, CliError> {
+    if request.ttl_ms.is_none() {
+        return Ok(Vec::new());
+    }
+    let namespaces = context.default_client()?.list_namespaces().await?;
+    let found = namespaces.iter().find(|found| found.name == request.namespace);
+    let loss =
+        found.and_then(|found| first_ttl(&found.name, found.expires_unix_ms, request.ttl_ms));
+    Ok(loss.into_iter().collect())
+}
+
+/// A clone that expires anyway may get another TTL without a question.
+fn first_ttl(clone: impl Display, expiry: Option<u64>, ttl_ms: Option<u64>) -> Option<Loss> {
+    let ttl = text::duration(ttl_ms.filter(|ms| *ms > 0 && expiry.is_none())?);
+    Some(for_good(format!("purge {clone} in {ttl}")))
 }
 
 async fn dropped_tag(
@@ -157,7 +183,8 @@ async fn dropped_tag(
     tag: &Name,
 ) -> Result<Vec<Loss>, CliError> {
     let tags = context.client_of(target.profile.as_deref())?.list_tags(target.what.scope()).await?;
-    let loss = tags.iter().find(|found| found.name == tag.as_str()).map(|found| {
+    let found = tags.iter().find(|found| found.name == tag.as_str() && !tag.is_temporary_tag());
+    let loss = found.map(|found| {
         let revision = describe::revision(found.index, found.unix_ms);
         for_good(format!("drop the tag {}@{tag}, which keeps {revision} readable", target.what))
     });

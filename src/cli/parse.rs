@@ -6,11 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER_PERMISSIVE;
-use ratoon_client::import::RemovedMax;
 
 use super::failure::CliError;
 use ratoon_api::limits::{BULK_RATE_MIN, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX};
-pub use ratoon_api::parse::{byte_count, duration, duration_or_none, milliseconds};
+pub use ratoon_api::parse::{byte_count, duration, duration_or_none, milliseconds, removed_max};
 use ratoon_api::proto::check_address;
 use ratoon_api::types::{Code, Name, NodeId, unescape};
 
@@ -50,7 +49,7 @@ pub fn store_url(text: &str) -> Result<String, String> {
     ratoon_api::types::validate_store_url(&url).map(|()| url).map_err(|failure| failure.hint)
 }
 
-/// The name of a slot or a remote.
+/// The name of a watch or a remote.
 pub fn name(text: &str) -> Result<Name, String> {
     Name::parse("the", text).map_err(|failure| failure.message)
 }
@@ -86,6 +85,12 @@ pub fn key(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
     Ok(bytes)
 }
 
+/// The prefix of the keys in a directory: like a key, and it ends with a slash.
+pub fn directory(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
+    let key = key(text, hex)?;
+    Ok(if key.ends_with(b"/") { key } else { [&key, &b"/"[..]].concat().into() })
+}
+
 /// A prefix or bound of keys: like a key, but may be empty.
 pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
     let bytes = match hex {
@@ -98,12 +103,11 @@ pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
     Ok(bytes)
 }
 
-/// The error for a key that is too large. It has the same error code as in every other interface,
-/// and the exit code of an invalid argument.
+/// The error for a key that is too large, with the same codes as if the cluster had refused it.
 fn key_too_large(key: &[u8]) -> CliError {
     let message = format!("the key has {} bytes", key.len());
     let hint = format!("keys have at most {KEY_BYTES_MAX} bytes");
-    CliError { code: Code::KeyTooLarge.as_str(), ..CliError::usage(message, hint) }
+    CliError::refused(Code::KeyTooLarge.as_str(), message, hint)
 }
 
 /// A cursor printed by `scan`.
@@ -140,18 +144,9 @@ pub fn byte_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A number of records, absolute or in percent.
-pub fn removed_max(text: &str) -> Result<RemovedMax, String> {
-    let wrong = || format!("{text:?} is neither a number nor a percentage; write for example 5%");
-    match text.strip_suffix('%') {
-        None => text.parse().map(RemovedMax::Records).map_err(|_| wrong()),
-        Some(percent) => match percent.trim().parse::<f64>() {
-            Ok(percent @ 0.0..=100.0) => {
-                Ok(RemovedMax::PartsPerMillion((percent * 10_000.0).round() as u32))
-            }
-            _ => Err(wrong()),
-        },
-    }
+/// Parses the TTL of a clone to milliseconds. `never` is 0, as in the API.
+pub fn clone_ttl_ms(text: &str) -> Result<u64, String> {
+    if text == "never" { Ok(0) } else { duration(text).map(milliseconds) }
 }
 
 /// The first key after all keys with `prefix`; empty if there is none.
@@ -163,6 +158,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
+    use ratoon_client::import::RemovedMax;
 
     use super::*;
 

@@ -3,11 +3,12 @@
 use clap::Args;
 use serde_json::json;
 
-use super::address::Address;
 use super::context::Context;
 use super::failure::CliError;
-use super::record::RecordArguments;
-use ratoon_api::types::{Action, Condition, Write};
+use super::record::{RecordArguments, read_head};
+use super::undo;
+use ratoon_api::limits::VALUE_BYTES_MAX;
+use ratoon_api::types::{Action, Code, Failure};
 
 const EXAMPLES: &str = "\
 Fields of the patch replace those of the record, objects are merged, and null removes a field (JSON
@@ -30,16 +31,16 @@ pub struct Arguments {
     record: RecordArguments,
 }
 
-impl Arguments {
-    pub fn into_write(self) -> Result<(Address, Write), CliError> {
-        self.record.into_write(Condition::Always, |patch| Action::Patch { patch })
+pub async fn run(context: &Context, Arguments { record }: Arguments) -> Result<(), CliError> {
+    let patch = read_head(&mut record.open(context)?, VALUE_BYTES_MAX).await?;
+    if patch.len() > VALUE_BYTES_MAX {
+        let failure = Failure::new(Code::ValueTooLarge, "the patch is larger than 4 MiB");
+        return Err(failure.hint("split it into several patches").into());
     }
-}
 
-pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let (target, write) = arguments.into_write()?;
-    let written = context.client(&target)?.write([write]).await?;
-    let version = written.version;
-    let document = json!({"version": version, "existed": written.existed == [true]});
-    context.output.result(document, &format!("version {version}"))
+    let write = record.write(Action::Patch { patch })?;
+    let written = context.client(&record.target)?.write([write.clone()]).await?;
+    let document = json!({"version": written.version, "existed": written.existed == [true]});
+    let shown = format!("version {}", written.version);
+    undo::report_write(context, document, &shown, (&record.target, &write.key), &written)
 }

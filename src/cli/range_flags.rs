@@ -25,13 +25,11 @@ pub struct RangeFlags {
 impl RangeFlags {
     /// The selected range of keys; `None` if no flag names a range.
     pub fn bounds(&self) -> Result<Option<KeyBounds>, CliError> {
-        let bound = |text: Option<&OsString>| {
-            parse::key_bound(&text.cloned().unwrap_or_default(), self.key_hex)
-        };
-        let bounds = match (self.prefix.as_ref(), self.range.first(), self.range.last()) {
-            (None, None, None) => return Ok(None),
-            (None, from, to) => KeyBounds { start: bound(from)?, end: bound(to)? },
-            (prefix, _, _) => KeyBounds::of_prefix(bound(prefix)?),
+        let bound = |text| parse::key_bound(text, self.key_hex);
+        let bounds = match (&self.prefix, &self.range[..]) {
+            (Some(prefix), _) => KeyBounds::of_prefix(bound(prefix)?),
+            (None, [from, to]) => KeyBounds { start: bound(from)?, end: bound(to)? },
+            (None, _) => return Ok(None),
         };
         // An unset variable in a script must not widen the range to all keys.
         if bounds == KeyBounds::default() {

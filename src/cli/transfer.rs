@@ -1,4 +1,4 @@
-//! `transfer list|cancel|limit`: snapshot transfers between nodes.
+//! `cluster transfer list|cancel|limit`: snapshot transfers between nodes.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -34,15 +34,15 @@ Snapshots, files, repairs and replication between clusters share the limit. Raft
 limited. The limit lasts until the node restarts.
 
 Examples:
-  ratoon transfer limit 20MiB
-  ratoon transfer limit 500KB --node 4
-  ratoon transfer limit none";
+  ratoon cluster transfer limit 20MiB
+  ratoon cluster transfer limit 500KB --node 4
+  ratoon cluster transfer limit none";
 
 #[derive(Debug, Args)]
 pub struct LimitArguments {
-    /// Bytes per second, for example 20MiB; `none` removes the limit.
+    /// Bytes per second, for example 20MiB; `none` removes the limit. [default: show the limit]
     #[arg(value_name = "RATE", value_parser = parse::byte_rate)]
-    bytes_per_second: u64,
+    bytes_per_second: Option<u64>,
     /// Limit only this node.
     #[arg(long, value_name = "NODE", value_parser = parse::node_id)]
     node: Option<NodeId>,

@@ -7,9 +7,10 @@ use std::ffi::OsStr;
 
 use data_encoding::HEXLOWER;
 use ratoon_api::types::{Index, Scope};
+use ratoon_api::v1::BatchResponse;
 use serde_json::Value;
 
-use super::address;
+use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::text;
@@ -22,22 +23,46 @@ pub struct Undo {
     needs_admin: bool,
 }
 
+#[derive(Clone, Copy)]
+pub enum Keys<'a> {
+    All,
+    One(&'a [u8]),
+    Prefix(&'a [u8]),
+}
+
+impl Keys<'_> {
+    fn arguments(self) -> String {
+        let (flag, key) = match self {
+            Keys::All => return String::new(),
+            Keys::One(key) => ("", key),
+            Keys::Prefix(prefix) => (" --prefix", prefix),
+        };
+        if is_plain(key) {
+            format!("{flag} {}", text::escape(key))
+        } else {
+            format!("{flag} {} --key-hex", HEXLOWER.encode(key))
+        }
+    }
+}
+
 impl Undo {
     /// Undoes the entry with this index in the log of a scope. `cluster` is the prefix of its address.
     pub fn revert(context: &Context, cluster: Option<&str>, scope: &Scope, index: Index) -> Undo {
         Undo::of(context, format!("revert {}", address_of(cluster, scope, index)))
     }
 
-    /// Returns a scope, or one key in it, to what it was at an index.
+    /// Returns some keys of a scope to what they were at an index.
     pub fn restore(
         context: &Context,
         cluster: Option<&str>,
         scope: &Scope,
         index: Index,
-        key: Option<&[u8]>,
+        keys: Keys<'_>,
     ) -> Undo {
-        let key = key.map(key_arguments).unwrap_or_default();
-        Undo::of(context, format!("restore {}{key}", address_of(cluster, scope, index)))
+        Undo::of(
+            context,
+            format!("restore {}{}", address_of(cluster, scope, index), keys.arguments()),
+        )
     }
 
     fn of(context: &Context, arguments: String) -> Undo {
@@ -85,6 +110,30 @@ pub fn report(
     Ok(())
 }
 
+/// Prints the result of a put or a patch. Overwriting a record is routine for a script, so the way back is
+/// shown only in JSON and on a terminal.
+pub fn report_write(
+    context: &Context,
+    document: Value,
+    text: &str,
+    (target, key): (&Address, &[u8]),
+    written: &BatchResponse,
+) -> Result<(), CliError> {
+    let output = context.output;
+    if written.existed != [true] || !(output.json || output.is_watched()) {
+        return output.result(document, text);
+    }
+    let scope = (&target.collection).into();
+    let undo = Undo::restore(
+        context,
+        target.profile.as_deref(),
+        &scope,
+        written.version - 1,
+        Keys::One(key),
+    );
+    report(context, document, text, [undo])
+}
+
 fn address_of(cluster: Option<&str>, scope: &Scope, index: Index) -> String {
     let cluster = cluster.map(|name| format!("{name}:")).unwrap_or_default();
     format!("{cluster}{}@{index}", address::shown(scope))
@@ -108,23 +157,15 @@ fn quoted(word: &str) -> String {
     }
 }
 
-fn key_arguments(key: &[u8]) -> String {
-    if is_plain(key) {
-        format!(" {}", text::escape(key))
-    } else {
-        format!(" {} --key-hex", HEXLOWER.encode(key))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_shell_cannot_misread_a_key_or_a_path() {
-        assert_eq!(key_arguments(b"eu/alice"), " eu/alice");
-        assert_eq!(key_arguments(b"$(x)"), " 24287829 --key-hex");
-        assert_eq!(key_arguments(b"-n"), " 2d6e --key-hex");
+        assert_eq!(Keys::One(b"eu/alice").arguments(), " eu/alice");
+        assert_eq!(Keys::One(b"$(x)").arguments(), " 24287829 --key-hex");
+        assert_eq!(Keys::Prefix(b"-n").arguments(), " --prefix 2d6e --key-hex");
         assert_eq!(quoted("/it's here"), r"'/it'\''s here'");
     }
 }

@@ -1,23 +1,19 @@
-//! Namespaces and collections: settings, clones, drops, tags, retention holds, disk space.
+//! Namespaces and collections: settings, clones, drops, tags, disk space.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{
-    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Name, NamespacePattern,
-    Note, OpenHold, Revision, Scope, SettingsChange,
+    CloneCollection, CollectionName, CreateTag, Dependants, Failure, Index, Name, Note, Revision,
+    Scope, SettingsChange,
 };
 use ratoon_api::v1;
 
 use super::Client;
 use super::call::{Kind, missing};
 use super::rpc;
-
-/// Converts a TTL for a request, in which 0 means that it never expires.
-fn ttl_ms(ttl: Option<Duration>) -> u64 {
-    ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
-}
 
 impl Client {
     /// Creates an empty namespace. Returns the log index.
@@ -54,31 +50,23 @@ impl Client {
         Ok(self.call(Kind::Read, request, rpc::collections::list_namespaces).await?.namespaces)
     }
 
-    /// Limits the bytes that a namespace may store, or all that match a pattern together; 0 removes the limit.
-    /// Writes beyond it fail with `quota_exceeded`. Only for administrators. Returns the log index of the change.
-    pub async fn set_quota(
-        &self,
-        namespaces: impl Into<NamespacePattern>,
-        bytes_max: u64,
-    ) -> Result<Index, Failure> {
-        let namespace = namespaces.into().to_string();
-        let request = v1::SetQuotaRequest { namespace, bytes_max, session: None };
-        Ok(self.write_in_session(request, rpc::collections::set_quota).await?.index)
+    /// All quotas, by their namespace or pattern. Only an administrator sees any.
+    pub async fn list_quotas(&self) -> Result<BTreeMap<String, v1::Quota>, Failure> {
+        let request = v1::ListNamespacesRequest { consistency: Some(self.consistency.into()) };
+        Ok(self.call(Kind::Read, request, rpc::collections::list_namespaces).await?.quotas)
     }
 
-    /// Protects a namespace, or removes the protection. Only merges and reverts may change a
-    /// protected namespace, and its tags are kept. Only for administrators. Returns the log index.
-    pub async fn set_protection(
+    /// Changes the quota, protection, file store or TTL of a namespace, atomically. Returns the log
+    /// index.
+    pub async fn configure_namespace(
         &self,
-        namespace: &Name,
-        is_protected: bool,
+        request: v1::ConfigureNamespaceRequest,
     ) -> Result<Index, Failure> {
-        let request = v1::SetProtectionRequest {
-            namespace: namespace.to_string(),
-            is_protected,
-            session: None,
-        };
-        Ok(self.write_in_session(request, rpc::collections::set_protection).await?.index)
+        // The node first tries a new file store, which may take long.
+        let has_store = request.file_store.is_some();
+        let limit = if has_store { self.options.timeout } else { self.attempt_max(Kind::Session) };
+        let method = rpc::collections::configure_namespace;
+        Ok(self.write_in_session_within(limit, request, method).await?.index)
     }
 
     /// The disk usage of the called node, in one namespace or in all that the client may see. Sizes
@@ -96,36 +84,14 @@ impl Client {
         source: &Name,
         target: &Name,
         revision: &Revision,
-    ) -> Result<v1::CloneNamespaceResponse, Failure> {
-        self.clone_namespace_with(source, target, revision, None, &[]).await
-    }
-
-    /// Like [`clone_namespace`](Client::clone_namespace). The clone is purged after `ttl`. `grants`
-    /// gives other clients permissions in it, like `app=write`, which are dropped with it.
-    pub async fn clone_namespace_with(
-        &self,
-        source: &Name,
-        target: &Name,
-        revision: &Revision,
-        ttl: Option<Duration>,
-        grants: &[String],
-    ) -> Result<v1::CloneNamespaceResponse, Failure> {
-        let request = v1::CloneNamespaceRequest {
+    ) -> Result<v1::CreateCloneResponse, Failure> {
+        let request = v1::CreateCloneRequest {
             source: source.to_string(),
             target: target.to_string(),
             revision: revision.into(),
-            ttl_ms: ttl_ms(ttl),
-            grants: grants.to_vec(),
-            session: None,
+            ..Default::default()
         };
-        self.write_in_session(request, rpc::collections::clone_namespace).await
-    }
-
-    /// Lets a cloned collection or namespace expire after `ttl` from now on, or never. Returns the log index.
-    pub async fn set_ttl(&self, clone: &Scope, ttl: Option<Duration>) -> Result<Index, Failure> {
-        let request =
-            v1::SetTtlRequest { scope: clone.to_string(), ttl_ms: ttl_ms(ttl), session: None };
-        Ok(self.write_in_session(request, rpc::collections::set_ttl).await?.index)
+        self.create_clone(request).await
     }
 
     /// Creates an empty collection with default settings in an existing namespace.
@@ -165,8 +131,17 @@ impl Client {
         let request = v1::ConfigureCollectionRequest {
             collection: Some(collection.into()),
             settings: Some(settings.clone()),
-            session: None,
+            ..Default::default()
         };
+        self.configure_collection_with(request).await
+    }
+
+    /// Like [`configure_collection`](Client::configure_collection), and can also set the TTL of a
+    /// clone.
+    pub async fn configure_collection_with(
+        &self,
+        request: v1::ConfigureCollectionRequest,
+    ) -> Result<Index, Failure> {
         Ok(self.write_in_session(request, rpc::collections::configure_collection).await?.index)
     }
 
@@ -250,8 +225,8 @@ impl Client {
         }
     }
 
-    /// One collection with its settings, counts and lineage, and the tags and retention holds that
-    /// retain its history.
+    /// One collection with its settings, counts and lineage, and the tags, clones and named watches
+    /// that retain its history.
     pub async fn describe_collection(
         &self,
         collection: &CollectionName,
@@ -268,18 +243,16 @@ impl Client {
     pub async fn clone_collection(
         &self,
         clone: &CloneCollection,
-    ) -> Result<v1::CloneCollectionResponse, Failure> {
-        self.clone_collection_with(clone, None).await
+    ) -> Result<v1::CreateCloneResponse, Failure> {
+        self.create_clone(clone.into()).await
     }
 
-    /// Like [`clone_collection`](Client::clone_collection). The clone is purged after `ttl`, unless it is renamed.
-    pub async fn clone_collection_with(
+    /// Clones a collection or a namespace with all options, such as a TTL.
+    pub async fn create_clone(
         &self,
-        clone: &CloneCollection,
-        ttl: Option<Duration>,
-    ) -> Result<v1::CloneCollectionResponse, Failure> {
-        let request = v1::CloneCollectionRequest { ttl_ms: ttl_ms(ttl), ..clone.into() };
-        self.write_in_session(request, rpc::collections::clone_collection).await
+        request: v1::CreateCloneRequest,
+    ) -> Result<v1::CreateCloneResponse, Failure> {
+        self.write_in_session(request, rpc::collections::create_clone).await
     }
 
     /// Starts to copy all records that a clone reads from its source into the clone, in the
@@ -297,62 +270,37 @@ impl Client {
         self.write_in_session(request, rpc::collections::materialize_collection).await
     }
 
-    /// The disk space of a collection before compression, in bytes.
-    ///
-    /// With `read_keys`, the node also reads all keys. It then reports how many bytes the
-    /// collection shares with others, and how many bytes of others are kept only because of this
-    /// collection.
-    pub async fn measure_space(
-        &self,
-        collection: &CollectionName,
-        read_keys: bool,
-    ) -> Result<v1::MeasureSpaceResponse, Failure> {
-        let mut shared_bytes = 0;
-        let mut retained_bytes = 0;
-        let mut keys_read = 0;
-        let mut cursor = Bytes::new();
-        let mut consistency = self.consistency;
-        loop {
-            let request = v1::MeasureSpaceRequest {
-                collection: Some(collection.into()),
-                read_keys,
-                cursor,
-                consistency: Some(consistency.into()),
-            };
-            let page = self.call(Kind::Read, request, rpc::collections::measure_space).await?;
-            shared_bytes += page.shared_bytes;
-            retained_bytes += page.retained_bytes;
-            keys_read += page.keys_read;
-            if page.cursor.is_empty() {
-                let sums =
-                    v1::MeasureSpaceResponse { shared_bytes, retained_bytes, keys_read, ..page };
-                return Ok(sums);
-            }
-            consistency = consistency.not_before(page.index);
-            cursor = page.cursor;
-        }
-    }
-
     /// Tags a revision of a collection, which stays readable until the tag is removed.
     pub async fn create_tag(&self, tag: &CreateTag) -> Result<v1::Tag, Failure> {
-        self.create_tag_with(&tag.collection, &tag.tag, &tag.revision, Note::default()).await
+        self.create_tag_with(&tag.collection, &tag.tag, &tag.revision, Note::default(), None).await
     }
 
     /// Like [`create_tag`](Client::create_tag), with a note for the commit history. In a namespace,
     /// it tags all collections at one index, or none.
+    ///
+    /// The tag of a collection may have a TTL, which the same call at the same revision renews. A
+    /// temporary tag, whose name begins with `tmp-`, must have one, and needs only the permission `read`.
     pub async fn create_tag_with(
         &self,
         scope: impl Into<Scope>,
         tag: &Name,
         revision: &Revision,
         note: Note,
+        ttl: Option<Duration>,
     ) -> Result<v1::Tag, Failure> {
         let (collection, namespace) = scope_fields(&scope.into());
         let tag = tag.to_string();
         let revision = revision.into();
         let note = Some(note);
-        let request =
-            v1::CreateTagRequest { collection, namespace, tag, revision, note, session: None };
+        let request = v1::CreateTagRequest {
+            collection,
+            namespace,
+            tag,
+            revision,
+            note,
+            ttl_ms: ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)),
+            session: None,
+        };
         let answer = self.write_in_session(request, rpc::collections::create_tag).await?;
         answer.tag.ok_or_else(|| missing("tag"))
     }
@@ -374,34 +322,5 @@ impl Client {
             consistency: Some(self.consistency.into()),
         };
         Ok(self.call(Kind::Read, request, rpc::collections::list_tags).await?.tags)
-    }
-
-    /// Creates a retention hold, which keeps a revision of a collection readable until the hold
-    /// expires.
-    pub async fn open_hold(&self, hold: &OpenHold) -> Result<v1::OpenHoldResponse, Failure> {
-        let request = v1::OpenHoldRequest::from(hold);
-        self.write_in_session(request, rpc::collections::open_hold).await
-    }
-
-    /// Renews a retention hold: it expires in `ttl_ms` milliseconds. Returns the log index.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::HoldExpired`](crate::Code::HoldExpired) if it has expired.
-    pub async fn renew_hold(&self, hold: u64, ttl_ms: u64) -> Result<Index, Failure> {
-        let request = v1::RenewHoldRequest { hold, ttl_ms, session: None };
-        Ok(self.write_in_session(request, rpc::collections::renew_hold).await?.index)
-    }
-
-    /// Releases a retention hold. Returns the log index.
-    pub async fn close_hold(&self, hold: u64) -> Result<Index, Failure> {
-        let request = v1::CloseHoldRequest { hold, session: None };
-        Ok(self.write_in_session(request, rpc::collections::close_hold).await?.index)
-    }
-
-    /// All retention holds of the cluster, oldest first.
-    pub async fn list_holds(&self) -> Result<Vec<v1::Hold>, Failure> {
-        let request = v1::ListHoldsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::collections::list_holds).await?.holds)
     }
 }

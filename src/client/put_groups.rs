@@ -26,7 +26,7 @@ use ratoon_api::v1;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use super::call::{Failed, missing, unknown};
+use super::call::{Failed, Kind, missing, unknown};
 use super::endpoints::Choice;
 use super::status::{failure_in_status, failure_to_status};
 use super::write_order::{Places, Ticket};
@@ -150,8 +150,11 @@ impl Client {
             }
         };
         let request = v1::BatchRequest { writes, session: None };
+        let limit = self.attempt_max(Kind::Session);
         let answer = self
-            .write_in_session_at(request, |choice, request| Box::pin(attempt(choice, request)))
+            .write_in_session_at(limit, request, |choice, request| {
+                Box::pin(attempt(choice, request))
+            })
             .await;
         // Release the places before responding, so that no caller mistakes its put for an orphan.
         drop(places);
@@ -288,7 +291,8 @@ mod tests {
     async fn writes_that_could_change_the_result_of_others_do_not_join_them() {
         let large = Write { action: Action::put(vec![0; GROUPED_PUT_BYTES_MAX], ""), ..put("c") };
         let elsewhere = Write { collection: "default/other".parse().unwrap(), ..put("d") };
-        let increment = Write { action: Action::Increment { by: 1 }, ..put("e") };
+        let increment =
+            Write { action: Action::Increment { by: 1, expiry: Default::default() }, ..put("e") };
         let writes = vec![put("a"), put("a"), put("b").if_absent(), large, elsewhere, increment];
         assert_eq!(concurrently(&[], writes).await.1, [1; 6]);
     }

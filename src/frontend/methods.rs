@@ -27,7 +27,7 @@ pub(super) enum Access {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
     Nothing,
-    /// Records, locks, retention holds or sessions.
+    /// Records, locks, tags, watches or sessions. The state audits the tags of owners.
     Data,
     /// Anything else. Such requests are logged with their caller.
     Administration,
@@ -78,7 +78,7 @@ impl Method {
     /// Lifts the deadline, for a method that transfers the content of a file. The only limit that
     /// then matters is the time between two pieces.
     pub fn without_deadline(self) -> Method {
-        Method { pace: Pace::Open, limit_ms: limits::HOLD_TTL_MS_MAX, ..self }
+        Method { pace: Pace::Open, limit_ms: 24 * 3600 * 1000, ..self }
     }
 
     /// Looks up a method of the gRPC API, like `Records/Get`.
@@ -105,9 +105,7 @@ const BACKUPS: &[Row] =
 
 const CHANGES: &[Row] = &[
     ("Watch", Client, Nothing),
-    ("SetSlot", Client, Data),
-    ("DropSlot", Client, Administration),
-    ("ListSlots", Client, Nothing),
+    ("SetWatch", Client, Data),
     ("Diff", Client, Nothing),
     ("Log", Client, Nothing),
     ("BeginLoad", Client, Administration),
@@ -135,12 +133,9 @@ const CLUSTER: &[Row] = &[
     ("Status", Operator, Nothing),
     ("ListNodes", Client, Nothing),
     ("CreateToken", Administrator, Administration),
-    ("ListTokens", Administrator, Nothing),
-    ("RevokeToken", Administrator, Administration),
-    ("PromoteNode", Administrator, Administration),
+    ("ConfigureNode", Administrator, Administration),
     ("RemoveNode", Administrator, Administration),
     ("TransferLeader", Operator, Administration),
-    ("SetPriority", Administrator, Administration),
     ("Digest", Operator, Nothing),
     ("StartScrub", Operator, Administration),
     ("TrustNode", Administrator, Administration),
@@ -153,27 +148,19 @@ const COLLECTIONS: &[Row] = &[
     ("CreateNamespace", Client, Administration),
     ("DropNamespace", Client, Administration),
     ("ListNamespaces", Client, Nothing),
-    ("SetQuota", Administrator, Administration),
-    ("SetProtection", Administrator, Administration),
+    ("ConfigureNamespace", Client, Administration),
     ("CreateCollection", Client, Administration),
     ("DropCollection", Client, Administration),
     ("ListCollections", Client, Nothing),
     ("DescribeCollection", Client, Nothing),
     ("ConfigureCollection", Client, Administration),
     ("RenameCollection", Client, Administration),
-    ("CloneCollection", Client, Administration),
-    ("CloneNamespace", Client, Administration),
-    ("SetTtl", Client, Administration),
+    ("CreateClone", Client, Administration),
     ("MaterializeCollection", Client, Administration),
-    ("MeasureSpace", Client, Nothing),
     ("MeasureUsage", Client, Nothing),
-    ("CreateTag", Client, Administration),
-    ("DropTag", Client, Administration),
+    ("CreateTag", Client, Data),
+    ("DropTag", Client, Data),
     ("ListTags", Client, Nothing),
-    ("OpenHold", Client, Data),
-    ("RenewHold", Client, Data),
-    ("CloseHold", Client, Data),
-    ("ListHolds", Client, Nothing),
 ];
 
 const ENROLLMENT: &[Row] = &[
@@ -190,12 +177,10 @@ const FILES: &[Row] = &[
     ("FindChunks", Client, Nothing),
     ("PutChunks", Client, Data),
     ("ReadChunks", Client, Nothing),
-    ("SetFileStore", Administrator, Administration),
     ("DescribeFileStorage", Operator, Nothing),
     ("CreateS3Key", Administrator, Administration),
     ("CheckPacks", Administrator, Nothing),
-    ("ListCorruptFiles", Administrator, Nothing),
-    ("ListLostChunks", Administrator, Nothing),
+    ("ListLosses", Administrator, Nothing),
     ("RepairChunks", Administrator, Data),
 ];
 
@@ -227,8 +212,8 @@ const RECORDS: &[Row] = &[
     ("Batch", Client, Data),
     ("Scan", Client, Nothing),
     ("AcquireLock", Client, Data),
-    ("RenewLock", Client, Data),
     ("ReleaseLock", Client, Data),
+    ("ListLocks", Client, Nothing),
 ];
 
 const SNAPSHOTS: &[Row] = &[
@@ -236,7 +221,6 @@ const SNAPSHOTS: &[Row] = &[
     ("CreateSnapshot", Operator, Administration),
     ("VerifySnapshot", Operator, Nothing),
     ("CompactLog", Operator, Administration),
-    ("ListTransfers", Operator, Nothing),
     ("CancelTransfer", Operator, Administration),
     ("LimitTransfers", Operator, Administration),
 ];
@@ -268,8 +252,7 @@ const LONG: [&str; 4] = ["Digest", "CreateSnapshot", "VerifySnapshot", "CompactL
 const UPLOADS: [&str; 4] = ["PushCollection", "PutFile", "PutChunks", "WritePages"];
 
 /// Methods that wait for changes or for other nodes, or that read much.
-const WAITING: [&str; 6] =
-    ["Status", "ListTransfers", "ReadPages", "PollPush", "Push", "MeasureUsage"];
+const WAITING: [&str; 5] = ["Status", "ReadPages", "PollPush", "Push", "MeasureUsage"];
 
 pub(super) fn service_names() -> impl Iterator<Item = &'static str> {
     SERVICES.iter().map(|(name, _)| *name)
@@ -357,13 +340,13 @@ mod tests {
     #[test]
     fn every_write_without_a_session_is_ordered_by_a_header_or_needs_no_order() {
         // `tests/data/cancellation/order.rs` tries each.
-        let by_header = "ConfirmClock CreateAccessToken CreateClient CreateS3Key CreateToken \
-            DropClient RevokeAccessToken RevokeToken RotateAuthority SetBackup SetFileStore \
-            SetPriority SetSlot UpdateClient";
+        let by_header = "ConfigureNode ConfirmClock CreateAccessToken CreateClient CreateS3Key \
+            CreateToken DropClient RevokeAccessToken RotateAuthority SetBackup \
+            UpdateClient";
         let not_replicated = "AnnounceTakeOver CancelTransfer CompactLog CreateSnapshot \
             LimitTransfers TransferLeader TrustNode";
-        let undoes_no_later_write = "FinalizeUpgrade Join OpenSession PromoteNode PutChunks \
-            RemoveNode RenewLock RepairChunks RequestToken StartScrub";
+        let undoes_no_later_write = "FinalizeUpgrade Join PutChunks \
+            RemoveNode RepairChunks RequestToken StartScrub";
         let of_replications = "PollPush Push ReadPages WritePages";
         let not_sent_by_our_libraries = "PushCollection PutFile";
         let lists = [

@@ -150,7 +150,7 @@ impl Channel {
         let granted = socket.recv_buffer_size().unwrap_or(0);
         if granted < self.socket_buffer_bytes() {
             info!(logger, "the system granted smaller UDP buffers than requested";
-                "channel" => ?self, "asked_bytes" => self.socket_buffer_bytes(),
+                "listen" => %listen, "asked_bytes" => self.socket_buffer_bytes(),
                 "granted_bytes" => granted, "hint" => "raise net.core.rmem_max and wmem_max");
         }
         Ok(socket.into())

@@ -218,6 +218,13 @@ impl Handle {
         status::nodes(&self.shared)
     }
 
+    /// The join tokens that can still be used. The list is empty if this node cannot read its state,
+    /// so that the list of nodes is available even then.
+    pub fn join_tokens(&self) -> Vec<v1::Token> {
+        let state = self.current_view(Consistency::Stale { min_index: 0 });
+        state.and_then(|state| Ok(read::tokens(&*state.view)?)).unwrap_or_default()
+    }
+
     /// Content digests of all nodes at one index.
     pub async fn digest(&self) -> Result<v1::DigestResponse, Failure> {
         let handle = self.clone();
@@ -285,12 +292,6 @@ impl Handle {
         }
     }
 
-    /// Pulls in progress on any node, and the last finished pulls.
-    pub async fn transfers(&self) -> Result<Vec<v1::Transfer>, Failure> {
-        let cluster = status::cluster(&self.shared, v1::StatusRequest::default()).await;
-        Ok(cluster.nodes.into_iter().flat_map(|node| node.transfers).collect())
-    }
-
     /// Cancels the pull of `receiver`.
     pub async fn cancel_transfer(&self, receiver: NodeId) -> Result<(), Failure> {
         if receiver == self.shared.id() {
@@ -305,10 +306,12 @@ impl Handle {
         calls::cancel_transfer_of(&self.shared, receiver).await
     }
 
-    /// Sets this node's bulk rate limit in bytes per second; 0 removes it.
-    pub async fn limit_transfers(&self, bytes_per_second: u64) -> Result<u64, Failure> {
-        self.shared.snapshots.limit(bytes_per_second)?;
-        Ok(bytes_per_second)
+    /// Sets this node's bulk rate limit in bytes per second, if given; 0 removes it. Returns the limit.
+    pub async fn limit_transfers(&self, bytes_per_second: Option<u64>) -> Result<u64, Failure> {
+        if let Some(bytes_per_second) = bytes_per_second {
+            self.shared.snapshots.limit(bytes_per_second)?;
+        }
+        Ok(self.shared.snapshots.transport.bytes_per_second())
     }
 
     /// Like `health`, for a request to `/readyz`, which may come from a load balancer.

@@ -20,42 +20,41 @@ use crate::support::{Cluster, DEADLINE};
 
 /// Commands that call a cluster. Commas and line ends separate them.
 pub const CALLING: &str = "
-    start --data started --join-file token, join --data joined --join-file token
-    status, du, console, digest, scrub, ca rotate, clock confirm, profile renew
+    start --data started --join-file token, init --data joined --join-file token
+    status, du, profile renew, cluster console, cluster digest, cluster scrub
+    cluster ca rotate, cluster clock confirm, cluster storage, cluster corrupt
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, watch a
-    increment a/b k, upgrade status, upgrade finalize
-    clone a/b a/c, expire a/c 1h, diff a/b, merge a/b, update a/b, revert a/b@7, log a/b
+    increment a/b k, cluster upgrade, cluster upgrade --finalize
+    clone a/b a/c, diff a/b, merge a/b, merge a/b --into a/c, revert a/b@7, log a/b
     restore a/b@7
     import lines a/b --key id, export a/b out
     fetch far:a a, push a far:a
-    file put a/b k lines, file get a/b k got, file stat a/b k, file list a/b, file delete a/b k
-    file copy a/b k a/c k, file move a/b k a/c k, file storage, file store a --nodes
+    put a/b k --file lines --metadata m=1, get a/b k --output got, scan a/b --directories
+    copy a/b k a/c k, move a/b k a/c k
     backup create /b, backup schedule /b, backup list, backup prune /b, backup forget /b
-    restore a/ --from /b --key-file key, backup repair /b --key-file key, file corrupt
-    token create, token list, token revoke 0011223344556677
-    node list, node promote 2, node remove 2, node transfer-leader 2, node priority 2 1
+    restore a/ --from /b --key-file key, backup repair /b --key-file key
+    node add, node remove 0011223344556677
+    node list, node set 2 --voter, node remove 2, node transfer-leader 2
     node replace 2 --data replaced
-    client create c --grant a=read, client list, client set c --grant a=read, client disable c
-    client enable c, client renew d, client s3-key c, client drop c
+    client create c --grant a=read, client list, client set c --grant a=read
+    client renew d, client s3-key c, client drop c
     client token create c, client token list c, client token revoke c 0011223344556677
-    namespace create a, namespace list, namespace quota a 1GiB, namespace drop a
-    namespace protect a, namespace unprotect a
+    namespace create a, namespace list, namespace set a --quota 1GiB, namespace drop a
     collection create a/b, collection set a/b --history 1h, collection list, collection describe a/b
     collection rename a/b a/c
     collection materialize a/b, collection cancel a/b, collection drop a/b
     tag create a/b t, tag list a/b, tag drop a/b t
-    hold open a/b, hold renew 7, hold close 7, hold list
-    slot set a s, slot list, slot drop a/s
+    lock a/b k -- true, lock list a/b, lock break a/b k
     remote add far profiles/profiles/test.toml, remote list, remote resume far, remote drop far
     mirror create far:a a, mirror list, mirror promote a, mirror fence a, mirror verify a
     mirror drop a
-    snapshot list, snapshot create, snapshot verify aabb
-    transfer list, transfer cancel 2, transfer limit none";
+    cluster snapshot list, cluster snapshot create, cluster snapshot verify aabb
+    cluster transfer list, cluster transfer cancel 2, cluster transfer limit none";
 
 /// The commands whose job keeps running in the cluster without them, unless they can reach the
 /// cluster to cancel it.
 const DETACHING: &str = "
-    fetch far:a a, clone a/b a/c, merge a/b, update a/b, revert a/b@7, scrub
+    fetch far:a a, clone a/b a/c, merge a/b, revert a/b@7, cluster scrub
     mirror create far:a a, mirror create a far:a, mirror promote a, mirror verify a
     restore a/b@7, collection materialize a/b
     backup create /b, backup schedule /b, backup prune /b";
@@ -67,8 +66,8 @@ const DRIVING: &str = "push a far:a, restore a/ --from /b --key-file key";
 pub const LOCAL: &str = "
     init --data new --profile new, profile create --data none --profile none, profile list
     backup key other-key, backup verify /b --key-file key, completions bash, dev
-    recover --data none, chaos, dev add, dev kill 1, dev pause 1, dev restart 1, dev cut 1
-    dev link 1, dev heal, dev wait, dev check";
+    cluster recover --data none, dev chaos, dev add, dev kill 1, dev pause 1, dev restart 1
+    dev cut 1, dev link 1, dev heal, dev wait, dev check";
 
 pub fn examples(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', '\n']).map(str::trim).filter(|example| !example.is_empty())
@@ -216,9 +215,22 @@ fn the_dry_run_of_a_recovery_leaves_the_node_as_it_was() {
     let data = cluster.node(1).data.display().to_string();
     let listing = format!("find {data} -type f | sort | xargs cksum");
     let before = script(&cluster, &listing);
-    let report = script(&cluster, &format!("ratoon recover --data {data} --take-over --dry-run"));
+    let report =
+        script(&cluster, &format!("ratoon cluster recover --data {data} --take-over --dry-run"));
     assert!(report.contains("all writes up to"), "{report}");
     assert_eq!(script(&cluster, &listing), before);
+}
+
+#[test]
+fn a_key_and_a_value_that_are_too_large_exit_alike() {
+    let cluster = Cluster::of_one(&[]);
+    cluster.ok(&["collection", "create", "c", "--value-bytes-max", "1"]);
+
+    for (key, code) in [("k".repeat(4097), "key_too_large"), ("k".into(), "value_too_large")] {
+        let outcome = cluster.script(&format!("ratoon put c {key} value --json"));
+        assert_eq!(outcome.code, Some(3), "{code}");
+        assert_eq!(outcome.document().unwrap()["code"], code);
+    }
 }
 
 #[test]
@@ -340,13 +352,13 @@ fn a_tag_that_looks_like_a_revision_is_read_if_it_exists_and_otherwise_explained
 }
 
 #[test]
-fn all_that_token_create_prints_works_as_a_join_file() {
+fn all_that_node_add_prints_works_as_a_join_file() {
     let mut cluster = Cluster::of_one(&[]);
     for form in ["", "--json"] {
         let node = cluster.add();
         let flags = cluster.node(node).flags().join(" ");
-        let outcome = cluster
-            .script(&format!("ratoon token create {form} | ratoon join --join-file - {flags}"));
+        let outcome =
+            cluster.script(&format!("ratoon node add {form} | ratoon init --join-file - {flags}"));
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
     }
 }

@@ -5,4 +5,5 @@ pub mod command_line_rules;
 mod names;
 mod playbooks;
 mod s3;
+mod settings;
 mod undo;

@@ -78,7 +78,7 @@ fn every_command_takes_a_name_for_the_same_cluster_or_refuses_it_as_ambiguous() 
         let is_replication =
             ["fetch", "push", "mirror create"].iter().any(|verb| command.contains(verb));
         if !is_replication {
-            assert_fails(&near, &format!("{command} --timeout 2s"), &endpoint);
+            assert_fails(&near, &command.replacen("ratoon", "ratoon --timeout 2s", 1), &endpoint);
         }
     }
 }
@@ -107,8 +107,8 @@ fn an_address_without_a_cluster_never_takes_that_of_another_address() {
         "diff eu:c c",
         "merge eu:d --into c",
         "collection rename eu:c d",
-        "file copy eu:c k c j",
-        "file move eu:c k c j",
+        "copy eu:c k c j",
+        "move eu:c k c j",
     ] {
         assert_fails(&near, &format!("ratoon {command}"), "eu and test are different clusters");
     }

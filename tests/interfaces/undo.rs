@@ -9,6 +9,13 @@ use crate::support::Cluster;
 
 /// Commands that print how to undo them. After `SETUP`, each removes or overwrites a record of `a/b`.
 const UNDOABLE: &[&str] = &[
+    "put a/b k new --json",
+    "put a/b k --file large --json",
+    "patch a/b j '{\"id\":null}' --json",
+    "copy a/b j a/b k",
+    "move a/b j a/b k",
+    "move a/b d a/b e -r",
+    "delete a/b d -r",
     "delete a/b k",
     "delete a/b '$ k'",
     "delete a/b --range j l",
@@ -27,12 +34,14 @@ const UNDOABLE: &[&str] = &[
 
 /// Commands that cannot be undone, each with a part of its preview after `SETUP`.
 const FINAL: &[(&str, &str)] = &[
-    ("collection drop a/b --cascade --purge", "drop a/c with 3 records"),
-    ("namespace drop a --recursive --purge", "drop a/b with 4 records"),
+    ("collection drop a/b --cascade --purge", "drop a/c with 5 records"),
+    ("namespace drop a --recursive --purge", "drop a/b with 6 records"),
     ("collection drop a/forgetful", "drop a/forgetful with 1 record"),
     ("delete a/forgetful --all", "delete 1 record in a/forgetful"),
     ("collection set a/b --history 1m", "more than 1m ago"),
     ("collection set a/b --undo 1d", "more than 1d ago"),
+    ("collection set a/c --ttl 1h", "purge a/c in 1h"),
+    ("namespace set branch --ttl 1h", "purge branch in 1h"),
     ("tag drop a/b t", "drop the tag a/b@t"),
     ("mirror promote far/b --force", "give up the writes to self:a/b"),
     ("backup prune $PWD/backups", "older than 30d"),
@@ -43,26 +52,25 @@ const FINAL: &[(&str, &str)] = &[
 /// Commands that are refused, with what they would destroy, until they get `--force` or `--overwrite`.
 /// The tests of each command show that.
 const GUARDED: &str = "
-    export, fetch, push, mirror create, mirror drop, node remove, recover, update
-    put, patch, increment, file put, file get, file copy, file move, file delete, expire, hold close, slot drop";
+    export, fetch, push, mirror create, mirror drop, node remove, cluster recover";
 
 /// All other commands. None of them destroys records, files, history or backups.
 const HARMLESS: &str = "
-    chaos, dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
-    dev check, init, start, join, status, du, console, digest, scrub, completions
-    get, scan, watch, clone, diff, log, ca rotate, clock confirm
-    upgrade status, upgrade finalize
-    file stat, file list, file storage, file store, file corrupt, backup repair
-    backup key, backup list, backup verify, backup forget, token create, token list, token revoke
-    node list, node promote, node replace, node transfer-leader, node priority
-    client create, client list, client set, client disable, client enable, client renew
+    dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
+    dev check, dev chaos, init, start, status, du, completions
+    get, scan, increment, watch, clone, diff, log, lock, lock list, lock break
+    cluster console, cluster digest, cluster scrub, cluster ca rotate, cluster clock confirm
+    cluster upgrade, cluster storage, cluster corrupt
+    cluster snapshot list, cluster snapshot create, cluster snapshot verify
+    cluster transfer list, cluster transfer cancel, cluster transfer limit
+    backup key, backup list, backup verify, backup forget, backup repair
+    node add, node list, node set, node replace, node transfer-leader
+    client create, client list, client set, client renew
     client s3-key, client drop, client token create, client token list, client token revoke
-    namespace create, namespace list, namespace quota, namespace protect, namespace unprotect
+    namespace create, namespace list
     collection create, collection list, collection describe, collection rename
-    collection cancel, collection materialize
-    tag create, tag list, hold open, hold renew, hold list, slot set, slot list
+    collection cancel, collection materialize, tag create, tag list
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
-    snapshot list, snapshot create, snapshot verify, transfer list, transfer cancel, transfer limit
     profile create, profile list, profile renew";
 
 /// Gives every destructive command something to destroy, in a new namespace `a`.
@@ -72,8 +80,8 @@ const SETUP: &str = r#"
     test -e key || ratoon backup key key; ratoon backup create $PWD/backups --key-file key
     echo '{"id":"k"}' >lines; echo '{"id":"j"}' >more
     ratoon import more a/b --key id --json | grep -o '"index":[0-9]*' | cut -d : -f 2 >imported
-    ratoon put a/b k 2; ratoon put a/b '$ k' 3
-    seq 100000 >large; ratoon file put a/b large large
+    ratoon put a/b k 2; ratoon put a/b '$ k' 3; ratoon put a/b d/1 4; ratoon put a/b e/1 5
+    seq 100000 >large; ratoon put a/b large --file large
     ratoon clone a/b a/c; ratoon delete a/c j"#;
 
 /// Ways in which the name `a/b` comes to mean another collection.
@@ -93,6 +101,15 @@ fn records(cluster: &Cluster, name: &str) -> BTreeSet<String> {
            done"#
     );
     cluster.script(&listing).stdout.lines().map(str::to_owned).collect()
+}
+
+/// The command that undoes a change, from the text or the JSON that the change has printed.
+fn way_back(printed: &str) -> Option<&str> {
+    if let Some((_, rest)) = printed.split_once(r#""undo":""#) {
+        return rest.split('"').next();
+    }
+    let hint = printed.lines().find(|line| line.starts_with("to undo it"))?;
+    Some(hint.split_once(": ")?.1)
 }
 
 /// Runs a command. If it is refused, first runs the command that its hint names.
@@ -140,9 +157,8 @@ fn what_a_destructive_command_prints_brings_its_records_back_also_if_the_name_wa
             assert!(!lost.is_empty(), "`{command}` destroys nothing: {printed}");
 
             script(&cluster, reuse);
-            let hint = printed.lines().find(|line| line.starts_with("to undo it"));
-            let undo = hint.and_then(|hint| hint.split_once(": "));
-            follow(&cluster, undo.unwrap_or_else(|| panic!("`{command}`: {printed}")).1);
+            let undo = way_back(&printed).unwrap_or_else(|| panic!("`{command}`: {printed}"));
+            follow(&cluster, undo);
 
             if reuse.is_empty() {
                 assert_eq!(records(&cluster, "a/b"), before, "{command}");
@@ -160,6 +176,7 @@ fn what_cannot_be_undone_has_a_preview_and_asks_first() {
     script(
         &cluster,
         "ratoon collection create a/forgetful --history 0s; ratoon put a/forgetful k 1
+         ratoon namespace create origin; ratoon clone origin/ branch/
          ratoon remote add self profiles/profiles/test.toml
          ratoon namespace create far; ratoon mirror create self:a/b far/b",
     );
@@ -240,9 +257,9 @@ fn a_restore_that_is_killed_or_fails_shows_the_old_content_or_the_new_and_the_sa
 
         # A quota fails the copy of the tag, the copy of the content, and the change of the target.
         for limit in 'restore-* 100KiB' 'restore-* 500KiB' 'default 100KiB'; do
-          spoil; ratoon tag drop default/c v1; ratoon namespace quota "${limit% *}" "${limit#* }"
+          spoil; ratoon tag drop default/c v1; ratoon namespace set "${limit% *}" --quota "${limit#* }"
           if ratoon restore $from_backup; then exit 1; fi
-          expect bad; ratoon namespace quota "${limit% *}" none; finish "$from_backup"
+          expect bad; ratoon namespace set "${limit% *}" --quota none; finish "$from_backup"
         done
         check_reader; test -z "$(ratoon namespace list | grep restore-)"
     "#;

@@ -65,14 +65,42 @@ fn a_fetch_keeps_a_tagged_collection_that_its_source_has_dropped() {
 }
 
 #[test]
-fn a_watch_with_a_slot_repeats_its_content_until_all_was_printed() {
-    let runs = "run() { ratoon watch default/c --slot s --content --no-follow; }
+fn a_named_watch_repeats_its_content_until_all_was_printed() {
+    let runs = "run() { ratoon watch default/c --name s --content --no-follow; }
                 run | head -1 | wc -l; run | wc -l; ratoon put default/c k v >/dev/null; run | wc -l";
     let counts = script(
         &Cluster::of_one(&[]),
         &format!("{FUNCTIONS} lines a 1 1 9000 >a; write c a; {runs}"),
     );
-    assert_eq!(counts, "1\n9001\n1\n");
+    assert_eq!(counts, "1\n9002\n1\n");
+}
+
+#[test]
+fn a_named_watch_is_listed_with_its_collection_until_it_is_dropped() {
+    let commands = "ratoon collection create c >/dev/null
+        listed() { ratoon collection describe c | grep -c 'search of default/c' || true; }
+        ratoon watch default/c --name search --no-follow; listed
+        ratoon watch default/c --name search --drop; listed";
+    assert_eq!(script(&Cluster::of_one(&[]), commands), "1\ndropped watch search\n0\n");
+}
+
+#[test]
+fn a_switchover_gives_a_lock_no_second_holder_and_no_lower_token() {
+    let (far, near) = far_and_near("default=own");
+    received(&near, "mirror create far:default/c default/c");
+    let runtime = runtime();
+    let locking = async {
+        let ttl = std::time::Duration::from_secs(600);
+        far.client(1).lock(&"default/c".parse().unwrap(), "cron", ttl).await
+    };
+    let lock = runtime.block_on(locking).unwrap();
+
+    near.ok(&["mirror", "promote", "default/c"]);
+    let next = "ratoon lock c cron --no-wait -- printenv RATOON_FENCE";
+    assert_eq!(near.script(next).code, Some(1));
+
+    near.ok(&["lock", "break", "c"]);
+    assert!(script(&near, next).trim().parse::<u64>().unwrap() > lock.fence());
 }
 
 #[test]
@@ -92,12 +120,12 @@ fn a_mirror_has_only_the_permissions_of_its_remote_and_survives_a_rotation() {
     received(&near, "mirror create far:default copy");
     fails(&near, "collection create copy/own", "read_only");
     fails(&near, "mirror promote copy", "permission_denied");
-    far.ok(&["ca", "rotate"]);
+    far.ok(&["cluster", "ca", "rotate"]);
     near.kill(1);
     near.start(1);
     let version = far.ok(&["put", "default/c", "new", "1"])["version"].clone();
     near.ok(&["get", &format!("copy/c@source={version}"), "new"]);
-    far.ok(&["client", "disable", "near"]);
+    far.ok(&["client", "set", "near", "--disabled", "true"]);
     near.wait_for("a degraded mirror", |near| {
         (near.ok(&["mirror", "list"])["replications"][0]["state"] == "degraded").then_some(())
     });

@@ -68,9 +68,8 @@ codes! {
     DepthExceeded = "depth_exceeded", Never;
     /// The collection has clones, which read its records.
     HasDependants = "has_dependants", Never;
-    /// The retention hold has expired, was released or never existed; or the cluster has aborted an
-    /// atomic import, for example after its idle timeout.
-    HoldExpired = "hold_expired", Never;
+    /// The cluster has aborted an atomic import, for example after its idle timeout.
+    ImportAborted = "import_aborted", Never;
     /// The precondition of a write is not met. Nothing was written.
     ConditionFailed = "condition_failed", Never;
     /// A replacing import would remove more records than its limit permits.
@@ -114,8 +113,8 @@ codes! {
     NotCaughtUp = "not_caught_up", Later;
     /// Another membership change is in progress.
     MembershipBusy = "membership_busy", Later;
-    /// No such slot.
-    SlotNotFound = "slot_not_found", Never;
+    /// No watch has this name.
+    WatchNotFound = "watch_not_found", Never;
     /// No such remote.
     RemoteNotFound = "remote_not_found", Never;
     /// The collection or namespace is not part of a mirror, a fetch or a push.
@@ -189,7 +188,7 @@ impl Code {
             Code::KeyEmpty => "keys have 1 to 4096 bytes",
             Code::KeyTooLarge => "keys have at most 4096 bytes",
             Code::ValueTooLarge => {
-                "values have at most 4 MiB; `ratoon file put` stores files of any size"
+                "values have at most 4 MiB; `ratoon put --file` stores files of any size"
             }
             Code::BatchTooLarge => "send fewer records at once",
             Code::DuplicateKey => "use each key only once",
@@ -207,17 +206,17 @@ impl Code {
             Code::RecordNotFound => "`ratoon scan NS/NAME` shows the keys",
             Code::AlreadyExists => "choose another name, or drop the old one first",
             Code::NamespaceNotEmpty => {
-                "drop its collections first; `ratoon collection list` shows them"
+                "`ratoon namespace drop --recursive` also drops its collections"
             }
             Code::LimitReached => "drop what you no longer need, then try again",
-            Code::Incompatible => "`ratoon upgrade status` shows the releases of the nodes",
+            Code::Incompatible => "`ratoon cluster upgrade` shows the releases of the nodes",
             Code::DepthExceeded => {
                 "materialize the source first (`ratoon collection materialize --wait`), or clone a collection with fewer sources"
             }
             Code::HasDependants => {
                 "`ratoon collection drop --detach` keeps the clones, --materialize also copies the records into them in the background, --cascade drops them too"
             }
-            Code::HoldExpired => "open a new hold; the revision may no longer be readable",
+            Code::ImportAborted => "nothing was changed; import again",
             Code::ConditionFailed => "read the record again, and retry with its new version",
             Code::TooManyRemoved => "check that the input is complete, or raise the limit",
             Code::EmptyInput => {
@@ -231,7 +230,7 @@ impl Code {
                 "use increasing sequence numbers, and repeat only the last write of a session"
             }
             Code::TokenUnknown | Code::TokenUsed | Code::TokenExpired => {
-                "`ratoon token create` on a member makes a new one"
+                "`ratoon node add` on a member makes a new one"
             }
             Code::WrongCluster => "check --profile and --endpoint: they belong to another cluster",
             Code::CertificateOutdated => {
@@ -248,7 +247,7 @@ impl Code {
             Code::MembershipRefused => "`ratoon node list` shows each node's role",
             Code::NotCaughtUp => "wait until `ratoon status` shows the node near the commit index",
             Code::MembershipBusy => "wait a moment and try again",
-            Code::SlotNotFound => "`ratoon slot list` shows the slots",
+            Code::WatchNotFound => "`ratoon collection describe` shows the named watches",
             Code::RemoteNotFound => {
                 "`ratoon remote list` shows the remotes, `ratoon remote add` adds one"
             }
@@ -270,20 +269,22 @@ impl Code {
             Code::StoreFailed => {
                 "check the URL, and the credentials in the environment; nodes use their own environment"
             }
-            Code::SnapshotNotFound => "`ratoon snapshot list` shows what is stored",
-            Code::TransferNotFound => "`ratoon transfer list` shows the current transfers",
+            Code::SnapshotNotFound => "`ratoon cluster snapshot list` shows what is stored",
+            Code::TransferNotFound => "`ratoon cluster transfer list` shows the current transfers",
             Code::QuotaExceeded => {
-                "`ratoon du` shows what is stored; deleted and replaced data counts until time, `ratoon collection set --history 0s --undo 0s` or a drop with `--purge` frees it; `ratoon namespace quota` changes the quota"
+                "`ratoon du` shows what is stored; deleted and replaced data counts until time, `ratoon collection set --history 0s --undo 0s` or a drop with `--purge` frees it; `ratoon namespace set --quota` changes the quota"
             }
             Code::DiskFull => "free some disk on the node, then try again",
             Code::LocalFault => {
                 "solve the problem with the file, port or permission, then try again"
             }
-            Code::Corrupt => "`ratoon scrub --now` repairs what the other nodes have intact",
+            Code::Corrupt => {
+                "`ratoon cluster scrub --now` repairs what the other nodes have intact"
+            }
             Code::Unavailable => "check that a majority of nodes runs, then try again",
             Code::NoQuorum => {
                 "`--stale` reads still work; start the other nodes, `ratoon status` shows which are \
-                 unreachable; if they are lost for good, use `ratoon recover`"
+                 unreachable; if they are lost for good, use `ratoon cluster recover`"
             }
             Code::Overloaded => "try again in a moment",
             Code::NotReady => "wait until the node has its snapshot: `ratoon status`",

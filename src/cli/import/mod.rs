@@ -35,7 +35,7 @@ use super::location::{self, Location};
 use super::log::NoteFlags;
 use super::progress::Progress;
 use super::text::Listing;
-use super::undo::{self, Undo};
+use super::undo::{self, Keys, Undo};
 use super::{content, parse, text};
 use ratoon_api::limits::{IMPORT_SORTED_BYTES_MAX, LOAD_IDLE_MS_MAX};
 use ratoon_api::types::{Code, CollectionName, Failure};
@@ -51,7 +51,7 @@ const EXAMPLES: &str = "\
 Directories: one record per file. The key is the relative path, the value is the content. With
 several directories, the key starts with the name of the directory. Modes, times and empty
 directories are not imported. Pipes, sockets, devices and (without --follow-links) symbolic links
-are skipped and listed. Files of more than 64 KiB are stored as by `ratoon file put`, and may have
+are skipped and listed. Files of more than 64 KiB are stored as by `ratoon put --file`, and may have
 any size.
 
 Files, or `-` for stdin: one record per document. These may be JSON lines, a JSON array, or CSV with
@@ -59,7 +59,7 @@ a header, whose rows become JSON objects. The key is the string or integer in th
 --key, the value is the document. Files compressed with gzip or zstd are decompressed.
 
 The input is checked first. If a value is over 4 MiB, a line has no key, or two lines have the same
-key, all problems are listed and nothing is written. Records that the collection already has are not
+key, the first problems are listed and nothing is written. Records that the collection already has are not
 written again. Expired records (--format jsonl) are skipped and counted.
 
 Records of the collection that are not in the input remain, unless you pass --replace. Together with
@@ -82,6 +82,8 @@ Examples:
   ratoon import users.jsonl.gz prod/users --key id
   ratoon import products.csv shop/products --key sku --replace --dry-run
   ratoon import products.csv shop/products --key sku --replace --max-removed 5%
+  ratoon import links.csv wiki/links --key page --key category
+  ratoon import countries.json geo/countries --object
   ratoon import events.jsonl lab/events --key meta.event_id --prefix 2026/
   curl https://example.com/feed.json | ratoon import - lab/feed --key id
   ratoon import backup.jsonl lab/copy --format jsonl --create";
@@ -96,8 +98,12 @@ pub struct Arguments {
     #[arg(value_name = "NS/NAME", value_parser = address::collection)]
     pub target: Address,
     /// The field or column that holds the key. A dot selects a nested field, or is part of a name.
+    /// If it is repeated, the key is the values of all these fields, joined by slashes.
     #[arg(long, value_name = "FIELD")]
-    key: Option<KeyPath>,
+    key: Vec<KeyPath>,
+    /// The file is one JSON object: the names of its members are the keys.
+    #[arg(long, conflicts_with_all = ["key", "format"])]
+    object: bool,
     /// Input format, if it cannot be inferred from the paths and --key.
     #[arg(long)]
     format: Option<Format>,
@@ -135,6 +141,30 @@ pub struct Arguments {
     skip_bad_lines: bool,
     #[command(flatten)]
     note: NoteFlags,
+}
+
+impl Arguments {
+    /// An import without further flags.
+    pub fn plain(paths: Vec<Location>, target: Address, prefix: OsString) -> Arguments {
+        Arguments {
+            paths,
+            target,
+            prefix,
+            key: Vec::new(),
+            object: false,
+            format: None,
+            create: false,
+            replace: false,
+            max_removed: None,
+            non_atomic: false,
+            follow_links: false,
+            values: false,
+            digest: None,
+            skip_too_large: false,
+            skip_bad_lines: false,
+            note: NoteFlags::default(),
+        }
+    }
 }
 
 /// An import whose input was checked, and that has written nothing yet.
@@ -186,7 +216,7 @@ fn way_back(context: &Context, arguments: &Arguments, counts: &Counts) -> Option
     let scope = (&arguments.target.collection).into();
     (counts.changed_records + counts.removed_records > 0).then(|| match counts.index {
         Some(index) => Undo::revert(context, cluster, &scope, index),
-        None => Undo::restore(context, cluster, &scope, counts.index_before, None),
+        None => Undo::restore(context, cluster, &scope, counts.index_before, Keys::All),
     })
 }
 
@@ -304,7 +334,7 @@ fn cancelled() -> Failure {
 /// Adds a hint that names the flag which would avoid the error.
 fn with_hint(error: CliError, arguments: &Arguments) -> CliError {
     let hint = match Code::parse(error.code) {
-        Some(Code::HoldExpired) => {
+        Some(Code::ImportAborted) => {
             "run it again; it survives longer outages with --timeout 10m, and with --non-atomic it can be resumed"
         }
         Some(Code::MergeConflict) => {
@@ -337,14 +367,15 @@ async fn open(
             }
         }
     }
-    let Arguments { format, follow_links, .. } = *arguments;
+    let Arguments { format, object, follow_links, .. } = *arguments;
     let key = arguments.key.clone();
     // This blocks until stdin reaches EOF.
     let choosing = tokio::task::spawn_blocking(move || {
         Input::choose(Wanted {
             paths: &paths,
             format,
-            key: key.as_ref(),
+            key: &key,
+            is_object: object,
             prefix: &prefix,
             follow_links,
         })

@@ -256,6 +256,30 @@ fn pruning_keeps_an_expired_point_while_the_newest_one_is_corrupt() {
 }
 
 #[test]
+fn a_backup_saves_the_files_of_a_pack_with_a_corrupt_index_and_reports_packs_that_are_lost() {
+    let cluster = Cluster::of(1).with_jobs();
+    cluster.write_file("f", &noise(1, 600));
+    for pack in cluster.nodes[0].packs.content().values_mut() {
+        let mut bytes = pack.to_vec();
+        bytes[10] ^= 1;
+        *pack = bytes.into();
+    }
+    let corrupt = cluster.packs()[0].0;
+    cluster.back_up().unwrap_err();
+    cluster.until(|| cluster.packs().iter().all(|(id, row)| *id != corrupt || row.live_bytes == 0));
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.progress().left_out_packs, 0);
+    assert_eq!(cluster.restored(Revision::Now).unwrap(), "f=file(600)");
+
+    cluster.write_file("g", &noise(2, 600));
+    cluster.nodes[0].packs.content().clear();
+    cluster.read_file("g").unwrap_err();
+    cluster.until(|| cluster.packs().iter().all(|(_, row)| row.is_corrupt));
+    cluster.back_up().unwrap();
+    assert!(cluster.progress().left_out_packs > 0);
+}
+
+#[test]
 fn pruning_keeps_the_last_copy_of_content_that_the_cluster_has_lost() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.write_file("f", &noise(1, 600));

@@ -508,6 +508,7 @@ impl Session {
             self.progress.index = head.index;
             self.progress.unix_ms = head.unix_ms;
             self.progress.failure = None;
+            self.progress.left_out_packs = writer.left_out_packs();
             self.note_current(now);
         }
         self.report(destination).await?;

@@ -29,6 +29,8 @@ pub(super) struct StoredPacks {
     seen_changes: Option<u64>,
     /// The packs that were missing at the last comparison.
     missing: BTreeSet<PackId>,
+    /// How many of these are corrupt, and so cannot be stored.
+    pub left_out: u64,
 }
 
 /// How the packs of a state differ from the packs in the backup.
@@ -43,7 +45,7 @@ pub(super) struct Difference {
 impl StoredPacks {
     pub fn of(timeline: &Timeline) -> StoredPacks {
         let ids = timeline.packs().keys().filter_map(|id| PackId::from_bytes(id)).collect();
-        StoredPacks { ids, seen_changes: None, missing: BTreeSet::new() }
+        StoredPacks { ids, seen_changes: None, missing: BTreeSet::new(), left_out: 0 }
     }
 
     /// Records that the backup now has this pack. Call it when the pack is added to a point.
@@ -56,7 +58,7 @@ impl StoredPacks {
     pub fn compare(&mut self, view: &dyn View) -> Result<Difference, StateError> {
         let changes = files::storage(view)?.pack_changes;
         let changed = self.seen_changes.map(|seen| files::changed_packs(view, seen));
-        let difference = match changed.transpose()?.flatten() {
+        let mut difference = match changed.transpose()?.flatten() {
             Some(changed) => self.compare_some(view, changed.union(&self.missing).copied())?,
             None => self.compare_all(view)?,
         };
@@ -64,12 +66,10 @@ impl StoredPacks {
             self.ids.remove(id);
         }
         self.missing = difference.missing.iter().map(|(id, _)| *id).collect();
+        difference.missing.retain(|(_, row)| !row.is_corrupt);
+        self.left_out = (self.missing.len() - difference.missing.len()) as u64;
         self.seen_changes = Some(changes);
         Ok(difference)
-    }
-
-    fn lacks(&self, id: PackId, row: &PackRow) -> bool {
-        !self.ids.contains(&id) && !row.is_corrupt
     }
 
     fn compare_some(
@@ -80,7 +80,7 @@ impl StoredPacks {
         let mut difference = Difference::default();
         for id in ids {
             match files::pack(view, id)? {
-                Some(row) if self.lacks(id, &row) => difference.missing.push((id, row)),
+                Some(row) if !self.ids.contains(&id) => difference.missing.push((id, row)),
                 None if self.ids.contains(&id) => difference.removed.push(id),
                 Some(_) | None => {}
             }
@@ -90,10 +90,7 @@ impl StoredPacks {
 
     fn compare_all(&self, view: &dyn View) -> Result<Difference, StateError> {
         let mut removed = self.ids.clone();
-        let missing = files::packs(view, |id, row| {
-            removed.remove(&id);
-            self.lacks(id, row)
-        })?;
+        let missing = files::packs(view, |id, _| !removed.remove(&id))?;
         Ok(Difference { missing, removed: removed.into_iter().collect() })
     }
 }

@@ -410,6 +410,10 @@ impl Writer {
         }
     }
 
+    pub fn left_out_packs(&self) -> u64 {
+        self.packs.as_ref().map_or(0, |packs| packs.left_out)
+    }
+
     pub fn is_storing_snapshot(&self) -> bool {
         self.pending.is_some()
     }

@@ -194,13 +194,31 @@ impl Packs {
         is_wanted: impl Fn(&ChunkRef) -> bool,
     ) -> Vec<StoredChunk> {
         let mut chunks = Vec::new();
-        for extent in self.fetch_index(id, row).await.unwrap_or_default() {
+        for extent in self.index_for_salvage(id, row).await.unwrap_or_default() {
             if is_wanted(&extent.chunk) {
                 let read = self.read_run(id, row, &[extent], Extent::verify).await;
                 chunks.extend(read.unwrap_or_default());
             }
         }
         chunks
+    }
+
+    /// The index of a pack. If that is corrupt, the rows of the chunks have the same information.
+    async fn index_for_salvage(&self, id: PackId, row: &PackRow) -> Result<Vec<Extent>, Failure> {
+        if let Ok(index) = self.fetch_index(id, row).await {
+            return Ok(index);
+        }
+        // The search reads the rows of all chunks, which is in vain if the pack is gone altogether.
+        self.read_range(id, row, row.index_bytes()..row.index_bytes() + 1, Some).await?;
+
+        let mut extents = Vec::new();
+        let mut cursor = Some(Bytes::new());
+        while let Some(start) = cursor {
+            cursor = files::find_extents(&*self.host.state()?, id, start, &mut extents)?;
+            self.host.sleep(1).await;
+        }
+        extents.sort_by_key(|extent| extent.offset);
+        Ok(extents)
     }
 
     /// The chunks of a pack for which `is_wanted` holds.

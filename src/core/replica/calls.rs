@@ -6,9 +6,9 @@ use super::refuse_loopback;
 use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
 use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
-    Done, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest, PeerResponse,
-    ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer, ScrubCall,
-    TransferLeaderCall, membership_call, peer_request, peer_response,
+    Done, FindObjectCall, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest,
+    PeerResponse, ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer,
+    ScrubCall, TransferLeaderCall, peer_request, peer_response,
 };
 use crate::proto::v1::ClusterEvent;
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
@@ -31,6 +31,7 @@ pub enum Call {
     /// The content digest at an index.
     Digest(Index),
     CancelTransfer,
+    FindObject(FindObjectCall),
     Scrub(ScrubCall),
     /// The addresses that the caller knows. The response contains what this node knows.
     Addresses(Known),
@@ -59,21 +60,14 @@ pub fn encode_body(body: peer_request::Body) -> Bytes {
 }
 
 fn body_of(request: &ClientRequest) -> peer_request::Body {
-    use membership_call::Kind;
     match request {
         ClientRequest::Propose(request) | ClientRequest::ProposeData(request) => {
             peer_request::Body::Propose(ProposeCall { request: request.clone() })
         }
         ClientRequest::Membership(change, client) => {
-            let (kind, node) = match change {
-                MembershipChange::AddLearner(node) => (Kind::AddLearner, node),
-                MembershipChange::Promote(node) => (Kind::Promote, node),
-                MembershipChange::Remove(node) => (Kind::Remove, node),
-            };
             let client = client.as_ref();
             peer_request::Body::Membership(MembershipCall {
-                kind: kind.into(),
-                node: node.0,
+                change: Some((*change).into()),
                 client: client.map(|client| client.name.to_string()).unwrap_or_default(),
                 checked_index: client.map_or(0, |client| client.index),
             })
@@ -114,12 +108,7 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
             Call::Commands(commands.collect())
         }
         Body::Membership(call) => {
-            let node = NodeId(call.node);
-            let change = match call.kind() {
-                membership_call::Kind::AddLearner => MembershipChange::AddLearner(node),
-                membership_call::Kind::Promote => MembershipChange::Promote(node),
-                membership_call::Kind::Remove => MembershipChange::Remove(node),
-            };
+            let change = MembershipChange::try_from(call.change.unwrap_or_default())?;
             let index = call.checked_index;
             let client = match &*call.client {
                 "" => None,
@@ -137,6 +126,7 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
         Body::Events(log) => Call::Events(log.events),
         Body::Digest(call) => Call::Digest(call.index),
         Body::CancelTransfer(_) => Call::CancelTransfer,
+        Body::FindObject(call) => Call::FindObject(call),
         Body::Addresses(known) => Call::Addresses(decode_known(known)?),
     })
 }

@@ -71,7 +71,7 @@ pub fn shown_range(start: &[u8], end: &[u8]) -> String {
     format!("from {:?} to {:?}", shortened(start), shortened(end))
 }
 
-fn shortened(key: &[u8]) -> String {
+pub fn shortened(key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
     if key.len() > SHOWN_BYTES_MAX { escape(&key[..SHOWN_BYTES_MAX]) + "..." } else { escape(key) }
 }

@@ -6,7 +6,7 @@
 //!
 //! A forward step has two possible reasons: all nodes were off, or a clock is wrong. The *assumed
 //! clock* takes the step immediately. The monotonic clock takes it when it is confirmed: by an
-//! operator, or after a day in which the clock was not set back. A record, a retention hold or
+//! operator, or after a day in which the clock was not set back. A record, a tag or
 //! history expires when both clocks have reached its deadline. So an unconfirmed step expires
 //! nothing that is older than the step, and its confirmation expires nothing that is newer. For
 //! example, if the time of day jumps a year ahead by mistake, a record with an hour to live does

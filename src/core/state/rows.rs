@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::codec::DecodeError;
 use crate::codec::stored::{
     self, AtIndex, CollectionEntry, Descriptor, Layer, Namespace, OwnedRow, RangeEnd, Retention,
-    RetentionHold, Tag, TimeRow,
+    Tag, TimeRow,
 };
 use crate::kv::{Family, View};
 use crate::types::{
@@ -257,8 +257,10 @@ pub fn log(collection_id: CollectionId) -> Table<Index, stored::Encoded> {
     Table::new(Family::Meta, prefix, fields!(Key::Log { index, .. } => index))
 }
 
-pub fn holds() -> Table<u64, RetentionHold> {
-    Table::new(Family::Meta, vec![key::HOLD], fields!(Key::RetentionHold(id) => id))
+/// The deadlines of all tags that have a TTL.
+pub fn tag_deadlines() -> Table<(CollectionId, Name), stored::Deadline> {
+    let take = fields!(Key::Deadline(key::Expiring::Tag(id, name)) => (id, name));
+    Table::new(Family::Meta, vec![key::DEADLINE, key::TAG], take)
 }
 
 /// The watermarks and thaws of a layer, by index.
@@ -405,6 +407,15 @@ pub fn invitations(guest: Option<&Name>) -> Table<(Name, Name), stored::Invitati
 
 pub fn locks() -> Table<LockName, stored::Lock> {
     Table::new(Family::Meta, vec![key::LOCK], fields!(Key::Lock(name) => name))
+}
+
+/// The locks of a collection, or of all collection names in a namespace.
+pub fn locks_in(scope: &Scope) -> Table<LockName, stored::Lock> {
+    let prefix = match scope.collection() {
+        Some(name) => tagged(key::LOCK, &[&full_name(&name), &[0]]),
+        None => in_namespace(key::LOCK, Some(&scope.namespace)),
+    };
+    Table { range: KeyRange::of_prefix(Family::Meta, prefix), ..locks() }
 }
 
 pub fn sessions() -> Table<u64, stored::Session> {

@@ -585,9 +585,9 @@ pub fn drop_tag(of: &str, tag: &str) -> Command {
     Command::drop_tag(collection(of), name(tag))
 }
 
-pub fn open_hold(of: &str, revision: Revision, ttl_ms: u64, bytes_max: u64) -> Command {
-    let collection = collection(of);
-    Command::open_hold(OpenHold { collection, revision, ttl_ms, bytes_max })
+pub fn expiring_tag(of: &str, tag: &str, revision: Revision, ttl_ms: u64) -> Command {
+    let tag = CreateTag { collection: collection(of), tag: name(tag), revision };
+    Command::create_tag_with_ttl(tag, ttl_ms)
 }
 
 pub fn layer_in(view: &dyn View, name: &str) -> LayerId {
@@ -617,6 +617,16 @@ pub fn lock_name(of: &str, key: &str) -> LockName {
 }
 
 /// The command that acquires a lock with a TTL of one second.
+impl Replica {
+    /// Acquires a lock as a node, and returns its fence.
+    pub fn acquire(&mut self, name: &LockName) -> Result<u64, Failure> {
+        match self.run(acquire_lock(name))? {
+            Reply::Fence(fence) => Ok(fence),
+            other => panic!("a lock was answered with {other:?}"),
+        }
+    }
+}
+
 pub fn acquire_lock(name: &LockName) -> Command {
     name.acquire_request(LockTtl::from_ms(1_000).unwrap()).into()
 }

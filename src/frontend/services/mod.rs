@@ -74,7 +74,7 @@ pub(super) fn all(
     let replication = ReplicationService { handle: handle.clone(), reads: reads.clone(), partials };
     let collections = CollectionsService { handle: handle.clone(), reads: reads.clone() };
     let clients = ClientsService { handle: handle.clone(), reads: reads.clone() };
-    let cluster = ClusterService { handle: handle.clone(), reads: reads.clone() };
+    let cluster = ClusterService { handle: handle.clone() };
     let records = RecordsService { handle: handle.clone(), reads };
     let snapshots = SnapshotsService { handle: handle.clone() };
     let enrollment = EnrollmentService { handle: handle.clone() };

@@ -39,7 +39,7 @@ pub(super) struct Sources {
     /// Rows deleted by garbage collection.
     pub collected: Collected,
     pub replications: Vec<v1::Replication>,
-    pub slots: Vec<v1::Slot>,
+    pub slots: Vec<v1::NamedWatch>,
     pub files: v1::FileStorage,
     pub scrub: v1::ScrubStatus,
     pub repaired_packs: u64,
@@ -381,13 +381,17 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
         (
             "ratoon_replication_repaired_ranges",
             "Key ranges of mirrors that differed from their source. Alert above 0, and run \
-             ratoon digest in both clusters.",
+             ratoon cluster digest in both clusters.",
             received().map(|totals| totals.repaired_ranges).fold(0, u64::saturating_add),
         ),
-        ("ratoon_slots", "Slots of watches and of other clusters.", slots.len() as u64),
         (
-            "ratoon_slots_lost",
-            "Slots whose changes were deleted, because their reader was too far behind.",
+            "ratoon_named_watches",
+            "Named watches, including those of other clusters.",
+            slots.len() as u64,
+        ),
+        (
+            "ratoon_named_watches_lost",
+            "Named watches whose changes were deleted, because their reader was too far behind.",
             slots.iter().filter(|it| it.lost).count() as u64,
         ),
     ]
@@ -403,7 +407,7 @@ fn pull(status: &v1::NodeStatus) -> Vec<Metric> {
         ("ratoon_pulling", "1 while the node pulls a snapshot.", u64::from(is_pulling)),
         (
             "ratoon_pull_stalled",
-            "1 while the pull makes no progress; ratoon transfer list shows why.",
+            "1 while the pull makes no progress; ratoon cluster transfer list shows why.",
             u64::from(stalled),
         ),
         (

@@ -7,11 +7,12 @@ use futures::stream;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ratoon_api::diff::CollectionChanges;
+use ratoon_api::proto::scope_fields;
 use ratoon_api::types::{Code, parse_watch_cursor};
 use ratoon_client::import::Options;
 use ratoon_client::{
-    Client, CloneCollection, CollectionName, Dependants, Failure, File, HistoryOptions, KeyBounds,
-    Name, Profile, RestoreOptions, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions,
+    Client, CollectionName, Consistency, Dependants, Failure, File, HistoryOptions, KeyBounds,
+    Name, Profile, RestoreOptions, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions, v1,
 };
 
 use crate::call::Call;
@@ -27,6 +28,7 @@ use crate::watch;
 pub struct Connection {
     profile_path: PathBuf,
     timeout: Duration,
+    consistency: Consistency,
     client: Mutex<ProcessLocal<Client>>,
 }
 
@@ -56,11 +58,18 @@ impl Bounds {
 fn connect(
     profile_path: &std::path::Path,
     timeout: Duration,
+    consistency: Consistency,
 ) -> Result<ProcessLocal<Client>, Failure> {
     let _entered = runtime().enter();
     let options =
         ratoon_client::ClientOptions { timeout, outage_timeout: timeout, ..Default::default() };
-    Ok(ProcessLocal::new(Client::connect_with(&Profile::read(profile_path)?, options)?))
+    let client = Client::connect_with(&Profile::read(profile_path)?, options)?;
+    Ok(ProcessLocal::new(client.with_consistency(consistency)))
+}
+
+/// A TTL for a request, in which 0 means that it never expires.
+fn ttl_field(ttl_ms: Option<u64>) -> u64 {
+    ttl_ms.map_or(0, |ms| ms.max(1))
 }
 
 fn namespace(text: &str) -> Result<Name, Failure> {
@@ -73,7 +82,7 @@ impl Connection {
     fn client(&self) -> Result<Client, Failure> {
         let mut client = self.client.lock();
         if client.get().is_err() {
-            *client = connect(&self.profile_path, self.timeout)?;
+            *client = connect(&self.profile_path, self.timeout, self.consistency)?;
         }
         client.get().cloned()
     }
@@ -124,6 +133,7 @@ impl Connection {
         profile: &str,
         config_directory: Option<PathBuf>,
         timeout_ms: u64,
+        is_stale: bool,
     ) -> PyResult<Connection> {
         let open = || {
             let profile_path = match profile.contains('/') || profile.ends_with(".toml") {
@@ -139,10 +149,16 @@ impl Connection {
             // The process may change its directory before it forks.
             let profile_path = std::path::absolute(&profile_path).unwrap_or(profile_path);
             let timeout = Duration::from_millis(timeout_ms);
+            let consistency = if is_stale {
+                Consistency::Stale { min_index: 0 }
+            } else {
+                Consistency::Linearizable
+            };
             Ok(Connection {
-                client: Mutex::new(connect(&profile_path, timeout)?),
+                client: Mutex::new(connect(&profile_path, timeout, consistency)?),
                 profile_path,
                 timeout,
+                consistency,
             })
         };
         open().map_err(|failure| exception(py, &failure))
@@ -171,9 +187,11 @@ impl Connection {
         note: NoteArgument,
     ) -> Call {
         let sorter = input.take();
-        let options =
-            Options { replace: replace.map(Into::into), note: note.into(), ..Options::default() };
-        self.call_on(collection, move |client, name| load::import(client, name, options, sorter))
+        self.call_on(collection, move |client, name| async move {
+            let replace = replace.map(ReplacementArgument::parse).transpose()?;
+            let options = Options { replace, note: note.into(), ..Options::default() };
+            load::import(client, name, options, sorter).await
+        })
     }
 
     fn cancel_merge(&self, collection: &str) -> Call {
@@ -262,6 +280,17 @@ impl Connection {
         })
     }
 
+    fn locks(&self, scope: &str) -> Call {
+        self.call_in(scope, move |client, scope| async move { client.list_locks(&scope).await })
+    }
+
+    fn break_lock(&self, collection: &str, key: Vec<u8>) -> Call {
+        self.call_on(
+            collection,
+            move |client, name| async move { client.break_lock(&name, key).await },
+        )
+    }
+
     fn open_reader(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
             let revision = at.parse()?;
@@ -301,19 +330,30 @@ impl Connection {
         grants: Vec<String>,
     ) -> Call {
         self.call(move |client| async move {
-            let source = namespace(&source)?;
-            let target = namespace(&target)?;
-            let ttl = ttl_ms.map(Duration::from_millis);
-            Ok(client
-                .clone_namespace_with(&source, &target, &at.parse()?, ttl, &grants)
-                .await?
-                .index)
+            let request = v1::CreateCloneRequest {
+                source: namespace(&source)?.to_string(),
+                target,
+                revision: (&at.parse()?).into(),
+                ttl_ms: ttl_field(ttl_ms),
+                grants,
+                ..Default::default()
+            };
+            Ok(client.create_clone(request).await?.index)
         })
     }
 
     fn set_ttl(&self, scope: String, ttl_ms: Option<u64>) -> Call {
-        let ttl = ttl_ms.map(Duration::from_millis);
-        self.call(move |client| async move { client.set_ttl(&scope.parse()?, ttl).await })
+        let ttl_ms = Some(ttl_field(ttl_ms));
+        self.call(move |client| async move {
+            let (collection, namespace) = scope_fields(&scope.parse()?);
+            if collection.is_some() {
+                let request =
+                    v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() };
+                return client.configure_collection_with(request).await;
+            }
+            let request = v1::ConfigureNamespaceRequest { namespace, ttl_ms, ..Default::default() };
+            client.configure_namespace(request).await
+        })
     }
 
     fn collections(&self, name: String) -> Call {
@@ -350,14 +390,14 @@ impl Connection {
         ttl_ms: Option<u64>,
     ) -> Call {
         self.call_on(collection, move |client, source| async move {
-            let revision = at.parse()?;
-            let clone = CloneCollection {
-                source,
-                revision,
-                target: target.parse()?,
-                settings: SettingsChange::default(),
+            let request = v1::CreateCloneRequest {
+                source: source.to_string(),
+                target,
+                revision: (&at.parse()?).into(),
+                ttl_ms: ttl_field(ttl_ms),
+                ..Default::default()
             };
-            client.clone_collection_with(&clone, ttl_ms.map(Duration::from_millis)).await.map(drop)
+            client.create_clone(request).await.map(drop)
         })
     }
 
@@ -367,11 +407,12 @@ impl Connection {
         tag: String,
         at: RevisionArgument,
         note: NoteArgument,
+        ttl_ms: Option<u64>,
     ) -> Call {
+        let ttl = ttl_ms.map(Duration::from_millis);
         self.call_in(scope, move |client, scope| async move {
-            client
-                .create_tag_with(scope, &Name::parse("tag", &tag)?, &at.parse()?, note.into())
-                .await
+            let tag = Name::parse("tag", &tag)?;
+            client.create_tag_with(scope, &tag, &at.parse()?, note.into(), ttl).await
         })
     }
 

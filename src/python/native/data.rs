@@ -73,7 +73,8 @@ conversions! {
     Bytes: |bytes| Data::Bytes(bytes);
     String: |text| Data::Text(text);
     v1::CollectionName: |name| format!("{}/{}", name.namespace, name.name).into();
-    v1::Tag: |tag| tuple![tag.name, tag.index, tag.unix_ms];
+    v1::Tag: |tag| tuple![tag.name, tag.index, tag.unix_ms, tag.expires_unix_ms];
+    v1::Lock: |lock| tuple![lock.key, lock.client, lock.fence, lock.acquired_unix_ms, lock.expires_unix_ms];
     v1::Version: |version| tuple![version.version, version.unix_ms, version.record];
     v1::LogEntry: |entry| tuple![
         entry.kind().name(), entry.index, entry.unix_ms, entry.collection, entry.client, entry.author,
@@ -251,7 +252,7 @@ impl WriteArgument {
                 expiry: expiry.unwrap_or_default(),
             },
             "patch" => Action::Patch { patch: value },
-            "increment" => Action::Increment { by: self.by },
+            "increment" => Action::Increment { by: self.by, expiry: expiry.unwrap_or_default() },
             "delete" => Action::Delete,
             "check" => Action::Check,
             other => return Err(unknown("action", other)),

@@ -15,7 +15,7 @@ from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from . import _types
-from ._errors import AlreadyExists, ConditionFailed, NotFound, invalid
+from ._errors import AlreadyExists, ConditionFailed, NotFound, PermissionDenied, invalid
 from ._io_async import AsyncCollectionBase, run, sleep
 from ._location import Connection, Location
 from ._native import Input
@@ -26,6 +26,7 @@ from ._types import (
     Difference,
     Duration,
     Event,
+    HeldLock,
     Key,
     Loaded,
     LogEntry,
@@ -59,6 +60,7 @@ def connect(
     config_dir: str | os.PathLike[str] | None = None,
     namespace: str | None = None,
     timeout: Duration = 30,
+    stale: bool = False,
 ) -> AsyncClient:
     """A client of a cluster. It connects on its first call. One is enough for all threads and forks.
 
@@ -68,6 +70,7 @@ def connect(
         config_dir: Where the profiles are. By default ``$RATOON_CONFIG_DIR``, or ``~/.config/ratoon``.
         namespace: What a collection name without a slash belongs to. By default ``$RATOON_NAMESPACE``, or ``default``.
         timeout: The time for one call with all its retries and failovers. A write is executed once.
+        stale: Read the state of any node that responds, even without a quorum. It may lack recent writes.
 
     Raises:
         InvalidArgument: The profile is missing or malformed.
@@ -76,7 +79,7 @@ def connect(
     if "://" in chosen:
         raise invalid("connect takes a profile, not a URL", "`ratoon client create NAME` writes a profile")
     namespace = namespace or os.environ.get("RATOON_NAMESPACE") or "default"
-    connection = Connection(chosen, config_dir, milliseconds(timeout))
+    connection = Connection(chosen, config_dir, milliseconds(timeout), stale)
     connection.has_default_profile = not profile and not config_dir
     return AsyncClient(connection, namespace)
 
@@ -108,7 +111,7 @@ class AsyncRows(Generic[D]):
             if self._page:
                 return self._convert(self._page.popleft())
         except BaseException:
-            # A traceback would keep the read alive, and its retention hold would be renewed.
+            # A traceback would keep the read alive, and its temporary tag would be renewed.
             self._items, self._is_interrupted = None, True
             raise
         self._items = None
@@ -240,9 +243,14 @@ class AsyncScope(Generic[V]):
         """The tags, and the changes that `revert` can undo, newest first."""
         return AsyncRows(lambda: self._connection.native.log(self._scope), _types.log_entry_of)
 
-    async def tag(self, name: str, *, message: str = "", author: str = "") -> Tag:
-        """Tags this revision. ``at(name)`` can read it until the tag is dropped."""
-        creating = self._connection.native.create_tag(self._scope, name, self._revision, (message, author))
+    async def tag(self, name: str, *, ttl: Duration | None = None, message: str = "", author: str = "") -> Tag:
+        """Tags this revision. ``at(name)`` can read it until the tag is dropped or expires.
+
+        The tag of a collection may have a `ttl`, which ``at(name).tag(name, ttl=...)`` renews. A name that begins
+        with ``tmp-`` must have one, and needs only the grant ``read``.
+        """
+        note, ttl_ms = (message, author), optional_milliseconds(ttl)
+        creating = self._connection.native.create_tag(self._scope, name, self._revision, note, ttl_ms)
         return _types.tag_of(await run(creating))
 
     async def tags(self) -> list[Tag]:
@@ -373,9 +381,20 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         return self.name
 
     async def create(self, *, history: Duration | None = None) -> AsyncCollection[V]:
-        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour."""
-        with suppress(AlreadyExists):
+        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour.
+
+        Only a collection that is missing needs the grant ``own``.
+        """
+        try:
             await run(self._native.create_collection(self._changeable_name(), optional_milliseconds(history)))
+        except AlreadyExists:
+            pass
+        except PermissionDenied as refusal:
+            try:
+                # Any read tells whether the collection exists.
+                await self.record(b"\0")
+            except NotFound:
+                raise refusal from None
         return self
 
     async def drop(self, *, detach_clones: bool = False, purge: bool = False) -> None:
@@ -430,9 +449,13 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         version, _, _ = await run(self._native.write([write]))
         return version
 
-    async def increment(self, key: Key, by: int = 1) -> int:
-        """Adds to a 64-bit integer atomically, and returns the sum. An absent value counts as 0."""
-        _, _, sums = await run(self._native.write([self._write("increment", key, by=by)]))
+    async def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None) -> int:
+        """Adds to a 64-bit integer atomically, and returns the sum. An absent value counts as 0.
+
+        If this creates the record, that expires after `ttl`. An existing record keeps its expiry.
+        """
+        write = self._write("increment", key, by=by, ttl_ms=optional_milliseconds(ttl))
+        _, _, sums = await run(self._native.write([write]))
         return sums[0]
 
     async def delete(self, key: Key, *, if_version: int | None = None) -> bool:
@@ -468,7 +491,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         *,
         prefix: Key = "",
         replace: bool = False,
-        max_removed: int | None = None,
+        max_removed: int | str | None = None,
         allow_empty: bool = False,
         message: str = "",
         author: str = "",
@@ -480,7 +503,8 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
                 if they raise an exception.
             prefix: It is added to each key.
             replace: Remove all other records with the prefix.
-            max_removed: Fail with the code ``too_many_removed`` rather than remove more records.
+            max_removed: Fail with the code ``too_many_removed`` rather than remove more records: a number, or
+                a share like ``"5%"`` of the records with the prefix.
             allow_empty: Replace even if there are no `records`. Otherwise that fails with ``empty_input``.
 
         Raises:
@@ -496,7 +520,8 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         collected = Input()
         while page := list(islice(encoded, _LOAD_PAGE_RECORDS)):
             await run(collected.add(page, self._codec.content_type))
-        replacement = (start, max_removed, allow_empty) if replace else None
+        limit = None if max_removed is None else str(max_removed)
+        replacement = (start, limit, allow_empty) if replace else None
         counts = await run(self._native.load(name, collected, replacement, (message, author)))
         return Loaded(*counts)
 
@@ -557,7 +582,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
                 Then `after` and `content` are ignored.
             after: Begin after this revision instead. An index may be that of the last handled event: if
                 several events have it, they are all returned again. ``at(index).watch()`` repeats none.
-            content: Begin with all records, as puts.
+            content: Begin with all records, as puts. An event of the kind ``"ready"`` follows them.
             previous: Add the replaced record to each put, deletion and expiry.
         """
         revision = self._revision if after is None else native_revision(after)
@@ -567,7 +592,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         return AsyncWatch(items, first_cursor, self._codec)
 
     async def lock(self, key: Key, *, ttl: Duration = 10) -> AsyncLock:
-        """Waits for a lock, which is renewed in the background. Choose a key that no record has.
+        """Waits for a lock, which is renewed in the background.
 
         A holder that cannot renew it for `ttl` plus 5 seconds has lost it; the next one gets it 5 seconds later.
         The lock is released when it is no longer referenced, so keep it, or use ``with``.
@@ -579,6 +604,17 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
     async def try_lock(self, key: Key, *, ttl: Duration = 10) -> AsyncLock | None:
         """Like `lock`, but returns None if another process holds it."""
         return await self._lock(key, ttl, waits=False)
+
+    async def locks(self) -> list[HeldLock]:
+        """The locks that are held, by key."""
+        return [_types.held_lock_of(fields) for fields in await run(self._native.locks(self._changeable_name()))]
+
+    async def break_lock(self, key: Key) -> None:
+        """Frees a lock at once, whoever holds it. This needs the grant ``own``.
+
+        The holder learns it only at its next renewal. Raises `ConditionFailed` if the lock is not held.
+        """
+        await run(self._native.break_lock(self._changeable_name(), encode_key(key)))
 
     async def _lock(self, key: Key, ttl: Duration, waits: bool) -> AsyncLock | None:
         found = await run(self._native.lock(self._changeable_name(), encode_key(key), milliseconds(ttl), waits))
@@ -658,9 +694,9 @@ class AsyncBatch:
         """See the collection's `patch`."""
         self._add(collection._write("patch", key, if_version, value=JSON.encode(patch)))
 
-    def increment(self, collection: Location[Any], key: Key, by: int = 1) -> None:
+    def increment(self, collection: Location[Any], key: Key, by: int = 1, *, ttl: Duration | None = None) -> None:
         """See the collection's `increment`."""
-        self._add(collection._write("increment", key, by=by))
+        self._add(collection._write("increment", key, by=by, ttl_ms=optional_milliseconds(ttl)))
 
     def delete(self, collection: Location[Any], key: Key, *, if_version: int | None = None) -> None:
         """See the collection's `delete`."""

@@ -106,7 +106,8 @@ class Event(Generic[V]):
 
     Attributes:
         kind: ``"put"``, ``"delete"``, ``"expire"`` or ``"delete_range"``. For the whole collection:
-            ``"truncate"``, ``"drop"``, ``"rename"``, ``"configure"``, and ``"enter"`` before its content.
+            ``"truncate"``, ``"drop"``, ``"rename"``, ``"configure"``, ``"enter"`` before its content, and
+            ``"ready"`` after the initial content.
         index: The log index. The changes of one batch or merge have the same, and concurrent puts may.
         key: For a range, its first key; None for the whole collection.
         record: The new record of a put.
@@ -185,6 +186,24 @@ class Tag:
     name: str
     index: int
     time: datetime
+    expires: datetime | None = None
+
+
+@dataclass(frozen=True)
+class HeldLock:
+    """A lock with its holder.
+
+    Attributes:
+        key: Empty for all locks of a promoted mirror, while some are still held at its former source.
+        fence: The fencing token; 0 if the holder cannot renew the lock.
+        expires: When the lock is free, unless it is renewed.
+    """
+
+    key: str
+    client: str
+    fence: int
+    acquired: datetime
+    expires: datetime
 
 
 @dataclass(frozen=True)
@@ -297,6 +316,11 @@ def log_entry_of(fields: tuple[Any, ...]) -> LogEntry:
     return LogEntry(kind, index, time_of(unix_ms), *rest)
 
 
+def held_lock_of(fields: tuple[Any, ...]) -> HeldLock:
+    key, client, fence, acquired_unix_ms, expires_unix_ms = fields
+    return HeldLock(decode_key(key), client, fence, time_of(acquired_unix_ms), time_of(expires_unix_ms))
+
+
 def tag_of(fields: tuple[Any, ...]) -> Tag:
-    name, index, unix_ms = fields
-    return Tag(name, index, time_of(unix_ms))
+    name, index, unix_ms, expires_unix_ms = fields
+    return Tag(name, index, time_of(unix_ms), None if expires_unix_ms is None else time_of(expires_unix_ms))

@@ -27,7 +27,7 @@ use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
 use ratoon_core::proto::internal::v1::{Page, PageRequest};
-use ratoon_core::proto::v1::StartReplicationRequest;
+use ratoon_core::proto::v1::{ConfigureNamespaceRequest, StartReplicationRequest};
 use ratoon_core::replication::{Push, PushSource};
 use ratoon_core::state::{read, replication};
 use ratoon_core::types::{
@@ -54,7 +54,7 @@ pub async fn run(
     let with_tags = restore.options.bounds == KeyBounds::default();
     let push = async |plan: &backup::Restore, view: Arc<dyn View>, bar: &Progress| {
         let names = collections_in(&*view, &part.scope)?;
-        let namespace = staging.open(plan.point.index).await?;
+        let namespace = staging.open(plan.point.index, &restore.target.namespace).await?;
         let remote = Arc::new(ClientRemote::of(namespace.clone(), client.clone(), reports.clone()));
         let chunks = plan.chunks(view.clone());
         let sender = Sender { client: &client, remote, chunks, view, bar, began: Instant::now() };
@@ -119,18 +119,29 @@ impl Staging<'_> {
         Name::parse("namespace", &format!("{}{point}", self.prefix))
     }
 
-    /// Creates the namespace for a restore point, and purges those for other points.
-    async fn open(&self, point: Index) -> Result<Name, Failure> {
+    /// Creates the namespace for a restore point, and purges those for other points. Its files go to the
+    /// store of the target, because the restore does not move their content.
+    async fn open(&self, point: Index, target: &Name) -> Result<Name, Failure> {
         let name = self.name(point)?;
+        let mut file_store = None;
         for other in self.client.list_namespaces().await? {
-            if other.name.starts_with(&self.prefix) && other.name != name.as_str() {
+            if other.name == target.as_str() {
+                file_store = other.file_store;
+            } else if other.name.starts_with(&self.prefix) && other.name != name.as_str() {
                 self.purge(&Name::parse("namespace", &other.name)?).await?;
             }
         }
+
         match self.client.create_namespace(&name).await {
-            Err(failure) if failure.code != Code::AlreadyExists => Err(failure),
-            _ => Ok(name),
+            Err(failure) if failure.code != Code::AlreadyExists => return Err(failure),
+            _ => {}
         }
+        if file_store.is_some() {
+            let namespace = name.to_string();
+            let request = ConfigureNamespaceRequest { namespace, file_store, ..Default::default() };
+            self.client.configure_namespace(request).await?;
+        }
+        Ok(name)
     }
 
     async fn purge(&self, namespace: &Name) -> Result<(), Failure> {
@@ -170,6 +181,7 @@ impl Sender<'_> {
             };
             tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
             tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
+            tags.retain(|tag| tag.expires_unix_ms.is_none());
             tags.sort_by_key(|tag| tag.index);
         }
 
@@ -177,7 +189,7 @@ impl Sender<'_> {
             let note = Note { author: tag.author, message: tag.message };
             let tag = Name::parse("tag", &tag.name)?;
             self.push(source, copy, &Revision::Tag(tag.clone())).await?;
-            self.client.create_tag_with(copy, &tag, &Revision::Now, note).await?;
+            self.client.create_tag_with(copy, &tag, &Revision::Now, note, None).await?;
         }
         self.push(source, copy, &Revision::Index(read::applied(&*self.view)?)).await?;
         self.client.change_replication(&copy.into(), ReplicationAction::Drop).await.map(drop)

@@ -121,7 +121,7 @@ def test_a_task_that_is_cancelled_at_any_step_holds_nothing(ratoon_cluster, item
             tasks.append(asyncio.ensure_future(CancelledAt(job(), wait, is_late)))
             await asyncio.wait(tasks)
             async with await async_items.lock("cron"):
-                wait_for(lambda: not command(ratoon_cluster, "hold", "list")["holds"])
+                wait_for(lambda: not items.tags())
             if not tasks[-1].cancelled():
                 return tasks[-1].result()
 
@@ -229,6 +229,19 @@ def test_http_and_python_share_one_lock(admin, items):
         assert admin(f"POST {path}").problem == refused
         for request in requests:
             assert admin(*request).problem == refused
+
+
+def test_http_and_python_list_and_break_locks(admin, items):
+    path = f"/v1/locks/{items.name}"
+    for break_lock in [lambda: admin.ok(f"DELETE {path}/cron?force=true"), lambda: items.break_lock("cron")]:
+        with items.lock("cron") as lock:
+            [listed], [held] = admin.ok(f"GET {path}")["locks"], items.locks()
+            assert (listed["key"], listed["fence"], listed["client"]) == ("cron", lock.fence, held.client)
+            assert (held.key, held.fence) == ("cron", lock.fence)
+            assert admin(f"DELETE {path}/cron").problem == (400, "invalid_argument")
+
+            break_lock()
+            assert items.locks() == [] and not lock.release()
 
 
 def test_a_branch_has_locks_of_its_own(db, items):

@@ -54,9 +54,7 @@ fn may(client: &str, needs: Needs, namespace: &str) -> bool {
 fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     let of = |collection: &str| name(namespace, collection);
     let text = namespace.to_owned();
-    let hold = 9_999;
     let ttl_ms = 1_000;
-    let bytes_max = 1;
     let key = || bytes::Bytes::from_static(b"k");
     let scope = || format!("{namespace}/none");
     let get = || GetRequest { collection: of("records"), key: key(), ..Default::default() };
@@ -70,9 +68,7 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
     requests! {
         "Changes": {
             Watch(Read): WatchRequest { scope: scope(), ..Default::default() };
-            SetSlot(Read): SetSlotRequest { scope: scope(), name: "s".into(), ..Default::default() };
-            DropSlot(Read): DropSlotRequest { namespace: text.clone(), name: "s".into(), session: None };
-            ListSlots(Nothing): ListSlotsRequest::default();
+            SetWatch(Read): SetWatchRequest { scope: scope(), name: "s".into(), ..Default::default() };
             Diff(Read): DiffRequest { from: format!("{text}/none"), to: "a/records".into(), ..Default::default() };
             Log(Read): LogRequest { scope: scope(), ..Default::default() };
             BeginLoad(Write): BeginLoadRequest { collection: of("none"), idle_ms: 1, ..Default::default() };
@@ -91,12 +87,10 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             FindChunks(Write): ChunksRequest { namespace: text.clone(), ..Default::default() };
             PutChunks(Write): PutChunksRequest { namespace: text.clone(), ..Default::default() };
             ReadChunks(Read): ChunksRequest { namespace: text.clone(), ..Default::default() };
-            SetFileStore(Admin): SetFileStoreRequest::default();
             DescribeFileStorage(Operate): DescribeFileStorageRequest::default();
             CreateS3Key(Admin): CreateS3KeyRequest::default();
-            CheckPacks(Admin): CorruptionRequest::default();
-            ListCorruptFiles(Admin): CorruptionRequest::default();
-            ListLostChunks(Admin): CorruptionRequest::default();
+            CheckPacks(Admin): CheckPacksRequest::default();
+            ListLosses(Admin): ListLossesRequest::default();
             RepairChunks(Admin): RepairChunksRequest::default();
         }
         "Backups": {
@@ -138,14 +132,11 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             Status(Operate): StatusRequest::default();
             ListNodes(Nothing): ListNodesRequest::default();
             CreateToken(Admin): CreateTokenRequest::default();
-            ListTokens(Admin): ListTokensRequest::default();
-            RevokeToken(Admin): RevokeTokenRequest::default();
-            PromoteNode(Admin): PromoteNodeRequest { id: 99 };
-            RemoveNode(Admin): RemoveNodeRequest { id: 99, force: false };
+            ConfigureNode(Admin): ConfigureNodeRequest { id: 99, promote: true, priority: None };
+            RemoveNode(Admin): RemoveNodeRequest { id: 99, ..Default::default() };
             TransferLeader(Operate): TransferLeaderRequest { to: 99 };
             Digest(Operate): DigestRequest::default();
             StartScrub(Operate): ScrubRequest::default();
-            SetPriority(Admin): SetPriorityRequest { id: 99, priority: 1 };
             TrustNode(Admin): TrustNodeRequest { id: 99 };
             RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
             ConfirmClock(Admin): ConfirmClockRequest::default();
@@ -174,29 +165,19 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             ConfigureCollection(Own): ConfigureCollectionRequest {
                 collection: of("records"),
                 settings: Some(CollectionSettings { history_ms: Some(9), ..Default::default() }),
-                session: None,
+                ..Default::default()
             };
             RenameCollection(Own): RenameCollectionRequest {
                 from: of("none"),
                 to: of("other"),
                 session: None,
             };
-            CloneCollection(Own): CloneCollectionRequest {
-                source: of("none"),
-                target: of("other"),
-                ..Default::default()
-            };
-            CloneNamespace(Own): CloneNamespaceRequest {
+            CreateClone(Own): CreateCloneRequest {
                 source: text.clone(),
                 target: text.clone(),
                 ..Default::default()
             };
-            SetTtl(Own): SetTtlRequest { scope: scope(), ..Default::default() };
             MaterializeCollection(Own): MaterializeCollectionRequest {
-                collection: of("records"),
-                ..Default::default()
-            };
-            MeasureSpace(Read): MeasureSpaceRequest {
                 collection: of("records"),
                 ..Default::default()
             };
@@ -211,21 +192,11 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 ..Default::default()
             };
             ListTags(Read): ListTagsRequest { collection: of("records"), ..Default::default() };
-            OpenHold(Read): OpenHoldRequest {
-                collection: of("records"),
-                ttl_ms,
-                bytes_max,
-                ..Default::default()
-            };
-            RenewHold(Nothing): RenewHoldRequest { hold, ttl_ms, session: None };
-            CloseHold(Nothing): CloseHoldRequest { hold, session: None };
             MeasureUsage(Nothing): MeasureUsageRequest::default();
-            SetQuota(Admin): SetQuotaRequest { namespace: "none".into(), ..Default::default() };
-            SetProtection(Admin): SetProtectionRequest { namespace: "none".into(), ..Default::default() };
-            ListHolds(Nothing): ListHoldsRequest::default();
+            ConfigureNamespace(Admin): ConfigureNamespaceRequest { namespace: "none".into(), quota_bytes: Some(0), ..Default::default() };
         }
         "Records": {
-            OpenSession(Nothing): OpenSessionRequest {};
+            OpenSession(Nothing): OpenSessionRequest { session: None };
             Put(Write): PutRequest { collection: of("records"), key: key(), ..Default::default() };
             Get(Read): get();
             MultiGet(Read): MultiGetRequest {
@@ -245,9 +216,9 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
                 ..Default::default()
             };
             DeleteRange(Own): DeleteRangeRequest { collection: of("records"), ..Default::default() };
-            AcquireLock(Write): AcquireLockRequest { collection: of("records"), key: key(), ttl_ms: 1_000, session: None };
-            RenewLock(Write): RenewLockRequest { collection: of("records"), key: key(), fence: 1 };
-            ReleaseLock(Write): ReleaseLockRequest { collection: of("records"), key: key(), fence: 1, session: None };
+            AcquireLock(Write): AcquireLockRequest { collection: of("records"), key: key(), ttl_ms: 1_000, ..Default::default() };
+            ListLocks(Read): ListLocksRequest { scope: scope(), ..Default::default() };
+            ReleaseLock(Write): ReleaseLockRequest { collection: of("records"), key: key(), fence: 1, ..Default::default() };
             History(Read): HistoryRequest {
                 collection: of("records"),
                 key: key(),
@@ -265,7 +236,6 @@ fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
             CreateSnapshot(Operate): CreateSnapshotRequest::default();
             VerifySnapshot(Operate): VerifySnapshotRequest { id: "ab".repeat(32) };
             CompactLog(Operate): CompactLogRequest::default();
-            ListTransfers(Operate): ListTransfersRequest::default();
             CancelTransfer(Operate): CancelTransferRequest { receiver: 99 };
             LimitTransfers(Operate): LimitTransfersRequest::default();
         }
@@ -349,10 +319,8 @@ fn lists_show_only_what_a_client_may_read() {
     }
     cluster.ok(&["collection", "create", "b/secret"]);
     cluster.ok(&["clone", "b/secret", "a/copy"]);
-    cluster.ok(&["hold", "open", "b/secret", "--ttl", "1h", "--bytes-max", "1GiB"]);
     cluster.ok(&["collection", "create", "b/gone-secret"]);
     cluster.ok(&["collection", "drop", "b/gone-secret"]);
-    cluster.ok(&["slot", "set", "b/secret", "secret"]);
     cluster.ok(&["mirror", "fence", "b/secret"]);
     let path = cluster.launcher.directory.join("reader.toml");
     create_client(&cluster, "reader", &["a=read"]);
@@ -362,9 +330,7 @@ fn lists_show_only_what_a_client_may_read() {
         &["namespace", "list"][..],
         &["collection", "list"],
         &["collection", "describe", "a/copy"],
-        &["collection", "describe", "a/copy", "--space"],
-        &["hold", "list"],
-        &["slot", "list"],
+        &["du"],
         &["mirror", "list"],
         &["client", "list"],
     ] {
@@ -411,7 +377,9 @@ fn nothing_that_a_client_writes_is_applied_after_it_was_disabled() {
         });
         let writers: Vec<_> = writers.collect();
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        let disabled = tokio::task::block_in_place(|| cluster.ok(&["client", "disable", "app"]));
+        let disabled = tokio::task::block_in_place(|| {
+            cluster.ok(&["client", "set", "app", "--disabled", "true"])
+        });
         for writer in writers {
             let (written, failure) = writer.await.expect("the writer does not panic");
             assert!(written > 0, "{failure}");

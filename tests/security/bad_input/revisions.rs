@@ -1,9 +1,9 @@
-//! Invalid requests about settings, clones, tags, retention holds and history.
+//! Invalid requests about settings, clones, tags and history.
 
 use bytes::Bytes;
 use ratoon_core::limits::{
-    HISTORY_MS_MAX, HISTORY_PAGE_VERSIONS_MAX, HOLD_TTL_MS_MAX, KEY_BYTES_MAX,
-    SCAN_BOUND_BYTES_MAX, SCHEMA_LABEL_BYTES_MAX, VALUE_BYTES_MAX,
+    HISTORY_MS_MAX, HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
+    SCHEMA_LABEL_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use ratoon_core::proto::v1::{self, revision};
 use ratoon_core::types::Code;
@@ -33,7 +33,7 @@ async fn check_settings(api: &Api) {
     ] {
         let collection = name("lab", "notes");
         let settings = Some(settings);
-        let request = v1::ConfigureCollectionRequest { collection, settings, session: None };
+        let request = v1::ConfigureCollectionRequest { collection, settings, ..Default::default() };
         let result = collections.configure_collection(request).await;
         refused("invalid settings", Code::InvalidArgument, result);
     }
@@ -53,10 +53,10 @@ async fn check_settings(api: &Api) {
 
 async fn check_clones(api: &Api) {
     let mut collections = api.collections();
-    let clone = |source, revision, target| v1::CloneCollectionRequest {
-        source: name("lab", source),
+    let clone = |source, revision, target| v1::CreateCloneRequest {
+        source: format!("lab/{source}"),
         revision,
-        target: name("lab", target),
+        target: format!("lab/{target}"),
         ..Default::default()
     };
     let cases = [
@@ -72,9 +72,9 @@ async fn check_clones(api: &Api) {
     ];
     for (code, request) in cases {
         let what = format!("{request:?}");
-        refused(&what, code, collections.clone_collection(request).await);
+        refused(&what, code, collections.create_clone(request).await);
     }
-    let request = |source: &str, target: &str, revision| v1::CloneNamespaceRequest {
+    let request = |source: &str, target: &str, revision| v1::CreateCloneRequest {
         source: source.into(),
         target: target.into(),
         revision,
@@ -85,9 +85,11 @@ async fn check_clones(api: &Api) {
         (Code::NamespaceNotFound, request("nowhere", "copy", None)),
         (Code::AlreadyExists, request("lab", "default", None)),
         (Code::TagNotFound, request("lab", "copy", tagged)),
+        (Code::InvalidArgument, request("lab", "copy/notes", None)),
+        (Code::InvalidArgument, request("lab/notes", "copy", None)),
     ] {
         let what = format!("{request:?}");
-        refused(&what, code, collections.clone_namespace(request).await);
+        refused(&what, code, collections.create_clone(request).await);
     }
 }
 
@@ -102,25 +104,15 @@ async fn check_tags_and_holds(api: &Api) {
     refused("an invalid name", Code::InvalidName, result);
     let result = collections.create_tag(tag(name("lab", "no"), "t")).await;
     refused("an unknown collection", Code::CollectionNotFound, result);
+    let result = collections.create_tag(tag(name("lab", "notes"), "tmp-a")).await;
+    refused("a temporary tag without a TTL", Code::InvalidArgument, result);
     let collection = name("lab", "notes");
     let tag = "none".to_owned();
     let request = v1::DropTagRequest { collection, tag, ..Default::default() };
     refused("an unknown tag", Code::TagNotFound, collections.drop_tag(request).await);
-    for (ttl_ms, bytes_max) in [(0, 1), (HOLD_TTL_MS_MAX + 1, 1), (1_000, 0)] {
-        let collection = name("lab", "notes");
-        let request = v1::OpenHoldRequest { collection, ttl_ms, bytes_max, ..Default::default() };
-        let result = collections.open_hold(request).await;
-        refused("an invalid hold", Code::InvalidArgument, result);
-    }
-    let renew = |hold| v1::RenewHoldRequest { hold, ttl_ms: 1_000, session: None };
-    refused("hold 0", Code::InvalidArgument, collections.renew_hold(renew(0)).await);
-    refused("an unknown hold", Code::HoldExpired, collections.renew_hold(renew(1)).await);
-    let close = v1::CloseHoldRequest { hold: 1, session: None };
-    refused("an unknown hold", Code::HoldExpired, collections.close_hold(close).await);
 }
 
 async fn check_pages(api: &Api) {
-    let mut collections = api.collections();
     let mut records = api.records();
     let history = |collection, key| v1::HistoryRequest { collection, key, ..Default::default() };
     let notes = || history(name("lab", "notes"), Bytes::from_static(b"k"));
@@ -146,10 +138,4 @@ async fn check_pages(api: &Api) {
     let large = Bytes::from(vec![1; KEY_BYTES_MAX + 1]);
     let result = records.delete_range(range(large, Bytes::new())).await;
     refused("a bound longer than any key", Code::KeyTooLarge, result);
-    let collection = name("lab", "notes");
-    let cursor = Bytes::from_static(b"x");
-    let request =
-        v1::MeasureSpaceRequest { collection, read_keys: true, cursor, consistency: None };
-    let result = collections.measure_space(request).await;
-    refused("an invalid cursor", Code::CursorInvalid, result);
 }

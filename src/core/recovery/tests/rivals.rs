@@ -1,7 +1,7 @@
 //! Two takeovers of one cluster.
 
 use super::*;
-use crate::proto::v1::{AnnounceTakeOverRequest, SetFileStoreRequest};
+use crate::proto::v1::AnnounceTakeOverRequest;
 use crate::recovery::rivals::own_take_over;
 
 fn successor(old: &Cluster) -> Cluster {
@@ -45,7 +45,7 @@ fn rivals_refuse_writes_even_after_a_restart() {
         let restarted = side.resumed(side.machine.resume(side.nodes[0].db.clone()));
         assert!(!accepts_writes(&restarted));
         assert_refused(restarted.run(truncate("c")), Code::ReadOnly);
-        restarted.run(open_hold("c", Revision::Now, 10_000, 1_000)).unwrap();
+        restarted.run(expiring_tag("c", "tmp-a", Revision::Now, 10_000)).unwrap();
     }
 }
 
@@ -111,11 +111,7 @@ fn a_rotation_that_was_prepared_earlier_does_not_erase_a_rival() {
 }
 
 fn file_store() -> Command {
-    FileCommand::SetStore(SetFileStoreRequest {
-        namespace: "default".into(),
-        url: "s3://packs".into(),
-    })
-    .into()
+    Command::set_file_store("default", "s3://packs")
 }
 
 #[test]

@@ -76,6 +76,7 @@ impl Execution<'_> {
         self.forget_merges_of(name)?;
         self.set_file_store(name, "")?;
         self.remove_slots(|namespace, _| namespace == name)?;
+        self.remove_locks_in(&name.into())?;
         self.transaction.delete(&Key::Namespace(name.clone()));
         self.set_deadline(Expiring::Namespace(name.clone()), None)?;
         decrement("namespaces", &mut self.state.counters.namespaces)?;
@@ -207,6 +208,7 @@ impl Execution<'_> {
         self.transaction.put(&dropped, &AtIndex { index });
         self.close_layer(layer)?;
         self.move_replication(name, None)?;
+        self.remove_locks_in(&name.into())?;
         self.set_deadline(Expiring::Collection(collection_id), None)?;
         decrement("collections", &mut self.state.counters.collections)
     }
@@ -324,7 +326,7 @@ impl Execution<'_> {
         range: &DeleteRange,
     ) -> Result<(), RequestError> {
         let hint = "delete all records, or wait: garbage collection removes deleted ranges \
-                    that are older than the history, unless a tag, a hold or a clone needs them; \
+                    that are older than the history, unless a tag or a clone needs them; \
                     if the collection is itself a clone, materialize it first";
         if layer.stored.ranges >= RANGES_PER_LAYER_MAX {
             let what = "deleted ranges in one collection";

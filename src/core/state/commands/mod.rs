@@ -60,30 +60,22 @@ commands! {
     OpenSession(v1::OpenSessionRequest) => records::open_session;
 
     AcquireLock(v1::AcquireLockRequest) => locks::acquire;
-    RenewLock(v1::RenewLockRequest) => locks::renew;
     ReleaseLock(v1::ReleaseLockRequest) => locks::release;
 
     CreateNamespace(v1::CreateNamespaceRequest) => collections::create_namespace;
     DropNamespace(v1::DropNamespaceRequest) => collections::drop_namespace;
-    CloneNamespace(v1::CloneNamespaceRequest) => collections::clone_namespace;
-    SetTtl(v1::SetTtlRequest) => collections::set_ttl;
-    SetQuota(v1::SetQuotaRequest) => collections::set_quota;
-    SetProtection(v1::SetProtectionRequest) => collections::set_protection;
+    ConfigureNamespace(v1::ConfigureNamespaceRequest) => collections::configure_namespace;
     CreateCollection(v1::CreateCollectionRequest) => collections::create_collection;
     ConfigureCollection(v1::ConfigureCollectionRequest) => collections::configure_collection;
     RenameCollection(v1::RenameCollectionRequest) => collections::rename_collection;
     DropCollection(v1::DropCollectionRequest) => collections::drop_collection;
-    CloneCollection(v1::CloneCollectionRequest) => collections::clone_collection;
+    CreateClone(v1::CreateCloneRequest) => collections::create_clone;
     MaterializeCollection(v1::MaterializeCollectionRequest) => collections::materialize_collection;
 
     CreateTag(v1::CreateTagRequest) => retention::create_tag;
     DropTag(v1::DropTagRequest) => retention::drop_tag;
-    OpenHold(v1::OpenHoldRequest) => retention::open_hold;
-    RenewHold(v1::RenewHoldRequest) => retention::renew_hold;
-    CloseHold(v1::CloseHoldRequest) => retention::close_hold;
 
     SetSlot(internal::SetSlot) => changes::set_slot;
-    DropSlot(v1::DropSlotRequest) => changes::drop_slot;
     BeginLoad(v1::BeginLoadRequest) => changes::begin_load;
     Load(v1::LoadRequest) => changes::load;
     EndLoad(v1::EndLoadRequest) => changes::end_load;
@@ -127,11 +119,8 @@ commands! {
     RedeemToken(internal::RedeemToken) => cluster::redeem_token;
     RotateAuthority => cluster::rotate_authority;
     RecordRival(internal::RecordRival) => cluster::record_rival;
-    SetNodeAddresses(internal::SetNodeAddresses) => cluster::set_node_addresses;
-    SetPriority(v1::SetPriorityRequest) => cluster::set_priority;
-    AddLearner(internal::AddLearner) => cluster::add_learner;
-    PromoteNode(internal::PromoteNode) => cluster::promote_node;
-    RemoveNode(internal::RemoveNode) => cluster::remove_node;
+    UpdateNode(internal::UpdateNode) => cluster::update_node;
+    ChangeMembership(internal::ChangeMembership) => cluster::change_membership;
     SetPin(internal::SetPin) => cluster::set_pin;
     ReleasePin(internal::ReleasePin) => cluster::release_pin;
     StepClock(internal::StepClock) => cluster::step_clock;
@@ -147,6 +136,7 @@ pub struct PlannedRequest {
     pub client: Option<Principal>,
     pub plan: Plan,
     pub(super) runs_despite_rivals: bool,
+    pub(super) opens_session: bool,
 }
 
 /// Decodes and validates a request. A leader also calls this before it proposes the request of
@@ -154,7 +144,9 @@ pub struct PlannedRequest {
 pub fn plan_request(bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
     let Request { session, client, command } = decode_request(bytes)?;
     let runs_despite_rivals = super::rivals::runs_despite_rivals(&command);
-    Ok(PlannedRequest { session, client, plan: Plan::of(command)?, runs_despite_rivals })
+    let opens_session = matches!(command, Command::OpenSession(_));
+    let plan = Plan::of(command)?;
+    Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })
 }
 
 /// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats
@@ -183,7 +175,7 @@ pub fn stores_data(command: &Command) -> bool {
 fn normalized(mut command: Command) -> Command {
     match &mut command {
         Command::CreateCollection(v1::CreateCollectionRequest { settings, .. })
-        | Command::CloneCollection(v1::CloneCollectionRequest { settings, .. }) => {
+        | Command::CreateClone(v1::CreateCloneRequest { settings, .. }) => {
             settings.get_or_insert_default();
         }
         Command::SetRemote(request) if request.resume => {

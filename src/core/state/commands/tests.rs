@@ -57,7 +57,6 @@ fn records_and_collections() -> Vec<Row> {
     let d = || named("b/d");
     let clone = CloneCollection { source: c(), revision: Revision::Now, target: d(), settings: history(1) };
     let tag = CreateTag { collection: c(), tag: name("t"), revision: Revision::Now };
-    let hold = OpenHold { collection: c(), revision: Revision::Now, ttl_ms: 1, bytes_max: 1 };
     vec![
         (put_to("c", "k", "v"), "default=write, stores, metered"),
         (patch_in("c", "k", "{}"), "default=write, stores, metered"),
@@ -69,7 +68,8 @@ fn records_and_collections() -> Vec<Row> {
         (Command::clone_namespace(name("a"), name("b"), Revision::Now), "a=read, b=own, stores, Clones of clients: clone namespace <a to b>"),
         (Command::purge_namespace(name("a")), "a=own, Data of clients: purge namespace <a>"),
         (Command::purge_collection(c()), "a=own, Data of clients: purge collection <a/c>"),
-        (Command::set_ttl("a/c", 60_000), "a=own, Data of clients: set ttl <a/c to 1m>"),
+        (Command::set_ttl("a/c", 60_000), "a=own, Data of clients: configure collection <a/c: ttl 1m>"),
+        (Command::set_ttl("a", 0), "a=own, Data of clients: configure namespace <a: no ttl>"),
         (internal::Expire {}.into(), "admin"),
         (Command::create_collection(c()), "a=own, stores, Data of clients: create collection <a/c>"),
         (Command::configure_collection(c(), history(1)), "a=own, Data of clients: configure collection <a/c>"),
@@ -81,14 +81,16 @@ fn records_and_collections() -> Vec<Row> {
         (Command::materialize_collection(c(), false), "a=own, Data of clients: materialize collection <a/c>"),
         (Command::create_tag(tag), "a=own, metered, Data of clients: create tag <a/c@t>"),
         (Command::drop_tag(c(), name("t")), "a=own, Data of clients: drop tag <a/c@t>"),
-        (v1::SetQuotaRequest { namespace: "a".into(), bytes_max: 0, session: None }.into(), "admin, Access of all: set quota <a to none>"),
-        (v1::SetProtectionRequest { namespace: "a".into(), is_protected: true, session: None }.into(), "admin, Access of all: protect namespace <a>"),
-        (Command::open_hold(hold), "a=read"),
-        (v1::RenewHoldRequest { hold: 1, ttl_ms: 1, session: None }.into(), ""),
-        (Command::close_hold(1), ""),
+        (Command::set_quota("a", 0), "admin, Access of all: configure namespace <a: no quota>"),
+        (Command::set_protection("a", true), "admin, Access of all: configure namespace <a: protected true>"),
+        (Command::set_file_store("a", "s3://b"), r#"admin, Access of all: configure namespace <a: file store "s3://b">"#),
+        (v1::ConfigureNamespaceRequest { namespace: "a".into(), quota_bytes: Some(1), ttl_ms: Some(60_000), ..Default::default() }.into(), "admin, Access of all: configure namespace <a: quota 1 B, ttl 1m>"),
+        (expiring_tag("a/c", "tmp-t", Revision::Now, 1), "a=read, metered"),
+        (Command::drop_tag(c(), name("tmp-t")), "a=read"),
         (acquire_lock(&lock_name("c", "k")), "default=write, stores, metered"),
         (lock_name("c", "k").renew_request(1).into(), "default=write"),
         (lock_name("c", "k").release_request(1).into(), "default=write"),
+        (lock_name("c", "k").break_request().into(), "default=own, Data of clients: break lock <default/c \"k\">"),
     ]
 }
 
@@ -104,7 +106,7 @@ fn changes_and_replications() -> Vec<Row> {
         (Command::set_slot(slot.clone()), "a=read, metered"),
         (Command::set_slot(SetSlot { lag_ms_max: 1, ..slot.clone() }), "a=own, metered"),
         (Command::set_slot(SetSlot { bytes_max: SLOT_BYTES_DEFAULT + 1, ..slot }), "a=own, metered"),
-        (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop slot <a/s>"),
+        (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop watch <a/s>"),
         (v1::BeginLoadRequest { collection: Some((&named("a/c")).into()), idle_ms: 1, ..Default::default() }.into(), "a=write, stores, metered, Data of clients: begin load <a/c>"),
         (v1::LoadRequest { namespace: "a".into(), ..Default::default() }.into(), "a=write, metered"),
         (v1::LoadRequest { namespace: "a".into(), ..crate::proto::loaded_to(vec![("k".into(), crate::types::Action::Delete)]).unwrap() }.into(), "a=write, stores, metered"),
@@ -144,14 +146,12 @@ fn changes_and_replications() -> Vec<Row> {
 fn files_and_garbage() -> Vec<Row> {
     let add = || internal::AddChunks { namespace: "a".into(), ..Default::default() };
     let new_pack = || internal::AddChunks { pack: Some(Default::default()), ..add() };
-    let store = v1::SetFileStoreRequest { namespace: "a".into(), url: "s3://b".into() };
     let backup = v1::SetBackupRequest { url: "s3://b".into(), action: v1::BackupAction::Create.into(), ..Default::default() };
     vec![
         (FileCommand::Add(add()).into(), "a=write, metered"),
         (FileCommand::Add(new_pack()).into(), "a=write, stores, metered"),
         (FileCommand::Hold(Default::default()).into(), "admin, metered"),
         (FileCommand::Sweep(Default::default()).into(), "admin, metered"),
-        (FileCommand::SetStore(store).into(), r#"admin, metered, Access of all: set file store <a to "s3://b">"#),
         (FileCommand::SetS3Key(internal::S3Key { client: "app".into(), ..Default::default() }).into(), "admin, metered, Access of all: create s3 key <app>"),
         (FileCommand::PlacePrefix(internal::PlacePrefix { namespace: "a".into(), prefix: "p".into() }).into(), "a=own, metered"),
         (FileCommand::DropBucket(internal::DropBucket { namespace: "a".into(), ..Default::default() }).into(), "a=own, metered, Data of clients: drop namespace <a>"),
@@ -187,7 +187,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::rotate_authority(Keyring::default()), "admin, Access of all: rotate ca <af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262>"),
         (internal::RecordRival { epoch: 7 }.into(), "admin, Access of all: meet rival <epoch 7>"),
         (Command::set_node_addresses(node, addresses("two")), "admin"),
-        (v1::SetPriorityRequest { id: 2, priority: -1 }.into(), "admin, Access of all: set priority <-1 of node 2>"),
+        (Command::set_priority(node, -1), "admin, Access of all: set priority <-1 of node 2>"),
         (Command::add_learner(node), "admin"),
         (Command::promote_node(node), "admin, Access of clients: promote node <2>"),
         (Command::remove_node(node), "admin, Access of all: remove node <2>"),

@@ -28,7 +28,6 @@ use crate::types::{
 use ratoon_api::files::{ChunkRef, chunks_of};
 
 use super::apply::Execution;
-use super::catalog;
 use super::collections::{Disposal, limit_reached};
 use super::error::{RequestError, StateError};
 use super::key::Key;
@@ -38,7 +37,8 @@ pub use super::s3_keys::s3_client;
 pub use claims::Wait;
 pub use journal::{PackWalk, changed_packs};
 pub use losses::{
-    corrupt_files, hide_incomplete_files, incomplete_files, invalid_cursor, is_corrupt, lost_chunks,
+    corrupt_files, find_extents, hide_incomplete_files, incomplete_files, invalid_cursor,
+    is_corrupt, lost_chunks,
 };
 pub use read::*;
 pub use sharing::{plan_opening, plan_sharing};
@@ -78,11 +78,6 @@ impl Execution<'_> {
             FileCommand::Add(add) => self.add_chunks(add)?,
             FileCommand::Hold(hold) => self.hold_packs(hold)?,
             FileCommand::Sweep(sweep) => return self.sweep_chunks(*sweep),
-            FileCommand::SetStore(set) => {
-                let namespace = Name::parse("namespace", &set.namespace)?;
-                catalog::require_namespace(&self.transaction, &namespace)?;
-                self.set_file_store(&namespace, &set.url)?;
-            }
             FileCommand::DropBucket(bucket) => self.drop_bucket(bucket)?,
             FileCommand::PlacePrefix(place) => {
                 self.place_prefix(&CollectionName::parse(&place.namespace, &place.prefix)?)?;

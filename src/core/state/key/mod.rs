@@ -41,7 +41,6 @@ pub const LAYER: u8 = 0x13;
 pub const DROPPED: u8 = 0x14;
 pub const RETENTION: u8 = 0x15;
 pub const TAG: u8 = 0x16;
-pub const HOLD: u8 = 0x17;
 pub const WATERMARK: u8 = 0x18;
 pub const EVENT: u8 = 0x19;
 pub const SLOT: u8 = 0x1a;
@@ -66,6 +65,7 @@ pub const SESSION: u8 = 0x30;
 pub const KEYED_ANSWER: u8 = 0x31;
 pub const KEY_ORDER: u8 = 0x32;
 pub const LOCK: u8 = 0x3d;
+pub const LOCK_COUNT: u8 = 0x3e;
 pub const BACKUP: u8 = 0x40;
 pub const S3_KEY: u8 = 0x41;
 pub const FILE_STORAGE: u8 = 0x42;
@@ -153,9 +153,9 @@ pub enum Key {
         collection_id: CollectionId,
         name: Name,
     },
-    /// A retention hold, by the index of the entry that opened it.
-    RetentionHold(u64),
     Lock(LockName),
+    /// The number of a client's locks, by the name of the client.
+    LockCount(Name),
     Watermark {
         layer: LayerId,
         index: Index,
@@ -296,6 +296,7 @@ pub enum Expiring {
     /// A load that waits for its next run.
     Load(Index),
     Lock(LockName),
+    Tag(CollectionId, Name),
 }
 
 impl Expiring {
@@ -307,6 +308,7 @@ impl Expiring {
             Expiring::MergeOutcome(index) => tagged(MERGE_OUTCOME, &[&index.to_be_bytes()]),
             Expiring::Load(index) => tagged(MERGE, &[&index.to_be_bytes()]),
             Expiring::Lock(name) => lock_key(name),
+            Expiring::Tag(id, name) => tagged(TAG, &[&id.to_be_bytes(), name.as_str().as_bytes()]),
             Expiring::Namespace(name) => tagged(NAMESPACE, &[name.as_str().as_bytes()]),
         }
     }
@@ -321,7 +323,6 @@ pub enum RetainedBy {
         collection_id: CollectionId,
         name: Name,
     },
-    RetentionHold(u64),
     /// A running merge, by the index at which it began.
     Merge(Index),
     /// The base of the next merge of this clone.
@@ -332,7 +333,6 @@ pub enum RetainedBy {
 
 const RETAINED_BY_LAYER: u8 = 1;
 const RETAINED_BY_TAG: u8 = 2;
-const RETAINED_BY_HOLD: u8 = 3;
 const RETAINED_BY_MERGE: u8 = 4;
 const RETAINED_BY_LOG: u8 = 5;
 const RETAINED_BY_MERGE_BASE: u8 = 6;
@@ -352,7 +352,6 @@ impl RetainedBy {
             RetainedBy::Merge(index) => tagged(RETAINED_BY_MERGE, &[&index.to_be_bytes()]),
             RetainedBy::MergeBase(clone) => tagged(RETAINED_BY_MERGE_BASE, &[&clone.to_be_bytes()]),
             RetainedBy::Log(index) => tagged(RETAINED_BY_LOG, &[&index.to_be_bytes()]),
-            RetainedBy::RetentionHold(hold) => tagged(RETAINED_BY_HOLD, &[&hold.to_be_bytes()]),
         }
     }
 }
@@ -391,7 +390,6 @@ impl Key {
             Key::Tag { collection_id, name } => {
                 tagged(TAG, &[&collection_id.to_be_bytes(), name.as_str().as_bytes()])
             }
-            Key::RetentionHold(hold) => tagged(HOLD, &[&hold.to_be_bytes()]),
             Key::Watermark { layer, index } => numbered(WATERMARK, *layer, *index),
             Key::Event { index, collection_id } => numbered(EVENT, *index, *collection_id),
             Key::Window { layer, end } => numbered(WINDOW, *layer, *end),
@@ -435,6 +433,7 @@ impl Key {
                 of_client(INVITATION, guest, namespace.as_str().as_bytes())
             }
             Key::Lock(name) => lock_key(name),
+            Key::LockCount(client) => tagged(LOCK_COUNT, &[client.as_str().as_bytes()]),
             Key::Session(session) => tagged(SESSION, &[&session.to_be_bytes()]),
             Key::KeyedAnswer(client, key) => of_client(KEYED_ANSWER, client, &key.to_be_bytes()),
             Key::AnswerOrder(client, number) => of_client(KEY_ORDER, client, &number.to_be_bytes()),

@@ -124,10 +124,12 @@ pub fn decide(
     Ok(decisions)
 }
 
-/// Whether a collection has a tag on the revision `since`, or on a later one.
+/// Whether a collection has a tag on the revision `since`, or on a later one. A reader's temporary
+/// tag does not count, because it must not prevent anything.
 pub fn is_tagged(view: &dyn View, id: CollectionId, since: Index) -> Result<bool, StateError> {
     for row in rows::tags(id).rows(view) {
-        if row?.1.at.index >= since {
+        let (name, tag) = row?;
+        if tag.at.index >= since && !name.is_temporary_tag() {
             return Ok(true);
         }
     }

@@ -11,6 +11,7 @@ mod diff_pages;
 pub(super) mod feed;
 mod fields;
 mod history;
+mod locks;
 mod log;
 pub(super) mod lookup;
 pub(super) mod merge_iterator;
@@ -23,7 +24,6 @@ pub(super) mod restore;
 pub(super) mod reversal;
 mod scan;
 mod sources;
-mod space;
 mod usage;
 
 use std::cell::Cell;
@@ -56,16 +56,17 @@ pub use super::merge::{describe_merge, describe_merge_for};
 pub use super::quotas::{
     UPLOAD_BYTES_MIN, list_quotas, quota_of, refusals_of_pack, require_swept, wait_for_sweep,
 };
-pub use super::slots::list_slots;
+pub use super::slots::{list_remote_mirrors, list_slots};
 pub use super::tokens::check_token;
 pub use branch::{Direction, source_of};
 pub use describe::{
-    collection_of, describe, details, has_tags, list_collections, list_holds, list_tags,
-    list_tags_up_to, recount,
+    collection_of, describe, details, has_tags, list_collections, list_tags, list_tags_up_to,
+    recount,
 };
 pub use diff_pages::{Against, DiffOptions, diff};
 pub use feed::{open_watch, start_watch, watch};
 pub use history::history;
+pub use locks::list_locks;
 pub use log::{audit, log};
 pub use merge_iterator::ScanBudget;
 pub use modified::{modified_unix_ms, published_unix_ms};
@@ -73,7 +74,6 @@ pub use range_deletions::ROW_COST_BYTES;
 pub use restore::Restore;
 pub use scan::scan;
 pub use sources::view_for;
-pub use space::space;
 pub use usage::{UsageOptions, usage};
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
@@ -188,6 +188,7 @@ pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError
             created_index: row.created_index,
             created_unix_ms: row.created_unix_ms,
             quota: None,
+            file_store: None,
             is_protected: row.is_protected(),
             source: catalog::source_of(view, &row)?.map(|source| source.to_string()),
             expires_unix_ms: expires_unix_ms(view, Expiring::Namespace(name))?,

@@ -232,8 +232,10 @@ fn decision(ours: Option<Member>, theirs: Option<Member>, name: Option<Name>) ->
     Decision { ours, theirs, name, conflict: None, must_stay_unchanged: false }
 }
 
+/// The tags of a collection, except the temporary ones of its readers.
 fn tags(view: &dyn View, of: &Member) -> Result<BTreeSet<Name>, StateError> {
-    rows::tags(of.id).rows(view).map(|row| Ok(row?.0)).collect()
+    let all: Vec<_> = rows::tags(of.id).rows(view).collect::<Result<_, _>>()?;
+    Ok(all.into_iter().map(|(name, _)| name).filter(|name| !name.is_temporary_tag()).collect())
 }
 
 /// Fails if a collection that is to be dropped has a tag that its copy, if any, lacks.

@@ -160,7 +160,7 @@ fn a_refused_run_changes_nothing_and_the_load_goes_on() {
     let mut replica = with_writers();
     let limit = SettingsChange { value_bytes_max: Some(100), ..SettingsChange::default() };
     replica.run(Command::configure_collection(collection("c"), limit)).unwrap();
-    let quota = v1::SetQuotaRequest { namespace: "default".into(), bytes_max: 400, session: None };
+    let quota = Command::set_quota("default", 400);
     replica.run(quota).unwrap();
     let load = Load::begin(&mut replica, "c").unwrap();
     load.send(&mut replica, "c=2 e=2").unwrap();
@@ -208,7 +208,7 @@ fn a_load_that_is_cancelled_or_silent_leaves_no_row() {
                 .unwrap();
         }
         replica.run_steps_after(if is_cancelled { 0 } else { IDLE_MS + 1 });
-        assert_refused(load.send(&mut replica, "f=2"), Code::HoldExpired);
+        assert_refused(load.send(&mut replica, "f=2"), Code::ImportAborted);
         assert_eq!(rows(&replica), before);
         assert_eq!(records(&replica), 2);
         replica.run(truncate("c")).unwrap();
@@ -260,5 +260,5 @@ fn a_new_client_with_an_old_name_cannot_publish_the_load_of_the_old_one() {
     let mut replica = with_writers();
     let Load(began_index) = Load::begin(&mut replica, "c").unwrap();
     replica.run(Command::drop_client(name("app"))).unwrap();
-    assert_refused(replica.finish_merge(began_index), Code::HoldExpired);
+    assert_refused(replica.finish_merge(began_index), Code::ImportAborted);
 }

@@ -56,7 +56,8 @@ fn a_log_does_not_keep_a_dropped_collection() {
     replica.run(truncate("c")).unwrap();
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.run_steps_after(10_000);
-    replica.run_steps_after(10_000);
+    // The outcome of the import is kept for a day.
+    replica.run_steps_after(UNDO_MS_DEFAULT / 10);
     let kinds = [key::LAYER, key::LOG, key::RETENTION, key::DEADLINE, key::DUE];
     assert!(replica.rows(Family::Meta).keys().all(|key| !kinds.contains(&key[0])));
 }

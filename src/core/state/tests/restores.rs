@@ -202,9 +202,7 @@ fn a_copy_is_taken_only_by_its_owner_and_within_the_quota() {
         Code::PermissionDenied,
     );
 
-    replica
-        .run(v1::SetQuotaRequest { namespace: "shop".into(), bytes_max: 1_000, session: None })
-        .unwrap();
+    replica.run(Command::set_quota("shop", 1_000)).unwrap();
     for target in ["shop/a", "shop/c"] {
         assert_refused(replica.run(from_copy(target, "copy/a", 0)), Code::QuotaExceeded);
     }

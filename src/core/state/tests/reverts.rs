@@ -191,13 +191,7 @@ fn only_an_administrator_reverts_the_drop_of_a_namespace_and_only_as_a_whole() {
 #[test]
 fn no_merge_or_revert_takes_a_tag_from_a_protected_namespace() {
     let mut replica = branched(Replica::new());
-    replica
-        .run(v1::SetProtectionRequest {
-            namespace: "shop".into(),
-            is_protected: true,
-            session: None,
-        })
-        .unwrap();
+    replica.run(Command::set_protection("shop", true)).unwrap();
     change(&mut replica, "pr", "create c");
     let added = complete(&mut replica, "pr", merge(OnConflict::Refuse, 0)).unwrap();
     replica.fork().run(revert("shop", added, OnConflict::Refuse, 0)).unwrap();

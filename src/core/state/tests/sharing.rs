@@ -6,13 +6,11 @@ use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
 
 use super::accounting::{DAY_MS, add, content, list_of, put_file, upload, upload_list};
 use super::claims::sees;
-use super::quotas::{set_quota, used};
-use crate::codec::stored::Account;
+use super::quotas::used;
 use crate::limits::CHUNK_NAMESPACES_MAX;
 use crate::proto::internal::v1::{AddChunks, SweepChunks};
-use crate::state::key::Key;
 use crate::state::testing::*;
-use crate::state::{files, read, rows};
+use crate::state::{files, read};
 
 const GRACE_MS: u64 = DAY_MS / 4;
 const OWN_NAMESPACES: [&str; 3] = ["a", "b", "c"];
@@ -54,7 +52,7 @@ fn world() -> Replica {
     let mut replica = Replica::new();
     for namespace in ["a", "b", "c", "victim"] {
         replica.run(Command::create_namespace(name(namespace))).unwrap();
-        replica.run(set_quota(namespace, u64::MAX)).unwrap();
+        replica.run(Command::set_quota(namespace, u64::MAX)).unwrap();
         replica.run(create_with_history(&format!("{namespace}/x"), 0)).unwrap();
     }
     replica
@@ -130,7 +128,7 @@ impl Actor {
             Step::ReplaceNamespace => {
                 replica.run(Command::purge_namespace(namespace.clone()))?;
                 replica.run(Command::create_namespace(namespace.clone()))?;
-                return replica.run(set_quota(namespace.as_str(), u64::MAX)).map(drop);
+                return replica.run(Command::set_quota(namespace.as_str(), u64::MAX)).map(drop);
             }
             Step::Wait(ms) => {
                 wait(replica, ms);
@@ -189,10 +187,9 @@ fn steps_in(places: &'static [&'static str]) -> impl Strategy<Value = (&'static 
 }
 
 /// The charge of a namespace, and its deleted content that awaits the sweep.
-fn charges(replica: &Replica, namespace: &str) -> (u64, i128) {
-    let key = Key::Account(NamespacePattern::Exact(name(namespace)));
-    let account: Account = rows::find(&replica.view(), &key).unwrap().unwrap();
-    (used(replica, namespace), account.charge.deleted_bytes)
+fn charges(replica: &Replica, namespace: &str) -> (u64, u64) {
+    let quota = read::quota_of(&replica.view(), &name(namespace)).unwrap().unwrap();
+    (quota.used_bytes, quota.deleted_bytes)
 }
 
 /// What an attacker who guesses `tree(1)` sees after each step, while the victim works with `tree(secret)`.

@@ -2,13 +2,14 @@
 //! does not check. Source and mirrors are collections of one replica.
 
 mod expiries;
+mod locks;
 
 use bytes::Bytes;
 use prost::Message;
 use ratoon_fuzz::{Target, Verdict};
 
 use super::feeds::Watch;
-use super::quotas::{filling, set_quota, used};
+use super::quotas::{filling, used};
 use crate::kv::Family;
 use crate::proto::decode_bounded;
 use crate::proto::internal::v1::{Page, PageRequest};
@@ -113,7 +114,7 @@ impl Replica {
 fn a_mirror_replaces_content_that_fills_its_quota_but_does_not_outgrow_it() {
     let mut replica = Replica::mirrored(&[]);
     replica.run(Command::create_namespace(name("site"))).unwrap();
-    replica.run(set_quota("site", 270)).unwrap();
+    replica.run(Command::set_quota("site", 270)).unwrap();
     replica.run(start("site/m", "c", 0)).unwrap();
     for (writes, letter) in [("a=? b=?", "1"), ("a=? b=?", "2"), ("a- b- x=? y=?", "3")] {
         replica.edit("c", &writes.replace('?', &filling(letter)));
@@ -138,7 +139,7 @@ fn a_day_of_writes_to_one_key_costs_one_row_and_a_lost_slot_one_range() {
     replica.edit("c", "a=2 a=3 a=4 b-");
     replica.run_steps_after(86_400_000);
     assert_eq!(replica.follow("m"), Ok(2));
-    let slot = name(&replica.replication("m").0.slot);
+    let slot = name(&replica.replication("m").0.watch);
     replica.run(Command::drop_slot(name("default"), slot)).unwrap();
     replica.edit("c", "a-");
     replica.run_steps_after(86_400_000);
