@@ -125,7 +125,7 @@ impl<'a> Draw<'a> {
                 Command::create_tag_with_ttl(create, ttl_ms)
             }
             4 => Command::drop_tag(self.name(), self.tag()),
-            _ => Command::Expire(Expire {}),
+            _ => Command::Expire(Expire::default()),
         }
     }
 

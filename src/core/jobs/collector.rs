@@ -68,8 +68,11 @@ impl Collector {
 impl Job for Collector {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let now_ms = self.host.now().monotonic_ms;
-        if self.host.live().take_lack_of_space() {
+        if let Some(lack) = self.host.live().take_lack_of_space() {
             self.pacer.hurry();
+            if lack == Code::DiskFull {
+                self.planner.note_full_disk();
+            }
         }
         let Some(step) = self.plan(now_ms)? else {
             self.pacer.note_idle();

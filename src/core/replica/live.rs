@@ -1,7 +1,6 @@
 //! The live state, which serves reads, and the prepared state, which an install makes live.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
@@ -24,7 +23,7 @@ pub struct Live<S> {
     prepared: Mutex<Option<Prepared<S>>>,
     /// The durable index at the end of the last `Task::FlushDeletions`.
     pub(super) durable_at_last_check: Mutex<Option<Index>>,
-    lacks_space: AtomicBool,
+    lack_of_space: Mutex<Option<Code>>,
 }
 
 /// A generation that is opened and checked, and waits for raft-rs to accept its snapshot.
@@ -47,15 +46,17 @@ impl<S: StateStorage> Live<S> {
             register: RwLock::new(register),
             prepared: Mutex::new(None),
             durable_at_last_check: Mutex::new(None),
-            lacks_space: AtomicBool::new(false),
+            lack_of_space: Mutex::default(),
         }
     }
 
     /// Notes whether a request was refused because a disk or a quota is full. Call it for each
     /// request that the Raft core refuses.
     pub(crate) fn note_refusal(&self, failure: &Failure) {
-        if matches!(failure.code, Code::DiskFull | Code::QuotaExceeded) {
-            self.lacks_space.store(true, Ordering::Relaxed);
+        match failure.code {
+            Code::DiskFull => *self.lack_of_space.lock() = Some(Code::DiskFull),
+            Code::QuotaExceeded => _ = self.lack_of_space.lock().get_or_insert(Code::QuotaExceeded),
+            _ => {}
         }
     }
 
@@ -164,8 +165,8 @@ pub trait LiveState: Send + Sync {
     fn view_for_sweep(&self) -> Result<Arc<dyn View>, Failure>;
     fn doubt(&self) -> Option<String>;
     fn note_failed_reads(&self);
-    /// Whether a request was refused since the last call because a disk or a quota is full.
-    fn take_lack_of_space(&self) -> bool;
+    /// `DiskFull`, or else `QuotaExceeded`, if a request was refused for that since the last call.
+    fn take_lack_of_space(&self) -> Option<Code>;
 }
 
 impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
@@ -206,8 +207,8 @@ impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
         Live::note_failed_reads(self);
     }
 
-    fn take_lack_of_space(&self) -> bool {
-        self.lacks_space.swap(false, Ordering::Relaxed)
+    fn take_lack_of_space(&self) -> Option<Code> {
+        self.lack_of_space.lock().take()
     }
 }
 

@@ -66,8 +66,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    pub fn expire(&mut self) -> Result<Reply, RequestError> {
-        self.remove_yielding_tags()?;
+    pub fn expire(&mut self, lacks_space: bool) -> Result<Reply, RequestError> {
+        self.remove_yielding_tags(lacks_space)?;
 
         let mut purged = Vec::new();
         for owner in due(&self.transaction, self.time())? {

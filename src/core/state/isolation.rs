@@ -34,8 +34,8 @@ pub struct TemporaryTag {
 }
 
 /// The temporary tags that expire early, because writers will soon need what they retain: the space
-/// of old versions in a quota, or the places of range deletions.
-pub fn yielding_tags(view: &dyn View) -> Result<Vec<TemporaryTag>, StateError> {
+/// of old versions in a quota or, with `lacks_space`, on a disk; or the places of range deletions.
+pub fn yielding_tags(view: &dyn View, lacks_space: bool) -> Result<Vec<TemporaryTag>, StateError> {
     let mut yielding = Vec::new();
     for tag in temporary_tags(view)? {
         // The history keeps this revision anyway.
@@ -45,7 +45,8 @@ pub fn yielding_tags(view: &dyn View) -> Result<Vec<TemporaryTag>, StateError> {
         }
 
         let has_old_versions = layer.stored.superseded + layer.stored.retained > 0;
-        let needs_space = has_old_versions && quotas::is_nearly_full(view, tag.collection_id)?;
+        let needs_space =
+            has_old_versions && (lacks_space || quotas::is_nearly_full(view, tag.collection_id)?);
         if needs_space || layer.stored.ranges >= RANGES_PER_LAYER_MAX / 2 {
             yielding.push(tag);
         }
@@ -82,8 +83,8 @@ impl Execution<'_> {
     }
 
     /// Removes all yielding tags at once. If one stayed, its client could tag its revision again.
-    pub fn remove_yielding_tags(&mut self) -> Result<(), StateError> {
-        for tag in yielding_tags(&self.transaction)? {
+    pub fn remove_yielding_tags(&mut self, lacks_space: bool) -> Result<(), StateError> {
+        for tag in yielding_tags(&self.transaction, lacks_space)? {
             self.remove_tag(tag.collection_id, &tag.name)?;
         }
         Ok(())

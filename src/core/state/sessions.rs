@@ -78,7 +78,6 @@ impl Execution<'_> {
                 .hint("check what the command did, then open a new session");
             return Ok((index, Err(failure)));
         };
-        // Comes before the command, so that a command cannot evict its own session.
         self.touch(position.session, &mut session);
         let executed = if position.sequence > session.sequence {
             let result = if request.opens_session {

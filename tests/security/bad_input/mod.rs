@@ -60,8 +60,8 @@ pub fn read_content(cluster: &Cluster) -> Content {
         records.insert(name, exported.stdout);
     }
     // Whether a node is connected at this instant is no content.
-    let mut nodes = cluster.ok(&["node", "list"]);
-    for node in nodes["nodes"].as_array_mut().expect("a list of nodes") {
+    let mut nodes = cluster.ok(&["node", "list"])["nodes"].take();
+    for node in nodes.as_array_mut().expect("a list of nodes") {
         node["reachable"].take();
     }
     Content { namespaces: cluster.ok(&["namespace", "list"]), records, collections, nodes }

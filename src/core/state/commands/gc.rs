@@ -43,6 +43,6 @@ pub fn advance_merge(step: AdvanceMerge) -> Result<Plan, DecodeError> {
         .call(move |execution| Ok(execution.advance_merge(&step).map(|()| Reply::Done)?)))
 }
 
-pub fn expire(_: Expire) -> Result<Plan, DecodeError> {
-    Ok(Rules::admin().call(|execution| execution.expire()))
+pub fn expire(step: Expire) -> Result<Plan, DecodeError> {
+    Ok(Rules::admin().call(move |execution| execution.expire(step.lacks_space)))
 }

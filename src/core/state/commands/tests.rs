@@ -70,7 +70,7 @@ fn records_and_collections() -> Vec<Row> {
         (Command::purge_collection(c()), "a=own, Data of clients: purge collection <a/c>"),
         (Command::set_ttl("a/c", 60_000), "a=own, Data of clients: configure collection <a/c: ttl 1m>"),
         (Command::set_ttl("a", 0), "a=own, Data of clients: configure namespace <a: no ttl>"),
-        (internal::Expire {}.into(), "admin"),
+        (internal::Expire::default().into(), "admin"),
         (Command::create_collection(c()), "a=own, stores, Data of clients: create collection <a/c>"),
         (Command::configure_collection(c(), history(1)), "a=own, Data of clients: configure collection <a/c>"),
         (Command::rename_collection(c(), d()), "a=own, b=own, Data of clients: rename collection <a/c to b/d>"),

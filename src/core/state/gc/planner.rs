@@ -142,6 +142,7 @@ pub struct Planner {
     copies_from_ms: u64,
     /// Whether the last step of a merge was refused because a disk is full.
     is_disk_full: bool,
+    lacks_space: bool,
 }
 
 /// The layers that have had a step, and may need more.
@@ -256,8 +257,9 @@ impl Planner {
 
     fn plan(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
         let has_expired = !deadlines::due(inspector.view, inspector.now)?.is_empty();
-        if has_expired || !yielding_tags(inspector.view)?.is_empty() {
-            return Ok(Some(Step::Collect(Command::Expire(Expire {}))));
+        let lacks_space = std::mem::take(&mut self.lacks_space);
+        if has_expired || !yielding_tags(inspector.view, lacks_space)?.is_empty() {
+            return Ok(Some(Step::Collect(Command::Expire(Expire { lacks_space }))));
         }
         let merge = self.next_merge(inspector.view)?;
         let is_turn_of_layers = merge.is_none() || self.merge_steps >= ADVANCES_PER_TURN;
@@ -371,6 +373,11 @@ impl Planner {
     pub fn pause_copies_until(&mut self, clock_ms: u64) {
         self.copies_from_ms = clock_ms;
         self.is_disk_full = true;
+    }
+
+    /// Lets the next step release what readers retain, because a disk is full.
+    pub fn note_full_disk(&mut self) {
+        self.lacks_space = true;
     }
 
     /// Superseded versions in all layers as of the last round; an estimate.

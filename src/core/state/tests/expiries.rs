@@ -162,6 +162,9 @@ struct Cache(BTreeMap<String, BTreeMap<String, String>>);
 
 impl Cache {
     fn apply(&mut self, event: &v1::Event) {
+        if event.kind() == Kind::Ready {
+            return;
+        }
         let records = self.0.entry(event.collection.clone()).or_default();
         let record = event.record.clone().unwrap_or_default();
         let key = escape(&record.key);

@@ -137,6 +137,8 @@ impl Pair {
     }
 
     fn collect(&mut self) {
+        // Tags expire in the reference, too.
+        self.run(&crate::proto::internal::v1::Expire::default().into());
         self.collected.run_steps();
         self.catch_up();
     }

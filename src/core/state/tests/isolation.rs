@@ -158,7 +158,7 @@ fn only_its_creator_or_an_owner_changes_a_temporary_tag() {
 }
 
 #[test]
-fn a_temporary_tag_stays_while_the_quota_has_room() {
+fn a_temporary_tag_stays_while_the_quota_and_the_disks_have_room() {
     let mut replica = Replica::with_history(0);
     let quota = Command::set_quota("default", 1 << 30);
     replica.run(quota).unwrap();
@@ -167,6 +167,13 @@ fn a_temporary_tag_stays_while_the_quota_has_room() {
 
     update(&mut replica).unwrap();
     assert_eq!(replica.value_at("prices", Revision::Tag(name("tmp-a"))), Ok(Some("old".into())));
+
+    let mut planner = crate::state::Planner::default();
+    planner.note_full_disk();
+    let step = planner.next(&replica.view(), 0).unwrap();
+    let Some(crate::state::Step::Collect(expire)) = step else { panic!("{step:?}") };
+    replica.run(expire).unwrap();
+    assert_eq!(replica.value_at("prices", Revision::Tag(name("tmp-a"))), Err(Code::TagNotFound));
 }
 
 #[test]

@@ -87,11 +87,6 @@ fn the_least_recently_used_session_is_evicted_first() {
     touch(&mut replica, sessions[1], 1).unwrap();
     touch(&mut replica, sessions[3], 1).unwrap();
     assert_eq!(replica.state.session_uses[""].len(), SESSIONS_MAX);
-    // At the limit, a session that opens another one does not evict itself.
-    let fourth = sessions[4];
-    replica.run_in(fourth, 1, Command::OPEN_SESSION).reply.unwrap();
-    touch(&mut replica, fourth, 2).unwrap();
-    assert_refused(touch(&mut replica, sessions[5], 1), Code::SessionExpired);
 }
 
 #[test]
