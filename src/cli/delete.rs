@@ -107,6 +107,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let name = &arguments.target.collection;
     match deletion {
         Deletion::One(write) => {
+            let history_ms = history_ms(&client, name).await?;
             let written = client.write([write.clone()]).await?;
             if written.existed != [true] {
                 let mut error = CliError::record_not_found(name, &write.key);
@@ -117,7 +118,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             let undo =
                 Undo::restore(context, cluster, &name.into(), index - 1, Keys::One(&write.key));
             let shown = format!("deleted {} in {name}", text::escape(&write.key));
-            undo::report(context, json!({"existed": true, "index": index}), &shown, [undo])
+            undo::report(
+                context,
+                json!({"existed": true, "index": index}),
+                &shown,
+                [undo.within(history_ms)],
+            )
         }
         Deletion::Range(range) => {
             let history_ms = history_ms(&client, name).await?;

@@ -37,7 +37,7 @@ Examples:
   ratoon lock prod/jobs nightly --no-wait -- ./report.sh    in the crontab of several machines
   ratoon lock list prod/jobs
 
-The exit code is that of the command; 1 if --no-wait finds the lock held; 3 if the lock was lost.";
+The exit code is that of the command; 1 if the lock is held despite --no-wait or --timeout; 3 if the lock was lost.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -123,11 +123,14 @@ async fn acquire(context: &Context, arguments: &Arguments) -> Result<Lock, CliEr
 
     let message = format!("the lock {} of {collection} is held", text::escape(&key));
     let hint = format!("`ratoon lock list {collection}` shows its holder");
+    let held = CliError::negative(Code::ConditionFailed.as_str(), &message, &hint);
     if arguments.no_wait {
-        return Err(CliError::negative(Code::ConditionFailed.as_str(), message, hint));
+        return Err(held);
     }
     context.output.note(&format!("waiting: {message}; {hint}"));
-    Ok(client.lock(collection, key, arguments.ttl).await?)
+    let waiting = client.lock(collection, key, arguments.ttl);
+    let limit = context.global.timeout.unwrap_or(Duration::MAX);
+    Ok(tokio::time::timeout(limit, waiting).await.map_err(|_| held)??)
 }
 
 /// Runs a command to its end, or until the lock is lost.
@@ -219,7 +222,7 @@ async fn list(context: &Context, target: &Location) -> Result<(), CliError> {
     let locks = client.list_locks(&target.what.scope()).await?;
 
     let documents: Vec<_> = locks.iter().map(document).collect();
-    let header = ["COLLECTION", "LOCK", "CLIENT", "FENCE", "ACQUIRED", "EXPIRES"];
+    let header = ["COLLECTION", "LOCK", "CLIENT", "FENCE", "ACQUIRED", "EXPIRES", "HOLDER"];
     let table = text::table(&header, &[3], locks.iter().map(row).collect());
     context.output.result(json!({"locks": documents}), &table)
 }
@@ -228,6 +231,7 @@ fn document(lock: &v1::Lock) -> serde_json::Value {
     let mut document = json!({
         "collection": describe::full_name(lock.collection.as_ref()),
         "client": lock.client,
+        "holder": lock.holder,
         "fence": lock.fence,
         "acquired_unix_ms": lock.acquired_unix_ms,
         "expires_unix_ms": lock.expires_unix_ms,
@@ -249,6 +253,7 @@ fn row(lock: &v1::Lock) -> Vec<String> {
         if lock.fence == 0 { "revoked".to_owned() } else { lock.fence.to_string() },
         text::time(lock.acquired_unix_ms),
         text::time(lock.expires_unix_ms),
+        lock.holder.clone(),
     ]
 }
 

@@ -219,6 +219,9 @@ pub fn summary(entry: &LogEntry) -> String {
     let name = describe::full_name(entry.collection.as_ref());
     let records = text::counted(entry.changed, "record");
     match entry {
+        LogEntry { added: true, is_estimate: true, .. } => format!("  {name}: added"),
+        LogEntry { dropped: true, is_estimate: true, .. } => format!("  {name}: dropped"),
+        LogEntry { is_estimate: true, .. } => format!("  {name}: all records"),
         LogEntry { added: true, .. } => format!("  {name}: added with {records}"),
         LogEntry { dropped: true, .. } => format!("  {name}: dropped with {records}"),
         LogEntry { renamed_from: Some(old), .. } => {

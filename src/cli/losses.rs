@@ -94,6 +94,7 @@ async fn losses(context: &Context, verb: &Verb) -> Result<Option<Vec<Loss>>, Cli
         Verb::Namespace(namespace::Verb::Set(arguments)) => {
             expiring_namespace(context, arguments.request()).await?
         }
+        Verb::Revert(arguments) => disclosure(context, &arguments.entry).await?,
         Verb::Tag(tag::Verb::Drop { target, tag }) => dropped_tag(context, target, tag).await?,
         Verb::Mirror(mirror::Verb::Promote { target, force: true, .. }) => {
             unreceived_writes(context, &target.target).await?
@@ -175,6 +176,17 @@ async fn expiring_namespace(
 fn first_ttl(clone: impl Display, expiry: Option<u64>, ttl_ms: Option<u64>) -> Option<Loss> {
     let ttl = text::duration(ttl_ms.filter(|ms| *ms > 0 && expiry.is_none())?);
     Some(for_good(format!("purge {clone} in {ttl}")))
+}
+
+/// The name of a dropped namespace may belong to another tenant by now.
+async fn disclosure(context: &Context, entry: &Location) -> Result<Vec<Loss>, CliError> {
+    let Revision::Index(index) = entry.revision else { return Ok(Vec::new()) };
+    let name = entry.what.scope().namespace;
+    let namespaces = context.client_of(entry.profile.as_deref())?.list_namespaces().await?;
+    let is_newer = namespaces.iter().any(|it| it.name == name.as_str() && it.created_index > index);
+    let what =
+        format!("show older data to the clients of the namespace {name}, which was created later");
+    Ok(is_newer.then(|| for_good(what)).into_iter().collect())
 }
 
 async fn dropped_tag(

@@ -30,7 +30,7 @@ limit it to some keys, or revert the one change that was wrong.
 
 With --from, the revision selects the last restore point at or before it; by default, the newest. This
 machine reads the whole backup into $TMPDIR, and copies the data to a temporary namespace
-`restore-*`, which you must be allowed to create. The same command resumes after a failure.
+`NS.restore-*`, which you must be allowed to create. The same command resumes after a failure.
 
 Exit code 6: --allow-missing has left out what the backup had lost.
 

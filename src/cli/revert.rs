@@ -30,7 +30,7 @@ Examples:
 pub struct Arguments {
     /// The collection or namespace (NS/), with the index of an entry that `ratoon log` shows.
     #[arg(value_name = "NS/NAME@INDEX", value_parser = address::location_with_revision)]
-    entry: Location,
+    pub entry: Location,
     #[command(flatten)]
     note: NoteFlags,
     #[command(flatten)]

@@ -68,7 +68,7 @@ impl Undo {
     fn of(context: &Context, arguments: String) -> Undo {
         let global = &context.global;
         let mut command = format!("ratoon {arguments}");
-        if global.profile != variable("RATOON_PROFILE").unwrap_or("default".to_owned()) {
+        if global.profile != "default" || variable("RATOON_PROFILE").is_some() {
             command += &format!(" --profile {}", quoted(&global.profile));
         }
         if let Some(directory) = global.config_dir.as_ref().map(|path| path.display().to_string())

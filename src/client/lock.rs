@@ -234,6 +234,12 @@ impl Lock {
     }
 }
 
+/// Names this process as `host:pid`, for whoever lists the locks.
+fn this_process() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{}:{}", host.trim(), std::process::id())
+}
+
 impl Drop for Lock {
     fn drop(&mut self) {
         self.release_in_background();
@@ -243,7 +249,10 @@ impl Drop for Lock {
 impl Target {
     /// Tries once to acquire the lock. Returns its fencing token, or `None` if it is held.
     async fn acquire(&self) -> Result<Option<Index>, Failure> {
-        let request = self.name.acquire_request(self.ttl);
+        let request = v1::AcquireLockRequest {
+            holder: this_process(),
+            ..self.name.acquire_request(self.ttl)
+        };
         let answer = self.client.write_in_session(request, rpc::records::acquire_lock).await;
         unless_refused(answer.map(|answer| answer.fence))
     }

@@ -90,7 +90,7 @@ fn a_command_runs_under_a_lock_that_names_its_holder() {
     let cluster = Cluster::of_one(&[]);
     jobs(&cluster);
     let commands = r#"
-        echo '$PROGRAM lock list jobs | grep -c "cron  *admin  *$RATOON_FENCE "
+        echo '$PROGRAM lock list jobs | grep -c "cron  *admin  *$RATOON_FENCE .*:$PPID$"
               $PROGRAM lock jobs cron --no-wait -- echo second 2>/dev/null || echo "held $?"
               exit 7' >job
         ratoon lock jobs cron -- sh job || echo "exit $?"

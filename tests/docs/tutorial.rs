@@ -95,7 +95,9 @@ fn normalize_word(word: &str) -> String {
 
 /// Runs all commands in one shell. Returns the output of each.
 fn run(cluster: &Cluster, commands: &[&String]) -> Vec<String> {
-    let mut script = String::new();
+    let mut script =
+        "cp profiles/profiles/test.toml profiles/profiles/default.toml; unset RATOON_PROFILE\n"
+            .to_owned();
     for command in commands {
         script.push_str(&format!("{command}printf '\\n{END}\\n'\n"));
     }

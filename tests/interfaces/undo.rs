@@ -88,9 +88,9 @@ const SETUP: &str = r#"
 const REUSES: [&str; 3] = [
     "",
     "ratoon collection drop a/b --detach || ratoon namespace create a || true
-     ratoon collection create a/b; ratoon put a/b foreign 1",
+     ratoon collection create a/b; ratoon put a/b foreign 1; ratoon put a/b k foreign",
     "ratoon collection rename a/b a/old || ratoon namespace create a || true
-     ratoon collection create a/b; ratoon put a/b foreign 1",
+     ratoon collection create a/b; ratoon put a/b foreign 1; ratoon put a/b k foreign",
 ];
 
 /// The keys of a collection, each with a checksum of its content. Empty if it does not exist.
@@ -256,7 +256,7 @@ fn a_restore_that_is_killed_or_fails_shows_the_old_content_or_the_new_and_the_sa
         done
 
         # A quota fails the copy of the tag, the copy of the content, and the change of the target.
-        for limit in 'restore-* 100KiB' 'restore-* 500KiB' 'default 100KiB'; do
+        for limit in 'default.restore-* 100KiB' 'default.restore-* 500KiB' 'default 100KiB'; do
           spoil; ratoon tag drop default/c v1; ratoon namespace set "${limit% *}" --quota "${limit#* }"
           if ratoon restore $from_backup; then exit 1; fi
           expect bad; ratoon namespace set "${limit% *}" --quota none; finish "$from_backup"
@@ -264,4 +264,20 @@ fn a_restore_that_is_killed_or_fails_shows_the_old_content_or_the_new_and_the_sa
         check_reader; test -z "$(ratoon namespace list | grep restore-)"
     "#;
     script(&cluster, &format!("{FUNCTIONS}\ntrap 'touch stop' EXIT\n{GOOD_AND_BAD}\n{steps}"));
+}
+
+#[test]
+fn a_hint_names_its_profile_and_asks_before_it_hands_data_to_a_new_namesake() {
+    let cluster = Cluster::of_one(&[]);
+    let printed = script(
+        &cluster,
+        "ratoon namespace create a; ratoon collection create a/b; ratoon put a/b k secret
+         ratoon namespace drop a --recursive; ratoon namespace create a",
+    );
+    let undo = way_back(&printed).unwrap();
+    assert!(undo.contains("--profile test"), "{undo}");
+
+    let unasked = cluster.script(&format!("RATOON_YES= {undo}"));
+    assert!(unasked.stdout.contains("was created later"), "{unasked:?}");
+    assert!(records(&cluster, "a/b").is_empty());
 }

@@ -289,11 +289,14 @@ impl Done {
                 Vec::new()
             }
         };
-        entries.retain(|entry| {
-            entry.index == index && (entry.added || entry.dropped || entry.renamed_from.is_some())
-        });
+        entries.retain(|entry| entry.index == index);
+        let is_final = entries.iter().any(|entry| entry.undo_unix_ms.is_none());
+        entries.retain(|entry| entry.added || entry.dropped || entry.renamed_from.is_some());
 
-        let mut lines = vec![format!("{what}: {} changed", text::counted(changed, "record"))];
+        let mut lines = vec![what];
+        if !entries.iter().any(|entry| entry.is_estimate) {
+            lines[0] += &format!(": {} changed", text::counted(changed, "record"));
+        }
         lines.extend(entries.iter().map(log::summary));
         if left_out > 0 {
             let conflicts = text::counted(left_out, "conflict");
@@ -307,7 +310,8 @@ impl Done {
         document["from_index"] = from_index.into();
 
         let has_changed = changed > 0 || !entries.is_empty();
-        let undo = has_changed.then(|| Undo::revert(context, cluster, &scope, index));
+        let undo =
+            (has_changed && !is_final).then(|| Undo::revert(context, cluster, &scope, index));
         undo::report(context, document, &lines.join("\n"), undo)
     }
 }

@@ -129,7 +129,7 @@ pub fn require_restorable(
 pub fn not_restorable(name: impl Display) -> Failure {
     Failure::new(Code::CollectionNotFound, format!("no dropped collection {name} can be restored")).hint(
         "a dropped collection is kept as long as its history; if its namespace was dropped, too, \
-         only an administrator can restore it",
+         only an administrator can restore it. After a purge, use `ratoon restore --from` a backup",
     )
 }
 

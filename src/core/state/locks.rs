@@ -3,7 +3,7 @@
 //! its times.
 //!
 //! The row belongs to the *name* of a collection, so a rename does not free it while its holder still
-//! works. It is deleted when a collection of that name is dropped, and with its namespace or client.
+//! works. It is deleted when a client drops a collection of that name, and with its namespace or client.
 //!
 //! The *fence* of a holder is its fencing token. In a batch, a check for that version of the lock's
 //! key is a *guard*: it passes while the lock is held with this fence.
@@ -63,7 +63,12 @@ pub fn longest_lock_ms(
 }
 
 impl Execution<'_> {
-    pub fn acquire_lock(&mut self, name: &LockName, ttl: LockTtl) -> Result<Reply, RequestError> {
+    pub fn acquire_lock(
+        &mut self,
+        name: &LockName,
+        ttl: LockTtl,
+        holder: String,
+    ) -> Result<Reply, RequestError> {
         self.require_lockable(name)?;
         self.require_no_former_holders(&name.collection)?;
         if let Some(lock) = self.held_lock(name)? {
@@ -85,7 +90,9 @@ impl Execution<'_> {
 
         let fence = self.index().max(self.state.counters.last_fence + 1);
         self.state.counters.last_fence = fence;
-        self.put_lock(name, fence, client, ttl.reserved_ms())?;
+        let lock =
+            Lock { fence, reserved_ms: ttl.reserved_ms(), client, holder, acquired_unix_ms: 0 };
+        self.put_lock(name, lock)?;
         Ok(Reply::Fence(fence))
     }
 
@@ -161,7 +168,8 @@ impl Execution<'_> {
         left_ms: u64,
     ) -> Result<(), RequestError> {
         let left_ms = left_ms.min(LockTtl::from_ms(LOCK_TTL_MS_MAX)?.reserved_ms());
-        Ok(self.put_lock(&LockName::all_of(collection), REVOKED, String::new(), left_ms)?)
+        let lock = Lock { fence: REVOKED, reserved_ms: left_ms, ..Lock::default() };
+        Ok(self.put_lock(&LockName::all_of(collection), lock)?)
     }
 
     /// Whether a write is the guard of a lock's current holder.
@@ -174,16 +182,10 @@ impl Execution<'_> {
         Ok(self.lock_with_fence(&name, *fence)?.is_some())
     }
 
-    fn put_lock(
-        &mut self,
-        name: &LockName,
-        fence: u64,
-        client: String,
-        reserved_ms: u64,
-    ) -> Result<(), StateError> {
-        let lock = Lock { fence, reserved_ms, client, acquired_unix_ms: self.time().unix_ms };
+    fn put_lock(&mut self, name: &LockName, lock: Lock) -> Result<(), StateError> {
+        let lock = Lock { acquired_unix_ms: self.time().unix_ms, ..lock };
         self.transaction.put(&Key::Lock(name.clone()), &lock);
-        self.set_deadline(Expiring::Lock(name.clone()), Some(reserved_ms))
+        self.set_deadline(Expiring::Lock(name.clone()), Some(lock.reserved_ms))
     }
 
     /// Adds to the number of a client's locks, and returns it. The locks of nodes are not counted.

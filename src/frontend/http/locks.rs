@@ -22,6 +22,8 @@ pub(super) struct AcquireQuery {
     /// From `1s` to `24h`; by default `10s`. Consider the lock lost after this time plus 5 s, counted from when
     /// you first sent this request or your last successful renewal.
     ttl: Option<String>,
+    /// Tells an operator which process holds the lock, like `host:pid`.
+    holder: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -64,6 +66,8 @@ struct Lock {
     key: Key,
     /// The client of the holder.
     client: String,
+    /// What the holder has said about itself; it may be empty.
+    holder: String,
     /// The fencing token; 0 if the holder cannot renew the lock.
     fence: u64,
     acquired_unix_ms: u64,
@@ -87,6 +91,7 @@ pub(super) async fn acquire(call: Call, query: AcquireQuery, (): ()) -> Handled<
         ttl_ms: parse::milliseconds(ttl),
         session: call.session()?,
         fence: 0,
+        holder: query.holder.unwrap_or_default(),
     };
     let acquired = call.services().records.acquire_lock(call.caller(), request).await?;
     Ok(Json(Acquired { fence: acquired.fence }))
@@ -130,6 +135,7 @@ pub(super) async fn list(call: Call, query: ListQuery, (): ()) -> Handled<Json<L
     let locks = page.locks.into_iter().map(|lock| Lock {
         key: Key::of(&lock.key),
         client: lock.client,
+        holder: lock.holder,
         fence: lock.fence,
         acquired_unix_ms: lock.acquired_unix_ms,
         expires_unix_ms: lock.expires_unix_ms,

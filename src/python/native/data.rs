@@ -74,7 +74,7 @@ conversions! {
     String: |text| Data::Text(text);
     v1::CollectionName: |name| format!("{}/{}", name.namespace, name.name).into();
     v1::Tag: |tag| tuple![tag.name, tag.index, tag.unix_ms, tag.expires_unix_ms];
-    v1::Lock: |lock| tuple![lock.key, lock.client, lock.fence, lock.acquired_unix_ms, lock.expires_unix_ms];
+    v1::Lock: |lock| tuple![lock.key, lock.client, lock.holder, lock.fence, lock.acquired_unix_ms, lock.expires_unix_ms];
     v1::Version: |version| tuple![version.version, version.unix_ms, version.record];
     v1::LogEntry: |entry| tuple![
         entry.kind().name(), entry.index, entry.unix_ms, entry.collection, entry.client, entry.author,

@@ -195,12 +195,14 @@ class HeldLock:
 
     Attributes:
         key: Empty for all locks of a promoted mirror, while some are still held at its former source.
+        holder: The process, like ``"host:pid"``.
         fence: The fencing token; 0 if the holder cannot renew the lock.
         expires: When the lock is free, unless it is renewed.
     """
 
     key: str
     client: str
+    holder: str
     fence: int
     acquired: datetime
     expires: datetime
@@ -317,8 +319,8 @@ def log_entry_of(fields: tuple[Any, ...]) -> LogEntry:
 
 
 def held_lock_of(fields: tuple[Any, ...]) -> HeldLock:
-    key, client, fence, acquired_unix_ms, expires_unix_ms = fields
-    return HeldLock(decode_key(key), client, fence, time_of(acquired_unix_ms), time_of(expires_unix_ms))
+    key, client, holder, fence, acquired_unix_ms, expires_unix_ms = fields
+    return HeldLock(decode_key(key), client, holder, fence, time_of(acquired_unix_ms), time_of(expires_unix_ms))
 
 
 def tag_of(fields: tuple[Any, ...]) -> Tag:

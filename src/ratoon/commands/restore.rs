@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use serde_json::json;
 
 use super::backups::{Restored, with_state};
@@ -32,7 +33,7 @@ use ratoon_core::replication::{Push, PushSource};
 use ratoon_core::state::{read, replication};
 use ratoon_core::types::{
     Code, CollectionName, Failure, Index, KeyBounds, Name, Note, Now, ReplicationAction, Retry,
-    Revision, Scope,
+    Revision, Scope, Write,
 };
 use ratoon_node::ClientRemote;
 
@@ -50,7 +51,7 @@ pub async fn run(
     reports.list_namespaces().await?;
     let client = context.patient(&reports);
 
-    let staging = Staging::of(&client, &part, &restore.target);
+    let staging = Staging::of(&client, &part, &restore, context.global.dry_run);
     let with_tags = restore.options.bounds == KeyBounds::default();
     let push = async |plan: &backup::Restore, view: Arc<dyn View>, bar: &Progress| {
         let names = collections_in(&*view, &part.scope)?;
@@ -73,6 +74,7 @@ pub async fn run(
     losses.files.retain(|(collection, _)| is_wanted(collection));
 
     let namespace = staging.name(point.index)?;
+    keep_lost_files(&client, &losses.files, &restore.target, &namespace).await?;
     restore.options.source = Some(Scope { namespace: namespace.clone(), ..part.scope.clone() });
     let document = json!({"backup_index": point.index, "backup_unix_ms": point.unix_ms, "missing": losses_json(&losses)});
     let applied = restore.apply(context, &client, Some((point.index, point.unix_ms)), document);
@@ -93,6 +95,31 @@ pub async fn run(
     Ok(())
 }
 
+/// Copies what the target has now under the keys that the backup has lost. Otherwise the restore would
+/// delete these records, which may be the last intact copies.
+async fn keep_lost_files(
+    client: &Client,
+    lost: &[(CollectionName, Bytes)],
+    target: &Scope,
+    staging: &Name,
+) -> Result<(), Failure> {
+    for (CollectionName { name, .. }, key) in lost {
+        let live = target.with_name(target.name.as_ref().unwrap_or(name).clone());
+        let copy = CollectionName { namespace: staging.clone(), name: name.clone() };
+        let keep = async {
+            let (action, _) = client.copy_of_file(&live, key.clone(), &Revision::Now).await?;
+            client.write([Write::new(&copy, key.clone(), action)]).await
+        };
+        match keep.await {
+            // The target has no intact record there either.
+            Err(failure)
+                if failure.retry == Retry::Never && failure.code != Code::QuotaExceeded => {}
+            kept => drop(kept?),
+        }
+    }
+    Ok(())
+}
+
 fn collections_in(view: &dyn View, scope: &Scope) -> Result<Vec<CollectionName>, Failure> {
     let names = match scope.collection() {
         Some(name) => read::describe(view, &name).map(|_| vec![name]),
@@ -109,9 +136,21 @@ struct Staging<'a> {
 }
 
 impl Staging<'_> {
-    fn of<'a>(client: &'a Client, part: &BackupPart, target: &Scope) -> Staging<'a> {
-        let command = format!("{} {} {target}", part.backup.url, part.scope);
-        let prefix = format!("restore-{:.12}-", blake3::hash(command.as_bytes()).to_hex().as_str());
+    /// The names begin with the target's namespace, so that a grant or a quota for a pattern covers them
+    /// only if it covers the target, or names them explicitly.
+    fn of<'a>(
+        client: &'a Client,
+        part: &BackupPart,
+        restore: &Restore,
+        is_dry_run: bool,
+    ) -> Staging<'a> {
+        let Restore { target, options, .. } = restore;
+        let command = format!(
+            "{} {} {target} {:?} {is_dry_run}",
+            part.backup.url, part.scope, options.bounds
+        );
+        let hash = blake3::hash(command.as_bytes()).to_hex();
+        let prefix = format!("{:.30}.restore-{:.8}-", target.namespace.as_str(), hash.as_str());
         Staging { client, prefix }
     }
 

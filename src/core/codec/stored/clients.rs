@@ -146,7 +146,7 @@ pub enum Outcome {
 }
 
 /// The last holder of a lock; its name is the key. The lock expires at its deadline.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+#[derive(Default, Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Lock {
     /// The fencing token; 0: nobody can renew the lock.
     pub fence: u64,
@@ -154,6 +154,8 @@ pub struct Lock {
     pub reserved_ms: u64,
     /// The client that has acquired it; empty: a node.
     pub client: String,
+    /// What the holder has said about itself.
+    pub holder: String,
     pub acquired_unix_ms: u64,
 }
 

@@ -325,8 +325,14 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
         "0301020202030104016101620163",
         &mut Vec::new(),
     );
-    let lock = Lock { fence: 1, reserved_ms: 2, client: "a".into(), acquired_unix_ms: 3 };
-    golden(&lock, "020102016103", &mut Vec::new());
+    let lock = Lock {
+        fence: 1,
+        reserved_ms: 2,
+        client: "a".into(),
+        holder: String::new(),
+        acquired_unix_ms: 3,
+    };
+    golden(&lock, "02010201610003", &mut Vec::new());
     golden(&LockCount(2), "0102", &mut Vec::new());
     golden(&RangeEnd { key: Some(b"e".to_vec()) }, "01010165", &mut Vec::new());
     golden(&RangeEnd { key: None }, "0100", &mut Vec::new());

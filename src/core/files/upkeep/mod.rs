@@ -216,6 +216,10 @@ impl Upkeep {
                 for id in changed {
                     if let Some(row) = files::pack(view, id)? {
                         self.consider(id, &row);
+                        // Backups lack a corrupt pack until its intact chunks are saved.
+                        if row.is_corrupt {
+                            self.sweep_due_ms = 0;
+                        }
                     }
                 }
             }

@@ -64,6 +64,12 @@ impl Execution<'_> {
         mut dropped: Vec<CollectionId>,
         disposal: Disposal,
     ) -> Result<(), RequestError> {
+        // A merge or a restore that drops a collection leaves its locks, because the name may stay.
+        for &id in &dropped {
+            let name = catalog::name_in(&self.descriptor(id)?)?;
+            self.remove_locks_in(&(&name).into())?;
+        }
+
         let mut budget = ScanBudget::of_step(0);
         if disposal == Disposal::Keep {
             self.log_drops(&dropped)?;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::stored::Commit;
+use crate::codec::stored::{Commit, Layer};
 use crate::limits::LOG_ENTRIES_MAX;
 use crate::proto::internal::v1::{LayerAt, LogRow};
 use crate::proto::v1::{LogEntry, log_entry::Kind};
@@ -24,6 +24,13 @@ use crate::state::rows;
 /// The entries beyond the history among which each new entry looks for outdated deletions.
 const PRUNED_ENTRIES_MAX: usize = 16;
 
+/// Counts all records of a layer as changed by an entry.
+pub fn count_all(entry: &mut LogEntry, layer: &Layer) {
+    let counts = layer.published_counts();
+    entry.changed = counts.records;
+    entry.is_estimate = counts.inexact;
+}
+
 impl Execution<'_> {
     /// Builds the fields of an entry of the commit history that come from the command.
     pub fn log_entry(&self, kind: Kind, Note { author, message }: Note) -> LogEntry {
@@ -36,9 +43,10 @@ impl Execution<'_> {
         let mut by_namespace = BTreeMap::<String, Vec<CollectionId>>::new();
         for &id in dropped {
             let descriptor = self.descriptor(id)?;
-            let changed = self.layer(descriptor.layer)?.published_counts().records;
-            let entry = self.log_entry(Kind::Drop, Note::default());
-            self.append_to_log(id, LogEntry { changed, dropped: true, ..entry }, None)?;
+            let mut entry =
+                LogEntry { dropped: true, ..self.log_entry(Kind::Drop, Note::default()) };
+            count_all(&mut entry, &self.layer(descriptor.layer)?);
+            self.append_to_log(id, entry, None)?;
             by_namespace.entry(descriptor.namespace).or_default().push(id);
         }
         by_namespace.values().try_for_each(|ids| self.count_siblings(ids))

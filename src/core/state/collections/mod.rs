@@ -38,6 +38,7 @@ use super::rows;
 use super::visibility::require_idle;
 
 pub use disposal::Disposal;
+pub use log::count_all;
 pub use materialize::next_step;
 
 impl Execution<'_> {
@@ -208,7 +209,6 @@ impl Execution<'_> {
         self.transaction.put(&dropped, &AtIndex { index });
         self.close_layer(layer)?;
         self.move_replication(name, None)?;
-        self.remove_locks_in(&name.into())?;
         self.set_deadline(Expiring::Collection(collection_id), None)?;
         decrement("collections", &mut self.state.counters.collections)
     }
@@ -266,7 +266,7 @@ impl Execution<'_> {
         let collection_id = layer.collection_id;
         let mut entry = self.log_entry(Kind::Delete, Note::default());
         if range.start.is_empty() && range.end.is_empty() {
-            entry.changed = layer.published_counts().records;
+            count_all(&mut entry, &layer);
             self.truncate(&range.collection, layer_id, layer)?;
         } else {
             entry.object = shown_range(&range.start, &range.end);

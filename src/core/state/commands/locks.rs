@@ -5,6 +5,8 @@ use crate::proto::{DecodeError, collection_from, v1};
 use crate::state::audit::{Audit, shortened};
 use crate::types::{LockName, LockTtl, Permission};
 
+const HOLDER_BYTES_MAX: usize = 128;
+
 pub fn acquire(request: v1::AcquireLockRequest) -> Result<Plan, DecodeError> {
     let name = LockName::new(collection_from(request.collection)?, request.key)?;
     let rules = rules(Permission::Write, &name);
@@ -14,7 +16,16 @@ pub fn acquire(request: v1::AcquireLockRequest) -> Result<Plan, DecodeError> {
     }
 
     let ttl = LockTtl::from_ms(request.ttl_ms)?;
-    Ok(rules.stores_data().metered().call(move |execution| execution.acquire_lock(&name, ttl)))
+    let holder = request.holder;
+    if holder.len() > HOLDER_BYTES_MAX || holder.contains(char::is_control) {
+        let problem =
+            format!("a holder has at most {HOLDER_BYTES_MAX} bytes, and no control characters");
+        return Err(DecodeError::refused(problem));
+    }
+    Ok(rules
+        .stores_data()
+        .metered()
+        .call(move |execution| execution.acquire_lock(&name, ttl, holder)))
 }
 
 pub fn release(request: v1::ReleaseLockRequest) -> Result<Plan, DecodeError> {

@@ -18,6 +18,7 @@ use crate::types::{Code, CollectionId, CollectionName, Dependants, Failure, Inde
 
 use super::ROW_COST_BYTES;
 use crate::state::apply::Execution;
+use crate::state::collections::count_all;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::arrangement::{Decision, is_tagged};
@@ -238,13 +239,13 @@ impl Execution<'_> {
             None => self.undrop(*id, name)?,
         }
 
-        let records = self.layer(self.collection(name)?.layer)?.published_counts().records;
+        let layer = self.layer(self.collection(name)?.layer)?;
         if self.log_row(*id)?.is_none() {
             self.append_to_log(*id, merge.common_entry(), None)?;
         }
-        self.amend_log(*id, |row| row.entry.get_or_insert_default().changed = records)?;
+        self.amend_log(*id, |row| count_all(row.entry.get_or_insert_default(), &layer))?;
         self.log_as_added(*id, name)?;
-        Ok(records)
+        Ok(layer.published_counts().records)
     }
 
     /// Completes the entries of the commit history, and stores the next base. Call it after all
@@ -306,7 +307,8 @@ impl Execution<'_> {
         // This entry has not replaced that row yet.
         let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
         let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
-        let entry = LogEntry { changed, dropped: true, ..merge.common_entry() };
+        let mut entry = LogEntry { dropped: true, ..merge.common_entry() };
+        count_all(&mut entry, &layer);
         self.append_to_log(layer.collection_id, entry, Some(before))?;
         self.drop_with_dependants(name, Dependants::Detach)?;
         Ok(changed)

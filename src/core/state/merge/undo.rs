@@ -2,8 +2,9 @@
 //! then on each is a merge like any other.
 
 use crate::proto::internal::v1::{Merge, MergePart};
+use crate::proto::invalid;
 use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Reply, Scope};
+use crate::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Reply, Revision, Scope};
 
 use super::ROW_COST_BYTES;
 use crate::state::apply::Execution;
@@ -21,6 +22,11 @@ impl Execution<'_> {
         note: Note,
         step_rows: u32,
     ) -> Result<Reply, RequestError> {
+        if let Revision::Index(index) = restore.revision
+            && index >= self.index()
+        {
+            return Err(invalid(format!("the cluster has not reached index {index}")).into());
+        }
         let restore = Restore { revision: self.earlier(&restore.revision)?, ..restore };
         let (from_index, reversals) = restore.reversals(&self.transaction)?;
 

@@ -31,6 +31,7 @@ pub fn list_locks(
             collection: Some((&name.collection).into()),
             key: name.key.clone(),
             client: lock.client,
+            holder: lock.holder,
             fence: lock.fence,
             acquired_unix_ms: lock.acquired_unix_ms,
             expires_unix_ms: end.unix_at(now),

@@ -12,7 +12,7 @@
 //!
 //! A tag belongs to one collection, which is why a collection sometimes has to replace another. Where
 //! it need not, the holder stays, and with it its watches, mirrors and clones. A range of keys is
-//! always written to the holder.
+//! written to the holder, and refused if it comes from another collection of the namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -145,6 +145,9 @@ impl Restore {
             // The holder may have had another name then, or be a clone whose source existed.
             let id = catalog::collection(view, &name)?.collection_id;
             let member = Member { name, id };
+            if self.is_range() && has_left_namespace(view, &member, index)? {
+                return Err(name_was_reused(&member));
+            }
             wanted.insert(member.name.name.clone(), Known { member, dropped_index: None });
         }
         Ok((index, wanted))
@@ -195,6 +198,9 @@ impl Restore {
         let is_copy = self.source.is_some();
         let ours = match holder {
             None if self.is_range() => return Err(self.range_needs_holder(wanted, *dropped_index)),
+            Some(holder) if self.is_range() && !is_copy && holder.id != wanted.id => {
+                return Err(name_was_reused(holder));
+            }
             Some(holder) if self.is_range() => Some(holder),
             Some(holder) if is_copy && tags(view, wanted)?.is_subset(&tags(view, holder)?) => {
                 Some(holder)
@@ -226,6 +232,27 @@ impl Restore {
         let message = format!("there is no collection {}", self.scope);
         Failure::new(Code::CollectionNotFound, message).hint(hint).into()
     }
+}
+
+fn name_was_reused(Member { name, id }: &Member) -> RequestError {
+    let message = format!("at that revision, {name} was the name of another collection");
+    let free = format!("{}/{:.40}.{id}", name.namespace, name.name.as_str());
+    let hint = format!("first run `ratoon collection rename {name} {free}`");
+    Failure::new(Code::ConditionFailed, message).hint(hint).into()
+}
+
+/// Whether the collection that had the holder's name at an index is in another namespace now.
+fn has_left_namespace(view: &dyn View, holder: &Member, index: Index) -> Result<bool, StateError> {
+    for row in rows::collections(None).rows(view) {
+        let (name, entry) = row?;
+        let known = Known { member: Member { name, id: entry.collection_id }, dropped_index: None };
+        if known.member.id != holder.id
+            && known.name_at(view, index)?.as_ref() == Some(&holder.name)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn decision(ours: Option<Member>, theirs: Option<Member>, name: Option<Name>) -> Decision {

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::codec::encode_entry;
 use crate::codec::stored::{self, Commit, Layer, Tag};
 use crate::kv::Family;
 use crate::state::gc::rules::{Version, versions};
@@ -137,17 +136,14 @@ impl Pair {
     }
 
     fn collect(&mut self) {
-        // Tags expire in the reference, too.
-        self.run(&crate::proto::internal::v1::Expire::default().into());
         self.collected.run_steps();
         self.catch_up();
     }
 
-    /// The reference applies entries of garbage collection as empty ones.
+    /// The reference only expires tags in the entries of garbage collection.
     fn catch_up(&mut self) {
         while self.reference.state.applied() < self.collected.state.applied() {
-            let entry = encode_entry(self.reference.clock_ms, b"");
-            self.reference.apply(Payload::Command(entry)).unwrap();
+            self.reference.request(&Request::from(Command::Expire(Default::default())));
         }
         self.reference.write_batch();
     }

@@ -78,10 +78,12 @@ fn only_a_drop_of_its_collection_frees_a_lock() {
     let fence = replica.acquire(&cron()).unwrap();
     let create = || Command::create_collection(collection("c"));
     for commands in [
-        vec![Command::restore(&collection("c"), before, 0)],
+        vec![Command::restore(&collection("c"), before.clone(), 0)],
         vec![delete_from("c", "cron"), delete_range("c", "", "")],
         vec![truncate("c")],
         vec![rename("c", "old"), create()],
+        // This drops the new collection, and brings back the old one.
+        vec![Command::restore(&collection("c"), before.clone(), 0)],
     ] {
         for command in commands {
             replica.run(command).unwrap();

@@ -131,7 +131,7 @@ fn a_name_gets_back_the_collection_that_had_it_with_its_tags() {
 }
 
 #[test]
-fn a_range_comes_from_the_collection_that_had_the_name_and_goes_to_the_one_that_has_it() {
+fn a_range_is_restored_only_in_the_collection_that_had_it() {
     let (mut replica, index) = shop();
     let range = v1::RestoreRequest {
         scope: "shop/a".into(),
@@ -140,12 +140,22 @@ fn a_range_comes_from_the_collection_that_had_the_name_and_goes_to_the_one_that_
         end: "l".into(),
         ..Default::default()
     };
+    let mut moved = replica.fork();
+    moved.run(rename("shop/a", "default/moved")).unwrap();
+    moved.run(rename("shop/b", "shop/a")).unwrap();
+    assert_refused(moved.run(range.clone()), Code::ConditionFailed);
+
     change(&mut replica, "shop", "drop a");
     assert_refused(replica.run(range.clone()), Code::CollectionNotFound);
+    change(&mut replica, "shop", "create a, put a k=other");
+    assert_refused(replica.run(range), Code::ConditionFailed);
+}
 
-    change(&mut replica, "shop", "create a, put a z=1");
-    replica.run(range).unwrap();
-    replica.assert_shows("shop/a", "k=a z=1");
+#[test]
+fn a_restore_to_a_future_index_is_refused_at_once() {
+    let (mut replica, index) = shop();
+    let restore = Command::restore(&collection("shop/a"), Revision::Index(index + 100), 0);
+    assert_refused(replica.run(restore), Code::InvalidArgument);
 }
 
 #[test]

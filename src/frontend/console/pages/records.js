@@ -128,6 +128,7 @@ async function locksTab({ name, cursor }) {
             ["Lock", lockName, "text"],
             ["Client", ({ client }) => client],
             ["Fencing token", ({ fence }) => fence || "revoked", "number"],
+            ["Holder", ({ holder }) => holder],
             ["Acquired", ({ acquired_unix_ms }) => format.time(acquired_unix_ms), "number"],
             ["Free unless renewed", ({ expires_unix_ms }) => format.time(expires_unix_ms), "number"],
         ]),
