@@ -321,6 +321,7 @@ async fn folder_markers_are_exported_as_directories() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_on_single_records_have_their_exit_codes() {
     let stage = Stage::new().await;
+    assert_eq!(stage.run("collection create lab/c").await, 0);
     fs::write(stage.path("value"), b"\x00\xff").unwrap();
     assert_eq!(stage.run("put lab/c 00ff --key-hex --file {value} --content-type a/b").await, 0);
     let stored = stage.node.0.lock().unwrap().records[&b"\x00\xff"[..]].clone();

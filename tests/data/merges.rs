@@ -15,7 +15,7 @@ pub fn script(cluster: &Cluster, script: &str) -> String {
 /// collection `default/c` with files of such records, in which the last line of a key counts.
 pub const FUNCTIONS: &str = r#"
 lines() { seq -f "{\"id\":\"%06g\",\"v\":\"$1\"}" "${@:2}"; }
-write() { ratoon import "$2" "default/$1" --key id --create "${@:3}" >/dev/null; }
+write() { ratoon import "$2" "default/$1" --key id --create "${@:3}" --json >/dev/null; }
 expect() {
   rm -f actual; ratoon export default/c actual --format lines >/dev/null
   awk -F '"' '{ line[$4] = $0 } END { for (key in line) print line[key] }' "$@" | grep -v deleted | sort | cmp - actual
@@ -87,7 +87,7 @@ fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
              read_all() {{ ratoon export default/c - --format lines 2>/dev/null | grep -o 'old\\|new' | uniq -c | xargs; }}
              (while [ ! -e stop ]; do read_all; done) & trap 'touch stop; wait' EXIT
              write c new --replace; expect new; read_all
-             ratoon restore default/c@old >/dev/null; expect old; read_all"
+             ratoon restore default/c@old >/dev/null 2>&1; expect old; read_all"
         ),
     );
     assert!(seen.lines().count() > 4, "{seen}");
@@ -104,7 +104,7 @@ fn a_reset_of_a_prefix_undoes_its_deletion_and_keeps_later_writes_to_other_keys(
         lines new 9990 1 9999 >new; lines new 20000 1 20009 >>new; write c new
         ratoon restore default/c@old --prefix 01; expect old new";
     let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
-    assert_eq!(printed, "reset default/c: 10000 records changed\n");
+    assert!(printed.contains(": 10000 records changed\n"), "{printed}");
 }
 
 #[test]

@@ -281,3 +281,16 @@ fn a_hint_names_its_profile_and_asks_before_it_hands_data_to_a_new_namesake() {
     assert!(unasked.stdout.contains("was created later"), "{unasked:?}");
     assert!(records(&cluster, "a/b").is_empty());
 }
+
+#[test]
+fn a_restore_from_an_incomplete_backup_keeps_the_file_that_the_backup_has_lost() {
+    let cluster = Cluster::of_one(&[]);
+    script(
+        &cluster,
+        "head -c 300000 /dev/urandom >file; ratoon collection create c; ratoon put c file --file file
+         ratoon put c k old; ratoon backup key key; ratoon backup create $PWD/backups --key-file key
+         find backups -type f -size +290k -size -310k -delete; ratoon put c k new
+         ratoon restore c --from $PWD/backups --key-file key --allow-missing || test $? = 6
+         test $(ratoon get c k) = old; ratoon get c file | cmp - file",
+    );
+}

@@ -42,7 +42,7 @@ class DevCluster:
 
     def add(self, *, rate: str | None = None, delay: float | None = None, loss: float | None = None) -> int:
         """Starts another node, and returns its id. It then pulls a snapshot. The arguments are those of `link`."""
-        return int(self._run("add", rate=rate, delay=_seconds(delay), loss=_percent(loss))["node"])
+        return int(self._run("add", bandwidth=rate, delay=_seconds(delay), loss=_percent(loss))["node"])
 
     def kill(self, node: Node, *, at: float | None = None, seconds: float | None = None) -> int:
         """Sends SIGKILL to a node, and returns its id.
@@ -64,7 +64,7 @@ class DevCluster:
 
     def cut(self, node: Node, other: Node | None = None, *, at: float | None = None, seconds: float | None = None) -> int:
         """Drops all packets between a node and `other`, or all others. Clients still reach it. See `kill`."""
-        return self._fault("cut", node, at, seconds, **{"from": other})
+        return self._fault("cut", node, at, seconds, **{"link-to": other})
 
     def restart(self, node: Node, *, at: float | None = None) -> int:
         """Restarts a node gracefully. See `kill`."""
@@ -86,7 +86,7 @@ class DevCluster:
             delay: One way, in seconds.
             loss: In percent.
         """
-        return self._fault("link", node, at, None, rate=rate, delay=_seconds(delay), loss=_percent(loss))
+        return self._fault("link", node, at, None, bandwidth=rate, delay=_seconds(delay), loss=_percent(loss))
 
     def heal(self, node: Node | None = None) -> None:
         """Removes the faults of one node or all nodes, and the limits on their links."""
@@ -111,7 +111,7 @@ class DevCluster:
         return document
 
     def _fault(self, verb: str, node: Node, at: float | None, seconds: float | None, **flags: object) -> int:
-        return int(self._run(verb, node, at=_percent(at), **{"for": _seconds(seconds)}, **flags)["node"] or 0)
+        return int(self._run(verb, node, **{"at-progress": _percent(at), "for": _seconds(seconds)}, **flags)["node"] or 0)
 
     def _run(self, *words: object, **flags: object) -> dict[str, Any]:
         line = [_program(), "dev", *map(str, words), "--json", f"--config-dir={self.config_dir}", "--profile=default"]

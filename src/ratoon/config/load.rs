@@ -19,10 +19,12 @@ pub const FILE_NAME: &str = "ratoon.toml";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Environment variables of the command line and the client, not of a node.
-const OTHER_VARIABLES: [&str; 7] = [
+const OTHER_VARIABLES: [&str; 9] = [
     "RATOON_DATA",
     "RATOON_CONFIG_DIR",
     "RATOON_PROFILE",
+    "RATOON_YES",
+    "RATOON_FENCE",
     "RATOON_ENDPOINT",
     "RATOON_TIMEOUT",
     "RATOON_JSON",

@@ -88,9 +88,16 @@ pub async fn replace(
     };
     require_replaceable(&status, record.old)?;
 
+    let is_new_directory = !config.data.exists();
     let data = locked.map_or_else(|| lock(config), Ok)?;
-    if !record.are_files_moved {
-        retire(&data, client, &mut record).await?;
+    if !record.are_files_moved
+        && let Err(failure) = retire(&data, client, &mut record).await
+    {
+        if is_new_directory && failure.retry == Retry::Never {
+            // The refusal matters more than a directory that is left.
+            let _removed = std::fs::remove_dir_all(&config.data);
+        }
+        return Err(failure);
     }
     set_aside::reuse_packs(&data, record.old).map_err(of_storage)?;
     // A join takes the lock itself.
@@ -103,8 +110,13 @@ pub async fn replace(
 /// Removes the old node from the cluster and from the directory.
 async fn retire(data: &DataDir, client: &Client, record: &mut Replacement) -> Result<(), Failure> {
     record.save(data).map_err(of_storage)?;
-    let old = record.old;
-    client.remove_node(old).await.map_err(|refusal| with_force_hint(refusal, old))?;
+    if let Err(failure) = client.remove_node(record.old).await {
+        // After a refusal, the old node must still be able to start.
+        if failure.retry == Retry::Never {
+            Replacement::remove(data).map_err(of_storage)?;
+        }
+        return Err(with_force_hint(failure, record.old));
+    }
     set_aside::move_node(data, record.old, FILE_NAME).map_err(of_storage)?;
     record.are_files_moved = true;
     record.save(data).map_err(of_storage)

@@ -131,7 +131,7 @@ class Grpc(Interface):
         return [shown.version for shown in self._call("Records/History", **self._record(key)).versions]
 
     def clone(self, name):
-        self._call("Collections/CloneCollection", source=self._collection, target=self.of(name)._collection)
+        self._call("Collections/CreateClone", source=self.scope, target=self.of(name).scope)
 
     def diff(self):
         return [difference.key.decode() for difference in self._call("Changes/Diff", to=self.scope).differences]

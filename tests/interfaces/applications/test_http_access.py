@@ -134,7 +134,8 @@ def test_no_route_and_no_open_watch_accepts_a_token_that_has_ended(ratoon_cluste
                 [token] = command(ratoon_cluster, "client", "token", "list", name)["tokens"]
                 command(ratoon_cluster, "client", "token", "revoke", name, token["id"])
             elif end != "expired":
-                command(ratoon_cluster, "client", {"disabled": "disable", "dropped": "drop"}[end], name)
+                words = {"disabled": ["set", name, "--disabled=true"], "dropped": ["drop", name]}[end]
+                command(ratoon_cluster, "client", *words)
             wait_for(lambda: caller("GET /v1/status").status == 401)
             items["secret"] = 1
             assert [event.get("code") for _, event in events(watch)] == ["unauthenticated"]

@@ -137,7 +137,7 @@ def test_an_operator_of_the_centre_sees_its_sites(lab):
     centre, site, _ = lab.centre_and_site()
     centre.ok("client create operator --grant operate")
     site.ok("mirror create centre:prod copy")
-    table = r"MIRROR OF CLIENT +FOLLOWS +LAG +LAST PROGRESS +LAST REPORT\nsite +prod +\d\w+ +\d\w+ ago +\d\w+ ago"
+    table = r"MIRROR OF CLIENT +FOLLOWS +LAG +LAST PROGRESS +LAST REPORT +WATCH\nsite +prod +\d\w+ +\d\w+ ago +\d\w+ ago"
     wait_for("the site in the list", lambda: re.search(table, centre.ok("mirror list --profile operator")))
 
 
