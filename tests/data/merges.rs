@@ -15,7 +15,10 @@ pub fn script(cluster: &Cluster, script: &str) -> String {
 /// collection `default/c` with files of such records, in which the last line of a key counts.
 pub const FUNCTIONS: &str = r#"
 lines() { seq -f "{\"id\":\"%06g\",\"v\":\"$1\"}" "${@:2}"; }
-write() { ratoon import "$2" "default/$1" --key id --create "${@:3}" --json >/dev/null; }
+write() {
+  ratoon import "$2" "default/$1" --key id --create "${@:3}" 2>&1 >/dev/null | sed '/^to undo it/d' >&2
+  return "${PIPESTATUS[0]}"
+}
 expect() {
   rm -f actual; ratoon export default/c actual --format lines >/dev/null
   awk -F '"' '{ line[$4] = $0 } END { for (key in line) print line[key] }' "$@" | grep -v deleted | sort | cmp - actual

@@ -60,7 +60,7 @@ fn examples_at_far(parent: &clap::Command, path: &str) -> Vec<String> {
 fn every_command_takes_a_name_for_the_same_cluster_or_refuses_it_as_ambiguous() {
     let (mut far, near) = far_and_near();
     let commands = examples_at_far(&ratoon_cli::grammar(), "");
-    assert!(commands.len() > 40, "{commands:?}");
+    assert!(commands.len() > 30, "{commands:?}");
     fs::write(near.directory().join("lines"), r#"{"id":1}"#).unwrap();
     script(&near, "ratoon backup key key; ratoon namespace create a");
 

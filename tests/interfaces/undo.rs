@@ -138,7 +138,7 @@ fn every_command_is_in_one_list_and_only_those_with_a_preview_take_a_dry_run() {
     let cluster = Cluster::of_one(&[]);
     for example in examples(CALLING).chain(examples(LOCAL)) {
         if examples(HARMLESS).any(|name| is_example_of(example, name)) {
-            let outcome = cluster.script(&format!("ratoon {example} --dry-run"));
+            let outcome = cluster.script(&format!("ratoon --dry-run {example}"));
             assert!(outcome.stdout.contains("--dry-run only works with"), "{example}: {outcome:?}");
             assert_eq!(outcome.code, Some(2), "{example}");
         }

@@ -155,8 +155,14 @@ fn a_pack_without_an_intact_copy_stops_no_backup_and_a_restore_repairs_it() {
             (it.ok(&["cluster", "storage"])["corrupt_packs"] == 1).then_some(())
         });
         assert_eq!(cluster.run(&["status", "--check"]).code, Some(1));
-        run(&cluster, &format!("ratoon backup create $PWD/second --key-file key; ratoon restore default/c --into default/d --from {STORE}
-             same default/c big big; ratoon status --check"));
+        run(
+            &cluster,
+            &format!(
+                "ratoon backup create $PWD/second --key-file key && exit 1; test $? = 6
+             ratoon restore default/c --into default/d --from {STORE}
+             same default/c big big; ratoon status --check"
+            ),
+        );
     }
 }
 

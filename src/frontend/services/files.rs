@@ -189,6 +189,10 @@ impl FilesService {
             incoming.end()
         };
         let ended = receiving.await;
+        // With slow disks, the client is back before these chunks are stored.
+        if ended.is_err() {
+            waiting.iter().for_each(|chunk| incoming.keep_unstored(chunk));
+        }
         sink.local().store(waiting).await.and(ended)
     }
 

@@ -14,7 +14,7 @@ use futures::stream;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 
-use ratoon_core::files::{Assembly, Partials, Piece, digest_from};
+use ratoon_core::files::{Assembly, Chunk, Partials, Piece, digest_from};
 use ratoon_core::limits::{
     API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
 };
@@ -166,6 +166,17 @@ impl Incoming {
         let content = self.assembly.add(&mut node.lock(), client, piece, node.now_ms())?;
         self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(content.map(|content| (digest, content)))
+    }
+
+    /// Lets the next call resume at the last byte of a chunk that has arrived, but is not stored yet.
+    pub(super) fn keep_unstored(&self, chunk: &Chunk) {
+        let Ok(digest) = digest_from(&chunk.reference.digest) else { return };
+        let ClientPartials { node, client, .. } = &self.partials;
+        let size = chunk.bytes.len();
+        let bytes = chunk.bytes.slice(..size.saturating_sub(1));
+        let piece = Piece { digest: self.partials.key(digest), size, offset: 0, bytes };
+        // Without it, the client sends the chunk again.
+        let _kept = node.lock().add(client, piece, node.now_ms());
     }
 
     /// Fails unless the last content is complete.
