@@ -195,6 +195,28 @@ pub fn hide_incomplete_files(
     Ok(batch)
 }
 
+/// Adds the chunks of a pack to `extents`, from one page of all chunks. Returns where the next page starts.
+pub fn find_extents(
+    view: &dyn View,
+    id: PackId,
+    start: Bytes,
+    extents: &mut Vec<Extent>,
+) -> Result<Option<Bytes>, RequestError> {
+    let pack = id.to_bytes();
+    for (position, row) in rows::chunks().starting_at(&Key::Chunk(start)).rows(view).enumerate() {
+        let (digest, row) = row?;
+        if position == PAGE_ROWS {
+            return Ok(Some(digest));
+        }
+        let row: ChunkRow = rows::decode_message(row)?;
+        if row.pack == pack {
+            let chunk = ChunkRef { digest, size: row.size, level: 0 };
+            extents.push(Extent { chunk, offset: row.offset, length: row.stored_bytes() });
+        }
+    }
+    Ok(None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -217,26 +239,4 @@ mod tests {
             .unwrap();
         assert_eq!(cluster.shown(), "a=1 whole=file(700)");
     }
-}
-
-/// Adds the chunks of a pack to `extents`, from one page of all chunks. Returns where the next page starts.
-pub fn find_extents(
-    view: &dyn View,
-    id: PackId,
-    start: Bytes,
-    extents: &mut Vec<Extent>,
-) -> Result<Option<Bytes>, RequestError> {
-    let pack = id.to_bytes();
-    for (position, row) in rows::chunks().starting_at(&Key::Chunk(start)).rows(view).enumerate() {
-        let (digest, row) = row?;
-        if position == PAGE_ROWS {
-            return Ok(Some(digest));
-        }
-        let row: ChunkRow = rows::decode_message(row)?;
-        if row.pack == pack {
-            let chunk = ChunkRef { digest, size: row.size, level: 0 };
-            extents.push(Extent { chunk, offset: row.offset, length: row.stored_bytes() });
-        }
-    }
-    Ok(None)
 }

@@ -126,8 +126,12 @@ impl Logged {
                 decision.conflict.is_some() || (decision.is_addition() && !entry.dropped);
             if dropped_index > index && is_blocked {
                 let drop = format!("{}@{dropped_index}", member.name);
-                decision.conflict =
-                    Some(format!("was dropped later; first run `ratoon revert {drop}`"));
+                let reason = match catalog::require_restorable(view, member.id, &member.name) {
+                    Ok(_) => format!("was dropped later; first run `ratoon revert {drop}`"),
+                    Err(RequestError::Refused(_)) => "is gone, and only a backup has it".to_owned(),
+                    Err(error) => return Err(error),
+                };
+                decision.conflict = Some(reason);
             } else if decision.is_addition() {
                 catalog::require_restorable(view, member.id, &member.name)?;
             }
