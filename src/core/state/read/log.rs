@@ -29,6 +29,9 @@ pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse,
         // In this order, a tag is above the entry whose revision it names.
         if dropped_index.is_none() {
             add_tags(&mut page, view, &name, id, before)?;
+        } else if let Err(RequestError::Refused(_)) = catalog::require_restorable(view, id, &name) {
+            // Nothing in the log of a purged collection can be reverted.
+            continue;
         }
         add_entries(&mut page, view, &name, id, before)?;
     }

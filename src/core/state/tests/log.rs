@@ -63,6 +63,19 @@ fn a_log_does_not_keep_a_dropped_collection() {
 }
 
 #[test]
+fn the_log_of_a_purged_collection_is_gone_at_once() {
+    let (mut replica, _) = imported();
+    // A clone keeps the rows of its source.
+    replica.run(clone_now("c", "d")).unwrap();
+    let collection = Some((&collection("c")).into());
+    let dependants = v1::Dependants::Detach.into();
+    let purge =
+        v1::DropCollectionRequest { collection, dependants, purge: true, ..Default::default() };
+    replica.run(purge).unwrap();
+    assert_eq!(log(&replica, "default", Index::MAX).entries, []);
+}
+
+#[test]
 fn pages_of_a_log_have_each_entry_and_tag_once_and_the_newest_first() {
     let mut replica = Replica::with_collection();
     for _ in 0..LOG_PAGE_ENTRIES + 5 {
