@@ -82,7 +82,7 @@ class Ratoon(System):
         return [node for node in self.call("status")["nodes"] if node["id"] <= len(self.members)]
 
     def _voters(self) -> int:
-        return sum(node["role"] in ("leader", "follower") for node in self.call("status")["nodes"])
+        return sum(node["role"] in ("NODE_ROLE_LEADER", "NODE_ROLE_FOLLOWER") for node in self.call("status")["nodes"])
 
     def _request_compaction(self, member: Machine) -> None:
         """No command does this, so curl makes the gRPC call."""

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::{StreamExt, TryStreamExt, stream};
+use ratoon_client::v1;
 use ratoon_core::limits::NAMESPACE_COLLECTIONS_MAX;
 use ratoon_core::types::{CollectionName, SettingsChange};
 use ratoon_harness::files::directory_bytes;
@@ -129,7 +130,12 @@ async fn start(flags: &Flags, directory: &Path, collections: u64) -> Result<Clus
         cluster.client().create_namespace(&collection(first).namespace).await?;
     }
     let create = async |number| {
-        cluster.client().create_collection_with(&collection(number), &settings).await.map(drop)
+        let request = v1::CreateCollectionRequest {
+            collection: Some((&collection(number)).into()),
+            settings: Some(settings.clone()),
+            session: None,
+        };
+        cluster.client().call(request).await.map(drop)
     };
     stream::iter(0..=collections).map(create).buffer_unordered(64).try_collect::<()>().await?;
     Ok(cluster)

@@ -5,8 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use ratoon_client::v1;
 use ratoon_core::limits::MIB;
-use ratoon_core::types::{Name, Note, Revision, SettingsChange};
+use ratoon_core::types::{Name, SettingsChange};
 use ratoon_harness::files::directory_bytes;
 
 use super::support::cluster::{Cluster, collection, fill};
@@ -35,17 +36,19 @@ pub async fn run(
         let name = if with_tag { "held" } else { "free" };
         let collection = collection(name);
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
-        cluster.client().create_collection_with(&collection, &settings).await?;
+        cluster.client().create_collection(&collection).await?;
+        cluster.client().configure_collection(&collection, &settings).await?;
         let live_before = live_bytes(cluster).await?;
         for round in 0..=ROUNDS {
             fill(cluster, &collection, records, value_bytes, round).await?;
             if round == 0 && with_tag {
-                let tag = Name::temporary_tag(0);
-                let ttl = Some(TAG_TTL);
-                cluster
-                    .client()
-                    .create_tag_with(&collection, &tag, &Revision::Now, Note::default(), ttl)
-                    .await?;
+                let request = v1::CreateTagRequest {
+                    collection: Some((&collection).into()),
+                    tag: Name::temporary_tag(0).to_string(),
+                    ttl_ms: TAG_TTL.as_millis() as u64,
+                    ..Default::default()
+                };
+                cluster.client().call(request).await?;
             }
         }
         let written = state_bytes(cluster);

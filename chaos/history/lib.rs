@@ -7,7 +7,7 @@ pub mod linearizable;
 pub mod random;
 
 use bytes::Bytes;
-use ratoon_core::types::{Index, Reply, WriteBatch};
+use ratoon_core::types::{Index, WriteBatch};
 
 pub type OperationId = usize;
 
@@ -22,7 +22,8 @@ pub enum Effect {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Outcome {
     /// Executed at this index, with this response.
-    Applied(Index, Reply),
+    /// The list says whether each key existed before; it is empty if that is unknown.
+    Applied(Index, Vec<bool>),
     /// Executed, but a precondition was not met.
     ConditionFailed,
     /// Read at an applied index: version and value.

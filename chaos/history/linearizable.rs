@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{Action, Condition, Reply};
+use ratoon_core::types::{Action, Condition};
 
 use crate::{Effect, History, Operation, Outcome};
 
@@ -271,10 +271,9 @@ impl Numbers {
                     };
                     let expects = self.expects(&write.key, write.condition);
                     let step = match outcome {
-                        Some(Outcome::Applied(_, Reply::Written { existed, .. })) => {
-                            Step::Wrote { after, expects, existed: Some(existed[position]) }
+                        Some(Outcome::Applied(_, existed)) => {
+                            Step::Wrote { after, expects, existed: existed.get(position).copied() }
                         }
-                        Some(Outcome::Applied(..)) => Step::Wrote { after, expects, existed: None },
                         Some(Outcome::ConditionFailed) => Step::Refused { expects },
                         _ => Step::Perhaps { after, expects },
                     };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use ratoon_client::Client;
+use ratoon_client::{Client, v1};
 use ratoon_core::types::{Failure, Name};
 use ratoon_history::Outcome;
 use tokio_util::task::AbortOnDropHandle;
@@ -76,7 +76,15 @@ impl Audit {
     /// Deletes the namespace of the test clients.
     pub async fn clean_up(admin: &Client) -> Result<(), Failure> {
         if admin.list_namespaces().await?.iter().any(|known| known.name == NAMESPACE) {
-            admin.drop_namespace_recursively(&namespace(), true).await?;
+            let name = NAMESPACE.to_owned();
+            admin
+                .call(v1::DropNamespaceRequest {
+                    name,
+                    recursive: true,
+                    purge: true,
+                    session: None,
+                })
+                .await?;
         }
         Ok(())
     }

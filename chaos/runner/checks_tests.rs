@@ -1,7 +1,7 @@
 //! Each check gets observations that violate it.
 #![allow(clippy::unwrap_used)]
 
-use ratoon_core::types::{Condition, Reply, Write, WriteBatch};
+use ratoon_core::types::{Condition, Write, WriteBatch};
 
 use super::checks::*;
 use super::kind;
@@ -31,7 +31,7 @@ fn write(action: Action) -> Effect {
 
 fn acknowledged(history: &mut History, at: u64, effect: Effect, index: u64, existed: bool) {
     let id = history.begin(at, effect);
-    history.end(id, at + 1, Outcome::Applied(index, Reply::written(vec![existed])));
+    history.end(id, at + 1, Outcome::Applied(index, vec![existed]));
 }
 
 /// Two writes of one key, and a read of the second.
@@ -333,7 +333,7 @@ fn a_fault_that_leaves_a_quorum_and_stops_all_writes_is_found() {
             observations.faults.push(fault(kind::PARTITION_LEADER, 9));
             let history = &mut observations.load.history;
             let id = history.begin(at_us - 1, put("b"));
-            history.end(id, at_us, Outcome::Applied(7, Reply::written(vec![true])));
+            history.end(id, at_us, Outcome::Applied(7, vec![true]));
             observations
                 .load
                 .final_values

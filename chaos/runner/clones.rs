@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use ratoon_client::{Client, Profile};
+use ratoon_client::{Client, Profile, v1};
 use ratoon_core::types::{
     Action, CloneCollection, CollectionName, Condition, Dependants, Expiry, Failure, Record, Retry,
     Revision, ScanOptions, SettingsChange, Write, WriteBatch,
@@ -162,7 +162,12 @@ impl CloneWorker {
         compare(&client, &sibling, &expected).await?;
         compare(&client, &copy, &expected_copy).await?;
         let dependants = *self.random.pick(&[Dependants::Detach, Dependants::Materialize]);
-        client.drop_collection_with(&source, dependants).await?;
+        let request = v1::DropCollectionRequest {
+            collection: Some((&source).into()),
+            dependants: dependants.into(),
+            ..Default::default()
+        };
+        client.call(request).await?;
         tokio::time::sleep(Duration::from_millis(EXPIRING_MS)).await;
         for check in 1.. {
             self.write(&client, &[&copy], &mut expected_copy).await?;

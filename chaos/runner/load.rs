@@ -15,8 +15,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use ratoon_client::{Client, Profile, Written};
 use ratoon_core::types::{
-    Action, Code, CollectionName, Condition, Failure, Index, Record, Reply, Retry, Write,
-    WriteBatch,
+    Action, Code, CollectionName, Condition, Failure, Index, Record, Retry, Write, WriteBatch,
 };
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -400,7 +399,7 @@ fn read_outcome(answer: &Result<Option<Record>, Failure>) -> (Outcome, Option<In
 
 pub(super) fn write_outcome(answer: Result<Written, Failure>) -> Outcome {
     match answer {
-        Ok(written) => Outcome::Applied(written.version, Reply::written(written.existed)),
+        Ok(written) => Outcome::Applied(written.version, written.existed),
         Err(failure) if failure.code == Code::ConditionFailed => Outcome::ConditionFailed,
         Err(failure) => match failure.retry {
             Retry::Never => Outcome::Broken(failure.to_string()),
@@ -437,8 +436,8 @@ mod tests {
         assert_eq!(failed(Code::OutcomeUnknown), Outcome::Unknown);
         assert!(matches!(failed(Code::KeyEmpty), Outcome::Broken(_)));
         let written = Written { version: 9, existed: vec![true], sums: Vec::new() };
-        let reply = Reply::written(vec![true]);
-        assert_eq!(write_outcome(Ok(written)), Outcome::Applied(9, reply));
+        let existed = vec![true];
+        assert_eq!(write_outcome(Ok(written)), Outcome::Applied(9, existed));
         assert_eq!(read_outcome(&Ok(None)), (Outcome::Read(0, None), Some(0)));
         let lost = read_outcome(&Err(Failure::new(Code::Unavailable, "")));
         assert_eq!(lost, (Outcome::NotDone, None));

@@ -366,9 +366,9 @@ mod tests {
     fn recovery_is_measured_from_the_end_of_a_fault() {
         let mut history = History::default();
         for at in [5_000, 26_000] {
-            let reply = ratoon_core::types::Reply::Done;
+            let existed = Vec::new();
             let id = history.begin(at - 1, Effect::Get(b"k".to_vec()));
-            history.end(id, at, Outcome::Applied(1, reply));
+            history.end(id, at, Outcome::Applied(1, existed));
         }
         let found = recoveries(&history, &[fault("cut", 1_000, 20_000, 50_000)]);
         assert_eq!(found[0].count, 1);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Profile, v1};
-use ratoon_core::types::{CollectionName, Reply};
+use ratoon_core::types::CollectionName;
 use ratoon_harness::grpc::channel;
 use ratoon_history::{History, Outcome};
 use tonic::transport::Channel;
@@ -44,7 +44,7 @@ impl UnaryClient {
             ..Default::default()
         };
         match tokio::time::timeout(TIMEOUT, RecordsClient::new(channel).put(put)).await {
-            Ok(Ok(response)) => Outcome::Applied(response.into_inner().version, Reply::Done),
+            Ok(Ok(response)) => Outcome::Applied(response.into_inner().version, Vec::new()),
             Ok(Err(status)) => failure_outcome(&status),
             Err(_elapsed) => Outcome::Unknown,
         }
@@ -56,7 +56,7 @@ pub fn has_succeeded(history: &History) -> bool {
     history
         .operations
         .iter()
-        .any(|operation| matches!(operation.ended, Some((_, Outcome::Applied(_, Reply::Done)))))
+        .any(|operation| matches!(operation.ended, Some((_, Outcome::Applied(..)))))
 }
 
 fn failure_outcome(status: &Status) -> Outcome {

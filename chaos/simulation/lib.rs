@@ -9,6 +9,7 @@ pub mod checks;
 mod cluster;
 mod figures;
 pub mod model;
+mod responses;
 mod run;
 mod settings;
 mod trace;

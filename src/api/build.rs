@@ -1,110 +1,58 @@
-//! Generates the messages of the public API. The server and client crates generate the services.
+//! Generates the messages of the public API, its descriptors, and the table of its methods.
 
 include!("../../proto/compile.rs");
 
-/// A message with a field of this type is a `WriteRequest`.
-const SESSION_TYPE: &str = ".ratoon.v1.SessionSequence";
+fn main() -> Built<()> {
+    let mut compiler = compile(&["ratoon/v1"])?;
+    let rpcs = Rpc::all(&compiler.descriptor_pool())?;
+    let rows: String = rpcs.iter().map(|rpc| format!("<{}>::METHOD,\n", rpc.request())).collect();
+    let requests: String = rpcs.iter().map(request).collect();
+    let table = format!("/// All methods.\npub const METHODS: &[&Method] = &[{rows}];\n");
+    generate("methods.rs", table + &requests)?;
 
-/// Messages that the command line prints as JSON, and fields that are printed differently.
-const JSON: &[(&str, &[(&str, &str)])] = &[
-    ("AccessToken", &[]),
-    ("Addresses", &[]),
-    ("Awaited", &[]),
-    ("Backup", &[]),
-    ("BackupProgress", &[("current_ms", "skip")]),
-    ("CertificateFile", &[]),
-    ("Client", &[("name", r#"rename = "client""#)]),
-    ("ClientLoad", &[]),
-    ("ClusterEvent", &[("severity", r#"serialize_with = "crate::proto::json::severity""#)]),
-    (
-        "Collection",
-        &[("name", r#"rename = "collection""#), ("settings", "flatten"), ("inexact", "skip")],
-    ),
-    ("CollectionSettings", &[]),
-    ("CollectionUsage", &[("used", "flatten")]),
-    ("Failure", &[("retry", "skip")]),
-    ("FeatureLevels", &[]),
-    ("FileStorage", &[]),
-    ("HealthCondition", &[("severity", r#"serialize_with = "crate::proto::json::severity""#)]),
-    ("Integrity", &[]),
-    ("Job", &[("state", r#"serialize_with = "crate::proto::json::job_state""#)]),
-    ("Replication", &[("state", r#"serialize_with = "crate::proto::json::replication_state""#)]),
-    ("LogEntry", &[("kind", r#"serialize_with = "crate::proto::json::log_kind""#)]),
-    ("MirrorProgress", &[]),
-    ("NamedWatch", &[("name", r#"rename = "watch""#)]),
-    ("Namespace", &[("name", r#"rename = "namespace""#)]),
-    ("NamespaceUsage", &[("used", "flatten")]),
-    ("Node", &[("role", r#"serialize_with = "crate::proto::json::role""#)]),
-    (
-        "NodeDigest",
-        &[
-            ("id", r#"rename = "node""#),
-            ("digest", r#"serialize_with = "crate::proto::json::hex""#),
-        ],
-    ),
-    (
-        "NodeStatus",
-        &[
-            ("role", r#"serialize_with = "crate::proto::json::role""#),
-            ("transfers", "skip"),
-            ("pins", "skip"),
-            ("conditions", "skip"),
-            ("events", "skip"),
-            ("unconfirmed_addresses", "skip"),
-            ("pack_bytes", "skip"),
-        ],
-    ),
-    ("NodeUsage", &[]),
-    ("Origin", &[("name", r#"rename = "collection""#)]),
-    (
-        "PeerChannel",
-        &[
-            ("kind", r#"serialize_with = "crate::proto::json::channel_kind""#),
-            ("state", r#"serialize_with = "crate::proto::json::channel_state""#),
-            ("cause", "skip"),
-        ],
-    ),
-    ("Pin", &[]),
-    ("Quota", &[]),
-    ("Received", &[]),
-    ("Repair", &[]),
-    ("RequestSample", &[]),
-    ("Scrub", &[]),
-    ("ScrubStatus", &[]),
-    ("Snapshot", &[]),
-    ("Tag", &[("name", r#"rename = "tag""#)]),
-    ("Token", &[("id", r#"rename = "token""#)]),
-    ("Transfer", &[("eta_ms", r#"serialize_with = "crate::proto::json::unless_zero""#)]),
-    ("Usage", &[]),
-    ("UsedBytes", &[]),
-];
-
-#[expect(clippy::disallowed_methods, reason = "a build script writes the generated code")]
-fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.bytes(["."]).btree_map(["."]).enable_type_names();
-    for &(message, fields) in JSON {
-        let path = format!("ratoon.v1.{message}");
-        config.type_attribute(&path, "#[derive(serde::Serialize)]");
-        for (field, attribute) in fields {
-            config.field_attribute(format!("{path}.{field}"), format!("#[serde({attribute})]"));
-        }
-    }
-    let descriptors = descriptors("ratoon/v1")?;
-    let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
-    let write_requests: String = messages
-        .filter(|message| message.field.iter().any(|field| field.type_name() == SESSION_TYPE))
-        .map(|message| write_request(message.name()))
-        .collect();
-    std::fs::write(format!("{}/write_requests.rs", std::env::var("OUT_DIR")?), write_requests)?;
-    config.compile_fds(descriptors)?;
-    Ok(())
+    config.compile_fds(compiler.file_descriptor_set())?;
+
+    generate("documented.bin", compiler.encode_file_descriptor_set())?;
+    let plain = compiler.include_source_info(false).file_descriptor_set();
+    generate("descriptors.bin", prost::Message::encode_to_vec(&plain))
 }
 
-fn write_request(message: &str) -> String {
-    format!(
-        "impl WriteRequest for v1::{message} {{
-            fn session_mut(&mut self) -> &mut Option<v1::SessionSequence> {{ &mut self.session }}
-        }}\n"
-    )
+/// Implements `Rpc`, and `WriteRequest` if the request has a session.
+fn request(rpc: &Rpc) -> String {
+    let Rpc { method, .. } = rpc;
+    let request = rpc.request();
+    let rules =
+        ["idempotent", "unordered", "working_mib"].map(|it| format!("{it}: {}", rpc.rule(it)));
+    let mut code = format!(
+        "impl Rpc for {request} {{
+            type Response = {response};
+            const METHOD: &Method = &Method {{
+                service: {service:?}, name: {name:?}, path: \"/{service}/{name}\",
+                access: Access::{access}, effect: Effect::{effect}, pace: Pace::{pace}, {rules},
+                streams_requests: {streams_requests}, streams_responses: {streams_responses},
+                session_field: {session:?}, consistency_field: {consistency:?},
+            }};
+        }}\n",
+        response = rpc.response(),
+        service = method.parent_service().full_name(),
+        name = method.name(),
+        access = rpc.rule("access"),
+        effect = rpc.rule("effect"),
+        pace = rpc.rule("pace"),
+        rules = rules.join(", "),
+        streams_requests = method.is_client_streaming(),
+        streams_responses = method.is_server_streaming(),
+        session = rpc.field_of("SessionSequence"),
+        consistency = rpc.field_of("Consistency"),
+    );
+    if rpc.field_of("SessionSequence").is_some() {
+        code += &format!(
+            "impl WriteRequest for {request} {{
+                fn session_mut(&mut self) -> &mut Option<v1::SessionSequence> {{ &mut self.session }}
+            }}\n"
+        );
+    }
+    code
 }

@@ -13,6 +13,9 @@ pub mod panics;
 pub mod parse;
 pub mod proto;
 pub mod retry;
+pub mod rpc;
+#[doc(hidden)]
+pub mod testing;
 pub mod types;
 
 /// Messages of the public API, generated from `proto/ratoon/v1`.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
@@ -61,21 +60,20 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 ttl_ms: parse::milliseconds(ttl),
                 grants: Grants::parse(&grants)?.to_texts(),
             };
-            let created = cluster.create_access_token_with(request).await?;
-            let token = created.token;
-            let id = created.id;
-            let expires = created.expires_unix_ms;
-            context.output.note(&format!("token {id} expires {}", text::time(expires)));
-            let document = json!({"token": token, "id": id, "expires_unix_ms": expires});
-            context.output.result(document, &token)
+            let created = cluster.call(request).await?;
+            let expires = text::time(created.expires_unix_ms);
+            context.output.note(&format!("token {} expires {expires}", created.id));
+            context.output.response(&created, &created.token)
         }
         Verb::List { client } => {
-            let tokens = cluster.list_access_tokens(&client).await?;
-            let rows = tokens.iter().map(|token| {
+            let client = client.to_string();
+            let listed =
+                cluster.call(v1::ListAccessTokensRequest { client, consistency: None }).await?;
+            let rows = listed.tokens.iter().map(|token| {
                 vec![token.id.clone(), text::time(token.expires_unix_ms), token.grants.join(" ")]
             });
             let table = text::table(&["TOKEN", "EXPIRES", "RESTRICTED TO"], &[], rows.collect());
-            context.output.result(json!({"tokens": tokens}), &table)
+            context.output.response(&listed, &table)
         }
         Verb::Revoke { client, token } => {
             let id = token.parse().map(|whole: BearerToken| whole.id()).or_else(|_| token.parse());
@@ -84,9 +82,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 let hint = format!("`ratoon client token list {client}` shows the ids");
                 CliError::usage("this is neither an access token nor its id", hint)
             })?;
-            let index = cluster.revoke_access_token(&client, id).await?;
-            let document = json!({"id": id.to_string(), "index": index});
-            context.output.result(document, &format!("revoked token {id}"))
+            let client = client.to_string();
+            let request =
+                v1::RevokeAccessTokenRequest { client, id: id.to_string(), session: None };
+            context.output.response(&cluster.call(request).await?, &format!("revoked token {id}"))
         }
     }
 }

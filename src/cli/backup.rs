@@ -17,7 +17,7 @@ use super::{describe, parse, text};
 use crate::node_commands::{BackupSource, NodeCommand};
 use ratoon_api::proto::failure_from_proto;
 use ratoon_api::types::{Code, Digest, Failure};
-use ratoon_api::v1::{Backup, BackupAction, SetBackupRequest};
+use ratoon_api::v1::{Backup, BackupAction, ListBackupsRequest, SetBackupRequest};
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -160,18 +160,15 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             context.run(NodeCommand::ListRestorePoints { url, key_file }).await
         }
         Verb::List { .. } => {
-            let backups = context.default_client()?.list_backups().await?;
-            context.output.result(json!({"backups": backups}), &table(&backups))
+            let listed = context.default_client()?.call(ListBackupsRequest::default()).await?;
+            context.output.response(&listed, &table(&listed.backups))
         }
         Verb::Verify(source) => context.run(NodeCommand::VerifyBackup(source)).await,
         Verb::Repair(source) => context.run(NodeCommand::RepairFromBackup(source)).await,
         Verb::Forget { url } => {
-            let index =
-                context.default_client()?.set_backup(command(&url, BackupAction::Forget)).await?;
-            context.output.result(
-                json!({"url": url, "index": index}),
-                &format!("the cluster no longer writes to {url}"),
-            )
+            let response =
+                context.default_client()?.call(command(&url, BackupAction::Forget)).await?;
+            context.output.response(&response, &format!("the cluster no longer writes to {url}"))
         }
     }
 }
@@ -193,12 +190,11 @@ async fn request(
         all.into_iter().find(|it| it.url == url).map(|it| it.progress.unwrap_or_default())
     };
     let before = find(client.list_backups().await?);
-    let index = client.set_backup(request).await?;
+    let response = client.call(request).await?;
     if action == BackupAction::Unspecified {
-        return context.output.result(
-            json!({"url": url, "index": index}),
-            &format!("backups to {url} happen only on request"),
-        );
+        return context
+            .output
+            .response(&response, &format!("backups to {url} happen only on request"));
     }
     let client = context.patient(&client);
     let bar = Progress::unbounded(context.output, "backing up");
@@ -209,7 +205,7 @@ async fn request(
         let bytes =
             progress.written_bytes.saturating_sub(before.as_ref().map_or(0, |it| it.written_bytes));
         bar.set(bytes);
-        if progress.served >= index {
+        if progress.served >= response.index {
             break (progress, bytes);
         }
     };
@@ -217,7 +213,7 @@ async fn request(
     if let Some(failure) = progress.failure {
         if before.is_none() && progress.manifest == 0 {
             // If this fails too, `backup list` shows the destination with the first failure.
-            let _forgotten = client.set_backup(command(&url, BackupAction::Forget)).await;
+            let _forgotten = client.call(command(&url, BackupAction::Forget)).await;
         }
         return Err(failure_from_proto(failure).into());
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
 use super::parse;
+use ratoon_api::v1;
 
 const ROTATE_HELP: &str = "\
 Run this after you remove a node whose disk others may have access to. If the disk was stolen, first
@@ -40,7 +40,8 @@ pub enum Verb {
 pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     let Verb::Rotate { grace } = verb;
     let client = context.default_client()?;
-    let rotated = client.rotate_authority(parse::milliseconds(*grace)).await?;
+    let rotated =
+        client.call(v1::RotateAuthorityRequest { grace_ms: parse::milliseconds(*grace) }).await?;
     if let Err(failure) = client.renew_certificate().await {
         context.output.note(&format!("this profile still trusts the old authority: {failure}"));
     }
@@ -49,7 +50,7 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
              theft, run `ratoon backup forget` for each, and rotate again");
     }
     let index = rotated.index;
-    let fingerprint = rotated.ca_fingerprint;
+    let fingerprint = &rotated.ca_fingerprint;
     let mut text =
         format!("rotated the certificate authority at index {index}\n  fingerprint  {fingerprint}");
     for (clients, state) in
@@ -61,11 +62,5 @@ pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
             text += "\n  `ratoon client s3-key NAME` replaces one";
         }
     }
-    let document = json!({
-        "ca_fingerprint": fingerprint,
-        "index": index,
-        "revoked_s3_keys": rotated.revoked_s3_keys,
-        "kept_s3_keys": rotated.kept_s3_keys,
-    });
-    context.output.result(document, &text)
+    context.output.response(&rotated, &text)
 }

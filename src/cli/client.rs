@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::context::{Context, api_endpoints};
 use super::failure::CliError;
+use super::output::extended;
 use super::{access_token, parse, text};
 use crate::client_key::{ClientKey, subject_of};
 use ratoon_api::types::Subject;
@@ -126,22 +127,26 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             }
 
             let new = NewProfile::stage(context, &client, &name, output, false).await?;
-            let created = client.create_client(&name, &grants, &new.request).await;
+            let request = v1::CreateClientRequest {
+                name: name.to_string(),
+                grants: grants.to_texts(),
+                certificate_request: new.request.clone().into(),
+            };
+            let created = client.call(request).await;
             let is_printed = new.is_printed;
-            let path = new.finish(created)?;
+            let path = new.finish(created.clone().map(|it| it.certificates.unwrap_or_default()))?;
             note_missing_namespaces(context, &client, &grants).await;
             if is_printed {
                 return print_profile(context, &path);
             }
-            let document =
-                json!({"client": name.as_str(), "grants": grants.to_texts(), "profile_path": path});
+            let document = extended(&created?, json!({"profile_path": path}));
             let text =
                 format!("created client {name} with the grants: {grants}\n  profile  {path}");
             context.output.result(document, &text)
         }
         Verb::List => {
-            let clients = client.list_clients().await?;
-            let rows = clients.iter().map(|client| {
+            let listed = client.call(v1::ListClientsRequest::default()).await?;
+            let rows = listed.clients.iter().map(|client| {
                 let state = if client.disabled { "disabled" } else { "" };
                 vec![
                     client.name.clone(),
@@ -152,7 +157,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             });
             let table =
                 text::table(&["CLIENT", "GRANTS", "AS GUEST", "STATE"], &[], rows.collect());
-            context.output.result(json!({"clients": clients}), &table)
+            context.output.response(&listed, &table)
         }
         Verb::Set { name, grants, disabled } => {
             let grants = grants.as_deref().map(Grants::parse).transpose()?;
@@ -162,31 +167,30 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let new = NewProfile::stage(context, &client, &name, output, true).await?;
             let certificate_request = new.request.clone().into();
             let request = v1::UpdateClientRequest { certificate_request, ..update(&name) };
-            let updated = client.update_client(request).await;
-            let certificates = updated.map(|it| it.certificates.unwrap_or_default());
+            let updated = client.call(request).await;
+            let certificates = updated.clone().map(|it| it.certificates.unwrap_or_default());
             let is_printed = new.is_printed;
             let path = new.finish(certificates)?;
             if is_printed {
                 return print_profile(context, &path);
             }
-            let document = json!({"client": name.as_str(), "profile_path": path});
+            let document = extended(&updated?, json!({"profile_path": path}));
             context
                 .output
                 .result(document, &format!("client {name} has a new key; its old key, its access tokens and any S3 credentials are refused\n  profile  {path}"))
         }
         Verb::S3Key { name } => {
-            let secret = client.create_s3_key(&name).await?.secret_access_key;
-            let document = json!({"access_key_id": name.as_str(), "secret_access_key": secret});
-            context.output.result(
-                document,
+            let key = client.create_s3_key(&name).await?;
+            let secret = &key.secret_access_key;
+            context.output.response(
+                &key,
                 &format!("AWS_ACCESS_KEY_ID={name}\nAWS_SECRET_ACCESS_KEY={secret}"),
             )
         }
         Verb::Token(verb) => access_token::run(context, verb).await,
         Verb::Drop { name } => {
-            let index = client.drop_client(&name).await?;
-            let document = json!({"client": name.as_str(), "index": index});
-            context.output.result(document, &format!("dropped client {name}"))
+            let request = v1::DropClientRequest { name: name.to_string(), session: None };
+            context.output.response(&client.call(request).await?, &format!("dropped client {name}"))
         }
     }
 }
@@ -217,7 +221,7 @@ fn keep_existing(
         ));
     }
 
-    let document = json!({"client": name, "grants": found.grants, "profile_path": null});
+    let document = json!({"profile_path": null});
     context
         .output
         .result(document, &format!("client {name} exists already; no profile was written"))
@@ -239,22 +243,19 @@ async fn set(
         disabled,
         ..update(name)
     };
-    let index = client.update_client(request).await?.index;
+    let updated = client.call(request).await?;
 
-    let mut document = json!({"client": name.as_str(), "index": index});
     let mut lines = Vec::new();
     if let Some(grants) = grants {
         note_missing_namespaces(context, client, &grants).await;
         note_guest_grants(context, client, name).await;
-        document["grants"] = json!(grants.to_texts());
         lines.push(format!("the client {name} has the grants: {grants}"));
     }
     if let Some(disabled) = disabled {
         let state = if disabled { "disabled" } else { "enabled" };
-        document["disabled"] = disabled.into();
-        lines.push(format!("{state} client {name} at index {index}"));
+        lines.push(format!("{state} client {name} at index {}", updated.index));
     }
-    context.output.result(document, &lines.join("\n"))
+    context.output.response(&updated, &lines.join("\n"))
 }
 
 /// Prints a note for each granted namespace that does not exist. It may be created later, but more

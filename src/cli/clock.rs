@@ -1,11 +1,11 @@
 //! `cluster clock confirm`.
 
 use clap::Subcommand;
-use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
 use super::text;
+use ratoon_api::v1;
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -20,11 +20,10 @@ pub enum Verb {
 
 pub async fn run(context: &Context, verb: &Verb) -> Result<(), CliError> {
     let Verb::Confirm = verb;
-    let confirmed = context.default_client()?.confirm_clock().await?;
+    let confirmed = context.default_client()?.call(v1::ConfirmClockRequest {}).await?;
     let text = match confirmed.confirmed_ms {
         0 => "the clock has no unconfirmed step".to_owned(),
         ms => format!("confirmed: the clock went ahead by {}", text::duration(ms)),
     };
-    let document = json!({"confirmed_ms": confirmed.confirmed_ms, "index": confirmed.index});
-    context.output.result(document, &text)
+    context.output.response(&confirmed, &text)
 }

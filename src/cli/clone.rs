@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
 
 use super::address::{self, Location, Named};
 use super::context::Context;
@@ -74,26 +73,16 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         settings: Some(settings),
         session: None,
     };
-    let mut document = json!({"source": request.source});
-    let made = match (client.create_clone(request).await, &source.what, &target.what) {
+    let made = match (client.call(request).await, &source.what, &target.what) {
         (Err(failure), Named::Collection(source), Named::Collection(target)) => {
             return Err(suggest_namespace(&client, source, target, failure).await.into());
         }
         (made, ..) => made?,
     };
 
-    document["index"] = made.index.into();
     let mut shown = match &target.what {
-        Named::Collection(name) => {
-            document["collection"] = name.to_string().into();
-            document["collection_id"] = made.collection_id.into();
-            document["created_unix_ms"] = made.created_unix_ms.into();
-            format!("cloned {} into {name}", source.what)
-        }
+        Named::Collection(name) => format!("cloned {} into {name}", source.what),
         Named::Namespace(name) => {
-            document["namespace"] = name.as_str().into();
-            document["collections"] = made.collections.into();
-            document["source_index"] = made.source_index.into();
             let many = text::counted(made.collections, "collection");
             let index = made.source_index;
             format!("cloned {many} of {} as of index {index} into {name}/", source.what)
@@ -102,7 +91,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     if let Some(ttl) = ttl {
         shown += &format!("; it expires in {}", text::duration(parse::milliseconds(ttl)));
     }
-    context.output.result(document, &shown)
+    context.output.response(&made, &shown)
 }
 
 /// Adds a hint to a failed clone if its source may have been meant as a namespace. Without a slash,

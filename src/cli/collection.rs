@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::address::{self, Address};
 use super::context::Context;
 use super::describe;
 use super::failure::CliError;
 use super::materialize;
+use super::output::{document, documents};
 use super::parse;
 use super::settings_flags::SettingsFlags;
 use super::undo::{self, Undo};
@@ -191,29 +192,29 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::List(ListArguments { namespace }) => {
             let client = context.default_client()?;
             let found = client.list_collections(namespace.as_ref()).await?;
-            let documents: Vec<Value> = found.iter().map(describe::document).collect();
             context
                 .list_result(
                     found.is_empty(),
-                    json!({"collections": documents}),
+                    json!({"collections": documents(&found)}),
                     &describe::table(&found),
                 )
                 .await
         }
         Verb::Describe(Target { target }) => {
             let found = context.client(&target)?.describe_collection(&target.collection).await?;
-            output.result(describe::details_document(&found), &describe::details_text(&found))
+            output.response(&found, &describe::details_text(&found))
         }
         Verb::Rename(RenameArguments { from, to }) => {
             context.same_cluster(from.profile.as_deref(), to.profile.as_deref())?;
             let client = context.client(&from)?;
             let from = from.collection;
             let to = to.collection;
-            let index = client.rename_collection(&from, &to).await?;
-            let old = from.to_string();
-            let new = to.to_string();
-            let document = json!({"from": old, "collection": new, "index": index});
-            output.result(document, &format!("renamed {from} to {to}"))
+            let request = v1::RenameCollectionRequest {
+                from: Some((&from).into()),
+                to: Some((&to).into()),
+                session: None,
+            };
+            output.response(&client.call(request).await?, &format!("renamed {from} to {to}"))
         }
         Verb::Cancel(Target { target }) => cancel(context, &target).await,
         Verb::Materialize(arguments) => materialize::run(context, arguments).await,
@@ -223,30 +224,32 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 
 async fn cancel(context: &Context, target: &Address) -> Result<(), CliError> {
     let name = &target.collection;
-    let was_running = context.client(target)?.cancel_merge(name).await?;
-    if !was_running {
+    let request = v1::CancelMergeRequest {
+        namespace: name.namespace.to_string(),
+        which: Some(v1::cancel_merge_request::Which::Target(name.name.to_string())),
+        session: None,
+    };
+    let response = context.client(target)?.call(request).await?;
+    if !response.cancelled {
         return Err(CliError::negative(
             "not_running",
             format!("no merge, restore or import is writing to {name}"),
             format!("`ratoon log {name}` shows those that have succeeded"),
         ));
     }
-    let document = json!({"collection": name.to_string(), "state": "cancelled"});
-    context.output.result(document, &format!("cancelled: {name} stays as it was"))
-}
-
-fn changed(context: &Context, target: &Address, index: u64, what: &str) -> Result<(), CliError> {
-    let name = target.collection.to_string();
-    let text = format!("{what} {name}");
-    context.output.result(json!({"collection": name, "index": index}), &text)
+    context.output.response(&response, &format!("cancelled: {name} stays as it was"))
 }
 
 async fn create(context: &Context, arguments: CreateArguments) -> Result<(), CliError> {
     let CreateArguments { target, if_not_exists, settings } = arguments;
     let client = context.client(&target)?;
     let name = &target.collection;
-    let created = client.create_collection_with(name, &settings.change()).await;
-    let (collection, text) = match created {
+    let request = v1::CreateCollectionRequest {
+        collection: Some(name.into()),
+        settings: Some(settings.change()),
+        session: None,
+    };
+    let (response, text) = match client.call(request).await {
         Ok(created) => (created, format!("created collection {name}")),
         Err(failure) if if_not_exists && failure.code == Code::AlreadyExists => {
             let found = client.describe_collection(name).await?.collection.unwrap_or_default();
@@ -257,29 +260,34 @@ async fn create(context: &Context, arguments: CreateArguments) -> Result<(), Cli
                     "`ratoon collection set` changes them",
                 ));
             }
-            (found, format!("collection {name} exists already"))
+            let response = v1::CreateCollectionResponse { collection: Some(found), index: 0 };
+            (response, format!("collection {name} exists already"))
         }
         Err(failure) => return Err(failure.into()),
     };
-    context.output.result(describe::created_document(&collection), &text)
+    context.output.response(&response, &text)
 }
 
 async fn set(context: &Context, arguments: SetArguments) -> Result<(), CliError> {
     let request = arguments.request()?;
-    let index = context.client(&arguments.target)?.configure_collection_with(request).await?;
-    changed(context, &arguments.target, index, "changed collection")
+    let response = context.client(&arguments.target)?.call(request).await?;
+    context
+        .output
+        .response(&response, &format!("changed collection {}", arguments.target.collection))
 }
 
 async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
     let Address { profile, collection: name, .. } = &arguments.target;
     let client = context.client(&arguments.target)?;
     let affected = arguments.affected(&client).await?;
-    let dependants = arguments.dependants();
-    let (done, v1::DropCollectionResponse { index, dropped }) = if arguments.purge {
-        ("purged", client.purge_collection(name, dependants).await?)
-    } else {
-        ("dropped", client.drop_collection_with(name, dependants).await?)
+    let request = v1::DropCollectionRequest {
+        collection: Some(name.into()),
+        dependants: arguments.dependants().into(),
+        purge: arguments.purge,
+        session: None,
     };
+    let response = client.call(request).await?;
+    let done = if arguments.purge { "purged" } else { "dropped" };
 
     // A revert works within one namespace, and clones may be in others.
     let restorable = if arguments.purge { &[][..] } else { &affected };
@@ -298,13 +306,12 @@ async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), Cli
         };
         let history_ms = collections.iter().map(|collection| collection.history_ms()).min();
         steps.push(
-            Undo::revert(context, profile.as_deref(), &scope, index)
+            Undo::revert(context, profile.as_deref(), &scope, response.index)
                 .within(history_ms.unwrap_or(0)),
         );
     }
 
     let lines =
         affected.iter().map(|collection| format!("{done} {}", describe::with_records(collection)));
-    let document = json!({"collection": name.to_string(), "dropped": dropped, "index": index});
-    undo::report(context, document, &Vec::from_iter(lines).join("\n"), steps)
+    undo::report(context, document(&response), &Vec::from_iter(lines).join("\n"), steps)
 }

@@ -42,7 +42,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let ttl_ms = parse::milliseconds(arguments.ttl);
     let grants = READ_ONLY.map(String::from).into();
     let request = v1::CreateAccessTokenRequest { client: String::new(), ttl_ms, grants };
-    let created = client.create_access_token_with(request).await?;
+    let created = client.call(request).await?;
     context.output.note(&format!(
         "token {} expires {}",
         created.id,

@@ -10,12 +10,14 @@ use serde_json::json;
 use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
+use super::output::document;
 use super::undo::{self, Keys, Undo};
 use super::{parse, text};
 use ratoon_api::types::{
     CollectionName, Condition, DeleteRange, Failure, KeyBounds, Revision, ScanOptions, ScanShow,
     Write,
 };
+use ratoon_api::v1;
 use ratoon_client::Client;
 
 /// Deleting a range takes no time, so counting its records must not take long either.
@@ -120,7 +122,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             let shown = format!("deleted {} in {name}", text::escape(&write.key));
             undo::report(
                 context,
-                json!({"existed": true, "index": index}),
+                document(&v1::DeleteResponse { existed: true, index }),
                 &shown,
                 [undo.within(history_ms)],
             )

@@ -1,41 +1,19 @@
-//! Text and JSON output for collections: settings, lineage, tags and watches.
-
-use serde_json::{Value, json};
+//! Text output for collections: settings, lineage, tags and watches.
 
 use super::text;
 use ratoon_api::v1;
 
 /// `NS/NAME`.
 pub fn full_name(name: Option<&v1::CollectionName>) -> String {
-    name.map(|name| format!("{}/{}", name.namespace, name.name)).unwrap_or_default()
+    name.map(ToString::to_string).unwrap_or_default()
 }
 
 /// The source of a clone, as it is called now.
 fn source_name(origin: &v1::Origin) -> String {
     match &origin.name {
-        Some(name) => full_name(Some(name)),
+        Some(name) => name.to_string(),
         None => format!("dropped or hidden (id {})", origin.collection_id),
     }
-}
-
-/// A new collection: the response to its creation has only these fields.
-pub fn created_document(collection: &v1::Collection) -> Value {
-    json!({
-        "collection": full_name(collection.name.as_ref()),
-        "collection_id": collection.collection_id,
-        "created_index": collection.created_index,
-        "created_unix_ms": collection.created_unix_ms,
-    })
-}
-
-pub fn document(collection: &v1::Collection) -> Value {
-    let mut document = json!(collection);
-    if collection.inexact {
-        for count in ["records", "bytes", "content_bytes"] {
-            document[count] = Value::Null;
-        }
-    }
-    document
 }
 
 fn cell(inexact: bool, figure: String) -> String {
@@ -70,16 +48,6 @@ pub fn with_records(collection: &v1::Collection) -> String {
     let about = if collection.inexact { "about " } else { "" };
     let records = text::counted(collection.records, "record");
     format!("{} with {about}{records}", full_name(collection.name.as_ref()))
-}
-
-pub fn details_document(found: &v1::DescribeCollectionResponse) -> Value {
-    let mut whole = document(&found.collection.clone().unwrap_or_default());
-    whole["index"] = found.index.into();
-    whole["lineage"] = json!(found.lineage);
-    whole["tags"] = found.tags.into();
-    whole["watches"] = json!(found.watches);
-    whole["clones"] = json!(found.clones);
-    whole
 }
 
 fn watch_text(watch: &v1::NamedWatch) -> String {
@@ -195,8 +163,6 @@ mod tests {
         ] {
             assert!(shown.lines().any(|shown| shown == line), "no {line:?} in\n{shown}");
         }
-        let document = details_document(&found);
-        assert_eq!(document["origin"]["collection"], "lab/c");
         let listed = table(&[collection]);
         assert!(
             listed.contains("  ~1  ") && listed.contains("lab/c\n~ may include expired"),

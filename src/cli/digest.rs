@@ -1,9 +1,10 @@
 //! `cluster digest`: compares the content of all nodes at one index.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::output::extended;
 use super::text;
 use ratoon_api::types::{Code, Failure};
 use ratoon_api::v1;
@@ -11,8 +12,10 @@ use ratoon_api::v1;
 /// Runs `cluster digest`. The exit code is 1 if nodes differ, and 4 if some nodes could not be compared.
 pub async fn run(context: &Context) -> Result<(), CliError> {
     let response = context.for_long_calls(&context.default_client()?).digest().await?;
-    context.output.result(document(&response), &table(&response))?;
-    match compare(&response.digests) {
+    let comparison = compare(&response.digests);
+    let document = extended(&response, json!({"equal": comparison == Comparison::Equal}));
+    context.output.result(document, &table(&response))?;
+    match comparison {
         Comparison::Equal => Ok(()),
         Comparison::Different => Err(CliError::negative(
             "content_differs",
@@ -52,14 +55,6 @@ fn compare(digests: &[v1::NodeDigest]) -> Comparison {
     }
 }
 
-fn document(response: &v1::DigestResponse) -> Value {
-    json!({
-        "index": response.index,
-        "equal": compare(&response.digests) == Comparison::Equal,
-        "digests": response.digests,
-    })
-}
-
 fn table(response: &v1::DigestResponse) -> String {
     let rows = response.digests.iter().map(|digest| match digest.error.is_empty() {
         true => vec![
@@ -97,6 +92,5 @@ mod tests {
         assert_eq!(compare(&[]), Comparison::Incomplete);
         let worst = [digest(1, 7, ""), digest(2, 7, down), digest(3, 8, "")];
         assert_eq!(compare(&worst), Comparison::Different);
-        assert_eq!(json!(digest(1, 7, ""))["digest"], "07");
     }
 }

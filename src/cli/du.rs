@@ -3,12 +3,12 @@
 use clap::Args;
 use ratoon_api::types::Name;
 use ratoon_api::v1::{self, UsedBytes};
-use serde_json::json;
 
 use super::context::Context;
 use super::describe::{charged, full_name};
 use super::failure::CliError;
 use super::namespace::quota_text;
+use super::output::document;
 use super::{parse, text};
 
 const EXAMPLES: &str = "\
@@ -40,9 +40,15 @@ pub struct Arguments {
 }
 
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
-    let usage = context.default_client()?.usage(arguments.namespace.as_ref()).await?;
+    let namespace = arguments.namespace.map(|name| name.to_string()).unwrap_or_default();
+    let request = v1::MeasureUsageRequest { namespace, consistency: None };
+    let usage = context.default_client()?.call(request).await?;
     context
-        .list_result(usage.namespaces.is_empty(), json!(usage), &usage_text(&usage, arguments.top))
+        .list_result(
+            usage.namespaces.is_empty(),
+            document(&usage),
+            &usage_text(&usage, arguments.top),
+        )
         .await
 }
 

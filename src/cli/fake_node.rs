@@ -23,7 +23,6 @@ use ratoon_api::types::{Code, Failure};
 use ratoon_api::v1;
 use ratoon_client::Profile;
 use ratoon_client::status::failure_to_status;
-use ratoon_fuzz::unimplemented_methods;
 
 /// Records per page: few, so that scans have several pages.
 const PAGE_RECORDS: usize = 3;
@@ -138,17 +137,6 @@ impl FakeNode {
 
 #[tonic::async_trait]
 impl Records for FakeNode {
-    unimplemented_methods! {
-        delete_range: DeleteRangeRequest => DeleteRangeResponse;
-        acquire_lock: AcquireLockRequest => AcquireLockResponse;
-        list_locks: ListLocksRequest => ListLocksResponse;
-        release_lock: ReleaseLockRequest => ReleaseLockResponse;
-        history: HistoryRequest => HistoryResponse;
-        patch: PatchRequest => PatchResponse;
-        put: PutRequest => PutResponse;
-        delete: DeleteRequest => DeleteResponse;
-    }
-
     async fn open_session(
         &self,
         _: Request<v1::OpenSessionRequest>,
@@ -274,25 +262,6 @@ impl Records for FakeNode {
 
 #[tonic::async_trait]
 impl Changes for FakeNode {
-    type WatchStream = futures::stream::Empty<Result<v1::WatchResponse, Status>>;
-
-    unimplemented_methods! {
-        set_watch: SetWatchRequest => SetWatchResponse;
-        log: LogRequest => LogResponse;
-        diff: DiffRequest => DiffResponse;
-        cancel_merge: CancelMergeRequest => CancelMergeResponse;
-        merge: MergeRequest => MergeResponse;
-        restore: RestoreRequest => MergeResponse;
-        revert: RevertRequest => MergeResponse;
-    }
-
-    async fn watch(
-        &self,
-        _: Request<v1::WatchRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("not part of this fake"))
-    }
-
     async fn begin_load(
         &self,
         request: Request<v1::BeginLoadRequest>,
@@ -368,22 +337,6 @@ impl Changes for FakeNode {
 
 #[tonic::async_trait]
 impl Collections for FakeNode {
-    unimplemented_methods! {
-        drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
-        list_namespaces: ListNamespacesRequest => ListNamespacesResponse;
-        drop_collection: DropCollectionRequest => DropCollectionResponse;
-        list_collections: ListCollectionsRequest => ListCollectionsResponse;
-        configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
-        rename_collection: RenameCollectionRequest => RenameCollectionResponse;
-        create_clone: CreateCloneRequest => CreateCloneResponse;
-        materialize_collection: MaterializeCollectionRequest => MaterializeCollectionResponse;
-        measure_usage: MeasureUsageRequest => Usage;
-        configure_namespace: ConfigureNamespaceRequest => ConfigureNamespaceResponse;
-        create_tag: CreateTagRequest => CreateTagResponse;
-        drop_tag: DropTagRequest => DropTagResponse;
-        list_tags: ListTagsRequest => ListTagsResponse;
-    }
-
     async fn create_namespace(
         &self,
         _: Request<v1::CreateNamespaceRequest>,

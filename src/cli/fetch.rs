@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use serde_json::json;
 use tokio::sync::watch;
 
 use super::address::{self, Scoped};
@@ -156,39 +155,37 @@ impl Arguments {
 
 pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliError> {
     let client = context.default_client()?;
-    let output = context.output;
-    let (name, index, done) = match verb {
+    let change = |name: &Name, resume| {
+        let remote = Some(Profile::default().to_remote(name));
+        client.call(v1::SetRemoteRequest { remote, resume, ..Default::default() })
+    };
+    let (response, shown) = match verb {
         RemoteVerb::Add { name, file, via, replace } => {
             let profile = Profile::read(&file)?;
             let profile =
                 if via.is_empty() { profile } else { Profile { endpoints: via, ..profile } };
-            (name.clone(), client.set_remote(&name, &profile, replace).await?, "added")
+            let index = client.set_remote(&name, &profile, replace).await?;
+            (v1::SetRemoteResponse { index }, format!("added remote {name}"))
         }
-        RemoteVerb::Drop { name } => (name.clone(), client.drop_remote(&name).await?, "dropped"),
+        RemoteVerb::Drop { name } => {
+            (change(&name, false).await?, format!("dropped remote {name}"))
+        }
         RemoteVerb::Resume { name } => {
-            (name.clone(), client.resume_remote(&name).await?, "resumed")
+            (change(&name, true).await?, format!("resumed remote {name}"))
         }
         RemoteVerb::List => return list_remotes(context, &client).await,
     };
-    output
-        .result(json!({"remote": name.as_str(), "index": index}), &format!("{done} remote {name}"))
+    context.output.response(&response, &shown)
 }
 
 async fn list_remotes(context: &Context, client: &Client) -> Result<(), CliError> {
-    let mut documents = Vec::new();
-    let mut rows = Vec::new();
-    for remote in client.list_remotes().await? {
-        documents.push(json!({
-            "remote": remote.name,
-            "server_name": remote.server_name,
-            "endpoints": Profile::from(&remote).endpoints,
-            "suspended": remote.is_suspended,
-        }));
+    let listed = client.call(v1::ListRemotesRequest::default()).await?;
+    let rows = listed.remotes.iter().map(|remote| {
         let state = if remote.is_suspended { "suspended" } else { "active" };
-        rows.push(vec![remote.name, remote.endpoints, state.to_owned()]);
-    }
-    let table = text::table(&["REMOTE", "ENDPOINTS", "STATE"], &[], rows);
-    context.output.result(json!({"remotes": documents}), &table)
+        vec![remote.name.clone(), remote.endpoints.clone(), state.to_owned()]
+    });
+    let table = text::table(&["REMOTE", "ENDPOINTS", "STATE"], &[], rows.collect());
+    context.output.response(&listed, &table)
 }
 
 /// Whether the prefix of one address names a remote of the cluster of the other address, and not a
@@ -338,15 +335,17 @@ pub async fn start_pushing(
         accept_loss,
         session: None,
     };
-    client.start_push(start).await?;
+    client.call(start).await?;
     let client = context.patient(client);
     let read_replication = async || find_push(&client, &remote, &scope).await;
     match follow_by(context, read_replication, is_done).await {
         Err(failure) if failure.retry == Retry::Never => {
             let has_begun = read_replication().await?.received.is_some();
             if is_new && !has_begun && !holds_history {
+                let scope = scope.to_string();
+                let request = v1::DropPushRequest { remote: remote.clone(), scope, session: None };
                 // If this fails too, `mirror list` shows the mirror with the first failure.
-                let _dropped = client.drop_push(&remote, &scope).await;
+                let _dropped = client.call(request).await;
             } else {
                 context
                     .output
@@ -364,7 +363,7 @@ pub async fn find_push(
     scope: &Scope,
 ) -> Result<v1::Replication, Failure> {
     let scope = scope.to_string();
-    let mut pushes = client.list_pushes().await?.into_iter();
+    let mut pushes = client.call(v1::ListReplicationsRequest::default()).await?.pushes.into_iter();
     pushes.find(|push| push.remote == remote && push.scope == scope).ok_or_else(|| {
         Failure::new(
             Code::ReplicationNotFound,
@@ -457,8 +456,7 @@ fn report(context: &Context, what: &str, replication: &v1::Replication) -> Resul
     let records = text::counted(records, "record");
     let bytes = text::size(bytes);
     let wire = text::size(wire_bytes);
-    context.output.result(
-        json!(replication),
-        &format!("{what}: {records} changed, {bytes} ({wire} on the wire)"),
-    )
+    context
+        .output
+        .response(replication, &format!("{what}: {records} changed, {bytes} ({wire} on the wire)"))
 }

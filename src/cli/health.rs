@@ -10,6 +10,14 @@ use super::text;
 /// same time.
 const LISTED_OF_CODE_MAX: usize = 10;
 
+/// `ok`, `warning` or `critical`. Notices do not count.
+pub fn summary(conditions: &[HealthCondition]) -> String {
+    match conditions.iter().map(HealthCondition::severity).max() {
+        None | Some(Severity::Notice) => "ok".to_owned(),
+        Some(worst) => worst.name(),
+    }
+}
+
 pub fn code(name: &str) -> Result<ConditionCode, String> {
     ConditionCode::parse(name).ok_or_else(|| {
         "this is not the code of a condition; `ratoon status` shows the codes".to_owned()
@@ -65,7 +73,6 @@ pub fn check(conditions: &[HealthCondition], ignored: &[ConditionCode]) -> Resul
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use ratoon_api::documents::health_summary;
 
     use super::*;
 
@@ -89,7 +96,7 @@ mod tests {
             assert!(listed.contains(code.as_str()) && listed.contains(code.advice()), "{listed}");
             let is_notice = code.severity() == Severity::Notice;
             assert_eq!(
-                (check(&conditions, &[]).is_ok(), health_summary(&conditions) == "ok"),
+                (check(&conditions, &[]).is_ok(), summary(&conditions) == "ok"),
                 (is_notice, is_notice)
             );
             assert_eq!(check(&conditions, &[*code]), Ok(()));

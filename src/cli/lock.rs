@@ -14,9 +14,9 @@ use super::address::{self, Address, Location};
 use super::context::Context;
 use super::end::first_signal;
 use super::failure::{CliError, EXIT_DONE, EXIT_SIGNAL};
+use super::output::documents;
 use super::{describe, parse, text};
-use ratoon_api::documents::set_key;
-use ratoon_api::types::Code;
+use ratoon_api::types::{Code, LockName};
 use ratoon_api::v1;
 use ratoon_client::Lock;
 
@@ -221,23 +221,9 @@ async fn list(context: &Context, target: &Location) -> Result<(), CliError> {
     let client = context.client_of(target.profile.as_deref())?;
     let locks = client.list_locks(&target.what.scope()).await?;
 
-    let documents: Vec<_> = locks.iter().map(document).collect();
     let header = ["COLLECTION", "LOCK", "CLIENT", "FENCE", "ACQUIRED", "EXPIRES", "HOLDER"];
     let table = text::table(&header, &[3], locks.iter().map(row).collect());
-    context.output.result(json!({"locks": documents}), &table)
-}
-
-fn document(lock: &v1::Lock) -> serde_json::Value {
-    let mut document = json!({
-        "collection": describe::full_name(lock.collection.as_ref()),
-        "client": lock.client,
-        "holder": lock.holder,
-        "fence": lock.fence,
-        "acquired_unix_ms": lock.acquired_unix_ms,
-        "expires_unix_ms": lock.expires_unix_ms,
-    });
-    set_key(&mut document, "key", &lock.key);
-    document
+    context.output.result(json!({"locks": documents(&locks)}), &table)
 }
 
 fn row(lock: &v1::Lock) -> Vec<String> {
@@ -264,12 +250,12 @@ async fn break_lock(
 ) -> Result<(), CliError> {
     let collection = &target.collection;
     let key = key.map(|key| parse::key(&key, false)).transpose()?;
-    let index =
-        context.client(target)?.break_lock(collection, key.clone().unwrap_or_default()).await?;
+    let name = LockName { collection: collection.clone(), key: key.clone().unwrap_or_default() };
+    let response = context.client(target)?.call(name.break_request()).await?;
 
     let shown = match key {
         Some(key) => format!("broke the lock {} of {collection}", text::escape(&key)),
         None => format!("{collection} grants locks again"),
     };
-    context.output.result(json!({"index": index}), &shown)
+    context.output.response(&response, &shown)
 }

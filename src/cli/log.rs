@@ -9,6 +9,7 @@ use serde_json::json;
 use super::address::{self, Address, Location, Named};
 use super::context::Context;
 use super::failure::CliError;
+use super::output::documents;
 use super::{describe, history, parse, text};
 use ratoon_api::types::{HistoryOptions, Index, Name, Note, Revision, Scope};
 use ratoon_api::v1::{LogEntry, log_entry::Kind};
@@ -95,7 +96,9 @@ fn is_same_change(one: &LogEntry, other: &LogEntry) -> bool {
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let Some(target) = &arguments.target else {
         let entries = arguments.changes(context, &context.default_client()?, None).await?.concat();
-        return context.output.result(json!({"entries": entries}), &audit_table(&entries));
+        return context
+            .output
+            .result(json!({"entries": documents(&entries)}), &audit_table(&entries));
     };
     if let Some(key) = &arguments.key {
         return versions(context, target, key, &arguments).await;
@@ -114,7 +117,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     if shown.is_empty() {
         shown = "no tags, and no changes but those of single records".to_owned();
     }
-    context.output.result(json!({"entries": changes.concat()}), &shown)
+    context.output.result(json!({"entries": documents(&changes.concat())}), &shown)
 }
 
 async fn versions(

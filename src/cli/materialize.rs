@@ -9,9 +9,10 @@ use serde_json::json;
 use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
+use super::output::extended;
 use super::progress::Progress;
 use ratoon_api::types::CollectionName;
-use ratoon_api::v1::Collection;
+use ratoon_api::v1::{Collection, MaterializeCollectionRequest};
 use ratoon_client::Client;
 
 /// Polling interval of the progress.
@@ -46,7 +47,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let Arguments { target, wait, cancel } = arguments;
     let client = context.client(&target)?;
     let name = &target.collection;
-    let answer = client.materialize_collection(name, cancel).await?;
+    let request =
+        MaterializeCollectionRequest { collection: Some(name.into()), cancel, session: None };
+    let answer = client.call(request).await?;
     let (state, text) = match (cancel, answer.under_way) {
         (true, true) => ("cancelled", format!("cancelled: {name} reads from its source again")),
         (true, false) => ("idle", format!("{name} is not being materialized")),
@@ -57,8 +60,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         }
         (false, true) => ("copying", format!("materializing {name} in the background")),
     };
-    let document = json!({"collection": name.to_string(), "state": state, "index": answer.index});
-    context.output.result(document, &text)
+    context.output.result(extended(&answer, json!({"state": state})), &text)
 }
 
 /// Shows the progress until the end.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
 
 use super::address::{self, Scoped};
 use super::context::Context;
 use super::failure::CliError;
+use super::output::document;
 use super::{fetch, parse, text};
 use ratoon_api::types::ReplicationAction;
 use ratoon_api::v1::{self, ReplicationState};
@@ -185,7 +185,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         _ => format!("the state of {scope} is {}", replication.state().name()),
     };
-    context.output.result(json!(replication), &shown)
+    context.output.response(&replication, &shown)
 }
 
 fn promotion(force: bool, cancel: bool) -> ReplicationAction {
@@ -264,18 +264,13 @@ async fn create(
         shown +=
             &format!("\nthe clone {} has the writes that the new source lacks", replication.lost);
     }
-    context.output.result(json!(replication), &shown)
+    context.output.response(&replication, &shown)
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
-    let client = context.default_client()?;
-    let (mut replications, pushes, remote_mirrors) = futures::try_join!(
-        client.list_replications(),
-        client.list_pushes(),
-        client.list_remote_mirrors()
-    )?;
-    let document =
-        json!({"replications": replications, "pushes": pushes, "remote_mirrors": remote_mirrors});
+    let listed = context.default_client()?.call(v1::ListReplicationsRequest::default()).await?;
+    let document = document(&listed);
+    let v1::ListReplicationsResponse { mut replications, pushes, remote_mirrors, .. } = listed;
     // A push is shown like the replication at its receiver, with the receiver's name before the scope.
     for push in pushes {
         let scope = format!("{}:{}", push.remote, push.scope);
@@ -413,11 +408,13 @@ fn require_push_droppable(push: &v1::Replication, force: bool) -> Result<(), Cli
 async fn drop_push(context: &Context, push: &v1::Replication, force: bool) -> Result<(), CliError> {
     require_push_droppable(push, force)?;
     let v1::Replication { remote, scope, .. } = push;
-    let index = context.default_client()?.drop_push(remote, &scope.parse()?).await?;
+    let request =
+        v1::DropPushRequest { remote: remote.clone(), scope: scope.clone(), session: None };
+    let response = context.default_client()?.call(request).await?;
     let shown = format!(
         "dropped the push to {remote}:{scope}; `ratoon mirror drop {scope}` there drops its other end"
     );
-    context.output.result(json!({"remote": remote, "scope": scope, "index": index}), &shown)
+    context.output.response(&response, &shown)
 }
 
 async fn drop_replication(context: &Context, target: &Scoped, force: bool) -> Result<(), CliError> {
@@ -429,8 +426,8 @@ async fn drop_replication(context: &Context, target: &Scoped, force: bool) -> Re
     let replication = client.replication(scope).await?;
     require_droppable(&replication, force)?;
     let index = client.change_replication(scope, ReplicationAction::Drop).await?;
-    context.output.result(
-        json!({"scope": replication.scope, "index": index}),
+    context.output.response(
+        &v1::ChangeReplicationResponse { index },
         &format!("dropped the replication of {scope}"),
     )
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::output::document;
 use super::undo::{self, Undo};
 use super::{describe, parse, text};
 use ratoon_api::types::{Code, Failure, Name, NamespacePattern};
@@ -132,13 +132,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Create { name, if_not_exists } => {
             let created = context.default_client()?.create_namespace(&name).await;
             let (index, text) = match created {
-                Ok(index) => (Some(index), format!("created namespace {name}")),
+                Ok(index) => (index, format!("created namespace {name}")),
                 Err(failure) if if_not_exists && failure.code == Code::AlreadyExists => {
-                    (None, format!("namespace {name} exists already"))
+                    (0, format!("namespace {name} exists already"))
                 }
                 Err(failure) => return Err(failure.into()),
             };
-            output.result(json!({"namespace": name.as_str(), "index": index}), &text)
+            output.response(&v1::CreateNamespaceResponse { index }, &text)
         }
         Verb::Drop(arguments) => drop_namespace(context, arguments).await,
         Verb::Set(arguments) => set(context, arguments.request()).await,
@@ -154,18 +154,17 @@ async fn set(context: &Context, request: v1::ConfigureNamespaceRequest) -> Resul
         client = client.with_timeout(context.global.timeout.unwrap_or(STORE_PROBE_TIMEOUT));
     }
 
-    let index = client.configure_namespace(request).await?;
+    let response = client.call(request).await?;
     if has_store {
         context.output.note("the store has the only copy of new files, and it is not encrypted");
     }
     let shown = format!("changed namespace {name}");
-    context.output.result(json!({"namespace": name, "index": index}), &shown)
+    context.output.response(&response, &shown)
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
-    let client = context.default_client()?;
-    let namespaces = client.list_namespaces().await?;
-    let quotas = client.list_quotas().await?;
+    let listed = context.default_client()?.call(v1::ListNamespacesRequest::default()).await?;
+    let v1::ListNamespacesResponse { namespaces, quotas, .. } = &listed;
 
     let rows = namespaces.iter().map(|namespace| {
         vec![
@@ -183,7 +182,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
     let mut shown = text::table(&header, &[], rows.collect());
 
     // A row has only the tightest quota of its namespace, and a quota may match no namespace at all.
-    for (pattern, quota) in &quotas {
+    for (pattern, quota) in quotas {
         let has_row = namespaces.iter().any(|namespace| {
             let tightest = namespace.quota.as_ref();
             tightest.is_some_and(|it| it.pattern.as_ref().unwrap_or(&namespace.name) == pattern)
@@ -193,19 +192,16 @@ async fn list(context: &Context) -> Result<(), CliError> {
         }
     }
 
-    let document = json!({"namespaces": namespaces, "quotas": quotas});
-    context.list_result(namespaces.is_empty(), document, &shown).await
+    context.list_result(namespaces.is_empty(), document(&listed), &shown).await
 }
 
 async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(), CliError> {
     let client = context.default_client()?;
     let affected = arguments.affected(&client).await?;
     let DropArguments { name, recursive, purge } = arguments;
-    let index = if recursive {
-        client.drop_namespace_recursively(&name, purge).await?
-    } else {
-        client.drop_namespace(&name).await?
-    };
+    let request =
+        v1::DropNamespaceRequest { name: name.to_string(), recursive, purge, session: None };
+    let response = client.call(request).await?;
 
     // The drop has succeeded, so this must not fail the command.
     match remaining_grants(&client, &name).await {
@@ -223,10 +219,10 @@ async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(
     );
     let history_ms =
         if purge { None } else { affected.iter().map(v1::Collection::history_ms).min() };
-    let undo = history_ms
-        .map(|ms| Undo::revert(context, None, &(&name).into(), index).within(ms).by_admin());
-    let document = json!({"namespace": name.as_str(), "index": index});
-    undo::report(context, document, &lines.join("\n"), undo)
+    let undo = history_ms.map(|ms| {
+        Undo::revert(context, None, &(&name).into(), response.index).within(ms).by_admin()
+    });
+    undo::report(context, document(&response), &lines.join("\n"), undo)
 }
 
 /// Names the clients that would get access to a new namespace with this name. The cluster shows other

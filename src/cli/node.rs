@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
@@ -133,24 +132,20 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Add(arguments) => add(context, &client, arguments).await,
         Verb::List => {
             let client = best_informed(&client).await?;
-            let nodes = client.list_nodes().await?;
-            let tokens = client.list_tokens().await?;
-            let shown = nodes_text(&nodes) + &tokens_text(&tokens);
-            output.result(json!({"nodes": nodes, "tokens": tokens}), &shown)
+            let listed = client.call(v1::ListNodesRequest {}).await?;
+            output.response(&listed, &(nodes_text(&listed.nodes) + &tokens_text(&listed.tokens)))
         }
         Verb::Set(arguments) => set(context, &client, arguments).await,
         Verb::Remove(arguments) => match arguments.removal()? {
             Removal::Node(node) => remove(context, &client, node, arguments.force).await,
             Removal::Token(id) => {
-                let index = client.revoke_token(id).await?;
-                let document = json!({"token": id.to_string(), "index": index});
-                output.result(document, &format!("revoked token {id}"))
+                output.response(&client.revoke_token(id).await?, &format!("revoked token {id}"))
             }
         },
         Verb::Replace(arguments) => context.run(NodeCommand::Replace(*arguments)).await,
         Verb::TransferLeader { node } => {
-            let leader = client.transfer_leader(node).await?;
-            output.result(json!({"leader": leader.0}), &format!("node {leader} leads"))
+            let response = client.call(v1::TransferLeaderRequest { to: node.0 }).await?;
+            output.response(&response, &format!("node {} leads", response.leader))
         }
     }
 }
@@ -159,16 +154,6 @@ async fn add(context: &Context, client: &Client, arguments: AddArguments) -> Res
     let AddArguments { ttl, learner, host } = arguments;
     let created = client.create_token(parse::milliseconds(ttl), learner, &host).await?;
 
-    let document = json!({
-        "token": created.token,
-        "id": created.id,
-        "host": host,
-        "command": JOIN_COMMAND,
-        "expires_unix_ms": created.expires_unix_ms,
-        "learner": learner,
-        "ca_fingerprint": created.ca_fingerprint,
-        "endpoints": created.endpoints,
-    });
     let shown = format!(
         "token    {}\nid       {}\nexpires  {}\n\n\
          on the new machine, save the token in token.txt, readable only by you, and run:\n\n  \
@@ -178,13 +163,13 @@ async fn add(context: &Context, client: &Client, arguments: AddArguments) -> Res
         created.id,
         text::time(created.expires_unix_ms),
     );
-    context.output.result(document, &shown)
+    context.output.response(&created, &shown)
 }
 
 async fn set(context: &Context, client: &Client, arguments: SetArguments) -> Result<(), CliError> {
     let SetArguments { node, voter, priority } = arguments;
     let request = v1::ConfigureNodeRequest { id: node.0, promote: voter, priority };
-    let index = client.configure_node(request).await?;
+    let response = client.call(request).await?;
 
     let mut lines = Vec::new();
     if voter {
@@ -196,7 +181,7 @@ async fn set(context: &Context, client: &Client, arguments: SetArguments) -> Res
              priority than the leader's, once it has been able to lead for ten seconds"
         ));
     }
-    context.output.result(json!({"node": node.0, "index": index}), &lines.join("\n"))
+    context.output.response(&response, &lines.join("\n"))
 }
 
 async fn remove(
@@ -213,11 +198,8 @@ async fn remove(
     let endpoints: Vec<String> = endpoints.into_values().collect();
 
     let client = with_fallback(context, client, &endpoints)?;
-    let index = if force {
-        client.remove_node_by_force(node).await?
-    } else {
-        client.remove_node(node).await?
-    };
+    let request = v1::RemoveNodeRequest { id: node.0, force, ..Default::default() };
+    let response = client.call(request).await?;
     context.learn_endpoints(&endpoints, removed.as_deref());
 
     let output = context.output;
@@ -229,8 +211,7 @@ async fn remove(
         output
             .note("if others may read the disk of that node, also run `ratoon cluster ca rotate`");
     }
-    let document = json!({"node": node.0, "index": index});
-    output.result(document, &format!("node {node} has left the cluster"))
+    output.response(&response, &format!("node {node} has left the cluster"))
 }
 
 /// A client that tries the `remaining` nodes after the endpoints of `client`. Those endpoints may
@@ -250,7 +231,8 @@ fn with_fallback(
 /// A node that is down keeps its role in the membership, but must not look as if it played it.
 pub fn role_text(role: v1::NodeRole, is_reachable: bool) -> String {
     let silence = if is_reachable { "" } else { ", no answer" };
-    format!("{}{silence}", role.name())
+    let name = if role == v1::NodeRole::Unspecified { "unknown".to_owned() } else { role.name() };
+    name + silence
 }
 
 fn nodes_text(nodes: &[v1::Node]) -> String {

@@ -7,6 +7,8 @@
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
+use prost::{Message, Name};
+use ratoon_api::rpc::Json;
 use serde_json::{Value, json};
 
 use super::failure::CliError;
@@ -24,6 +26,11 @@ pub struct Output {
 impl Output {
     pub fn new(json: bool) -> Self {
         Output { json, is_confirmation: false }
+    }
+
+    /// Prints the result of a command that is one call: its response with --json, otherwise `text`.
+    pub fn response(&self, response: &(impl Message + Name), text: &str) -> Result<(), CliError> {
+        self.result(document(response), text)
     }
 
     /// Prints the result of a command: `document` with --json, otherwise `text`.
@@ -119,6 +126,25 @@ impl Output {
             let _ = writeln!(io::stderr().lock(), "{text}");
         });
     }
+}
+
+/// A message of the API in the JSON mapping of protobuf.
+pub fn document(message: &(impl Message + Name)) -> Value {
+    json!(Json::of(message))
+}
+
+pub fn documents(messages: &[impl Message + Name]) -> Value {
+    messages.iter().map(document).collect()
+}
+
+/// A message, and beside its fields those of the object `extra`: what scripts need and only the
+/// command knows.
+pub fn extended(message: &(impl Message + Name), extra: Value) -> Value {
+    let mut document = document(message);
+    if let (Value::Object(fields), Value::Object(extra)) = (&mut document, extra) {
+        fields.extend(extra);
+    }
+    document
 }
 
 pub fn output_error(cause: io::Error) -> CliError {

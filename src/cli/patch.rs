@@ -1,14 +1,15 @@
 //! `patch`: merges a JSON document into a record.
 
 use clap::Args;
-use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::output::document;
 use super::record::{RecordArguments, read_head};
 use super::undo;
 use ratoon_api::limits::VALUE_BYTES_MAX;
 use ratoon_api::types::{Action, Code, Failure};
+use ratoon_api::v1;
 
 const EXAMPLES: &str = "\
 Fields of the patch replace those of the record, objects are merged, and null removes a field (JSON
@@ -40,7 +41,10 @@ pub async fn run(context: &Context, Arguments { record }: Arguments) -> Result<(
 
     let write = record.write(Action::Patch { patch })?;
     let written = context.client(&record.target)?.write([write.clone()]).await?;
-    let document = json!({"version": written.version, "existed": written.existed == [true]});
+    let document = document(&v1::PatchResponse {
+        version: written.version,
+        existed: written.existed == [true],
+    });
     let shown = format!("version {}", written.version);
     undo::report_write(context, document, &shown, (&record.target, &write.key), &written)
 }

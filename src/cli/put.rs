@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::json;
 
 use super::address;
 use super::content::Content;
 use super::context::Context;
 use super::failure::CliError;
 use super::location::Location;
+use super::output::document;
 use super::progress::Progress;
 use super::record::{RecordArguments, read_head};
 use super::{import, parse, record_json, text, undo};
 use ratoon_api::limits::{FILE_INLINE_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_api::types::{Action, Condition, Expiry, Record, Write};
+use ratoon_api::v1;
 use ratoon_client::File;
 
 const EXAMPLES: &str = "\
@@ -127,7 +128,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let written = context.client(target)?.write([write.clone()]).await?;
     let version = written.version;
     let shown = format!("version {version}");
-    undo::report_write(context, json!({"version": version}), &shown, (target, &write.key), &written)
+    undo::report_write(
+        context,
+        document(&v1::PutResponse { version }),
+        &shown,
+        (target, &write.key),
+        &written,
+    )
 }
 
 async fn put_file(

@@ -7,10 +7,11 @@ use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::output::{document, documents};
 use super::progress::Progress;
 use super::text;
 use ratoon_api::types::REPAIR_COMPLETED;
-use ratoon_api::types::{Code, CollectionName, Failure, NodeId};
+use ratoon_api::types::{Code, CollectionName, Failure};
 use ratoon_api::v1;
 use ratoon_client::Client;
 
@@ -54,10 +55,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let client = context.patient(&context.default_client()?);
     let before = client.status(true).await?.scrub.unwrap_or_default().repairs;
     if let Some(trusted) = arguments.trust {
-        let trust = async || {
-            client.trust_node(NodeId(trusted)).await.map(|all| all.iter().map(|it| it.0).collect())
-        };
-        let mut others: Vec<_> = trust().await?;
+        let trust =
+            async || client.call(v1::TrustNodeRequest { id: trusted }).await.map(|it| it.nodes);
+        let mut others = trust().await?;
         if others == [trusted] {
             let mut status = await_repairs(context, &client, &others).await?;
             let has_dispute = !problems(&status).is_empty();
@@ -69,20 +69,21 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         await_repairs(context, &client, &others).await?;
     }
     let now = arguments.now || arguments.trust.is_some();
-    let index = client.scrub(arguments.collection.as_ref(), now).await?;
+    let collection = arguments.collection.map(|it| it.to_string()).unwrap_or_default();
+    let started = client.call(v1::ScrubRequest { collection: collection.clone(), now }).await?;
     if !now {
         let text = "the scrub runs in the background; `ratoon status` shows its progress";
-        return context.output.result(json!({"index": index}), text);
+        return context.output.response(&started, text);
     }
-    let collection = arguments.collection.map(|it| it.to_string()).unwrap_or_default();
-    let scrub = await_end(context, &client, &collection, index).await?;
+    let scrub = await_end(context, &client, &collection, started.index).await?;
     let status = await_repairs(context, &client, &scrub.corrupt_nodes).await?;
     let mut repairs = status.scrub.clone().unwrap_or_default().repairs;
     repairs.retain(|it| it.event == REPAIR_COMPLETED && !before.contains(it));
     let mut lines =
         vec![format!("read {} on each node: {}", text::size(scrub.bytes), scrub.outcome())];
     lines.extend(repairs.iter().map(repair_text));
-    context.output.result(json!({"scrub": scrub, "repairs": repairs}), &lines.join("\n"))?;
+    let outcome = json!({"scrub": document(&scrub), "repairs": documents(&repairs)});
+    context.output.result(outcome, &lines.join("\n"))?;
     if !scrub.disputed.is_empty() {
         return Err(CliError::negative("replicas_differ", scrub.disputed, PAGE));
     }

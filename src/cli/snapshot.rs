@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::context::{Context, Members, unreachable_nodes};
 use super::failure::CliError;
+use super::output::extended;
 use super::{parse, text};
 use ratoon_api::types::{Code, Failure, NodeId, Retry, SnapshotId};
 use ratoon_api::v1;
@@ -40,8 +41,10 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::List(one) => {
             let mut members = context.members(one.node).await?;
             let snapshots = list(context, &mut members).await?;
-            let documents: Vec<Value> =
-                snapshots.iter().map(|(node, snapshot)| document(*node, snapshot)).collect();
+            let documents: Vec<Value> = snapshots
+                .iter()
+                .map(|(node, snapshot)| extended(snapshot, json!({"node": node})))
+                .collect();
             let document =
                 json!({"snapshots": documents, "unreachable_nodes": members.unreachable_ids()});
             context.output.result(document, &table(&snapshots))
@@ -74,12 +77,6 @@ async fn list(
     Ok(all)
 }
 
-fn document(node: u64, snapshot: &v1::Snapshot) -> Value {
-    let mut document = json!(snapshot);
-    document["node"] = node.into();
-    document
-}
-
 /// Stored snapshots with the nodes that have them.
 fn table(snapshots: &[(u64, v1::Snapshot)]) -> String {
     let rows = snapshots.iter().map(|(node, snapshot)| {
@@ -106,7 +103,9 @@ async fn create(context: &Context, one: Option<NodeId>) -> Result<(), CliError> 
         .into_iter()
         .find(|member| wanted.is_none_or(|wanted| wanted == member.id))
         .ok_or_else(|| unreachable_nodes(&members.unreachable))?;
-    let created = context.for_long_calls(&member.client).create_snapshot().await?;
+    let response =
+        context.for_long_calls(&member.client).call(v1::CreateSnapshotRequest {}).await?;
+    let created = response.snapshot.clone().unwrap_or_default();
     let text = format!(
         "created {} on node {}: index {}, {}",
         created.id,
@@ -114,7 +113,7 @@ async fn create(context: &Context, one: Option<NodeId>) -> Result<(), CliError> 
         created.index,
         text::size(created.bytes)
     );
-    context.output.result(document(member.id.0, &created), &text)
+    context.output.result(extended(&response, json!({"node": member.id.0})), &text)
 }
 
 async fn verify(context: &Context, arguments: &VerifyArguments) -> Result<(), CliError> {
@@ -174,14 +173,8 @@ impl Verdict {
     }
 
     fn document(&self, id: SnapshotId) -> Value {
-        let answers = self.answers.iter().map(|(node, answer)| {
-            json!({
-                "node": node.0,
-                "ok": answer.ok,
-                "bytes": answer.bytes,
-                "problems": answer.problems,
-            })
-        });
+        let answers =
+            self.answers.iter().map(|(node, answer)| extended(answer, json!({"node": node.0})));
         let unreachable: Vec<u64> = self.unreachable.iter().map(|node| node.0).collect();
         json!({
             "id": id.to_string(),

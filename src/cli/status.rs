@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::context::Context;
 use super::failure::CliError;
 use super::node::role_text;
+use super::output::extended;
 use super::transfer::progress_line;
 use super::{channels, health, jobs, parse, text};
-use ratoon_api::documents::{health_summary, pins_of, status_document, transfers_of};
 use ratoon_api::types::{Code, ConditionCode, Failure};
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -72,8 +72,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let witness =
         async || if arguments.local { Ok(client.clone()) } else { best_informed(&client).await };
     if arguments.events {
-        let events = witness().await?.events(arguments.local).await?;
-        return context.output.result(json!({"events": events}), &events_table(&events));
+        let request = v1::StatusRequest { local: arguments.local, events: true };
+        let status = witness().await?.call(request).await?;
+        return context.output.response(&status, &events_table(&status.events));
     }
     let shown = |status: &v1::StatusResponse| match arguments.jobs {
         true => jobs::table(status),
@@ -135,6 +136,10 @@ pub async fn best_informed(client: &Client) -> Result<Client, Failure> {
     Ok(client.clone())
 }
 
+fn status_document(status: &v1::StatusResponse) -> Value {
+    extended(status, json!({"health": health::summary(&status.conditions)}))
+}
+
 /// The whole status as text: the cluster, its nodes, transfers in progress, and pins.
 fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
     let leader = match status.leader {
@@ -142,7 +147,7 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
         leader => format!("node {leader}"),
     };
     let mut lines = vec![format!("cluster  {}", status.cluster_id), format!("leader   {leader}")];
-    lines.push(format!("health   {}", health_summary(&status.conditions)));
+    lines.push(format!("health   {}", health::summary(&status.conditions)));
     let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
     lines.extend(files.map(|it| format!("files    {}", super::storage::summary(it))));
     lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
@@ -154,12 +159,16 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
     ];
     lines.extend(tables.into_iter().flatten().flat_map(|table| [String::new(), table]));
 
-    let mut in_flight = transfers_of(status);
+    // Only the receiver reports a transfer.
+    let mut in_flight = Vec::from_iter(status.nodes.iter().flat_map(|node| &node.transfers));
+    in_flight.sort_by_key(|transfer| (transfer.receiver, transfer.started_unix_ms));
     in_flight.retain(|transfer| transfer.finished_unix_ms == 0);
     // A pin is news only if no transfer explains it.
     let is_explained =
         |pin: &v1::Pin| in_flight.iter().any(|transfer| transfer.receiver == pin.receiver);
-    let pins = pins_of(status).iter().filter(|pin| !is_explained(pin)).map(pin_text);
+    let newest = status.nodes.iter().max_by_key(|node| node.applied_index);
+    let pins =
+        newest.iter().flat_map(|node| &node.pins).filter(|pin| !is_explained(pin)).map(pin_text);
     let progress: Vec<_> = in_flight.iter().copied().map(progress_line).chain(pins).collect();
     if !progress.is_empty() {
         lines.push(String::new());
@@ -189,7 +198,7 @@ fn nodes_table(status: &v1::StatusResponse) -> String {
 
 fn events_table(events: &[v1::ClusterEvent]) -> String {
     let row = |event: &v1::ClusterEvent| {
-        let severity = event.severity().name().to_owned();
+        let severity = event.severity().name();
         vec![text::time(event.unix_ms), severity, event.kind.clone(), event.message.clone()]
     };
     text::table(&["TIME", "SEVERITY", "EVENT", "WHAT"], &[], events.iter().map(row).collect())
@@ -233,7 +242,7 @@ fn pin_text(pin: &v1::Pin) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use serde_json::Value;
+    use ratoon_api::rpc::SCHEMA;
 
     use super::*;
 
@@ -296,28 +305,20 @@ mod tests {
         assert!(text.ends_with(&format!("\n\n{pin}")), "{text}");
     }
 
-    #[test]
-    fn documents_contain_units_and_null_for_unknown_values() {
-        let document = status_document(&status());
-        assert_eq!(document["transfers"].as_array().unwrap().len(), 1);
-        assert_eq!(document["transfers"][0]["done_bytes"], 50 << 20);
-        assert_eq!(document["pins"][0]["age_ms"], 3_000);
-        assert_eq!(document["nodes"][0]["role"], "follower");
-        assert!(json!(v1::Transfer::default())["eta_ms"].is_null());
-    }
-
-    /// The paths of all values below `path`; the first element stands for its list.
-    fn fields(path: &str, value: &Value) -> BTreeSet<String> {
-        match value {
-            Value::Object(object) => object
-                .iter()
-                .flat_map(|(name, value)| fields(&format!("{path}.{name}"), value))
-                .collect(),
-            Value::Array(list) => {
-                fields(&format!("{path}[]"), list.first().unwrap_or(&Value::Null))
+    /// The paths of all fields of a message. A field that is `described` stands for all below it.
+    fn fields(message: &str, prefix: &str, described: &BTreeSet<String>) -> BTreeSet<String> {
+        let mut paths = BTreeSet::new();
+        for field in SCHEMA.get_message_by_name(message).unwrap().fields() {
+            let path =
+                format!("{prefix}{}{}", field.name(), if field.is_list() { "[]" } else { "" });
+            match field.kind().as_message() {
+                Some(nested) if !described.contains(&path) => {
+                    paths.extend(fields(nested.full_name(), &format!("{path}."), described));
+                }
+                _ => paths.extend([path]),
             }
-            _ => BTreeSet::from([path.trim_start_matches('.').to_owned()]),
         }
+        paths
     }
 
     #[test]
@@ -325,13 +326,8 @@ mod tests {
         let page = include_str!("../../docs/reference/status.md");
         let names = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         let described: BTreeSet<String> = names.map(str::to_owned).collect();
-        let mut status = status();
-        status.nodes[0].addresses = Some(v1::Addresses::default());
-        status.nodes[0].channels.push(v1::PeerChannel::default());
-        status.nodes[0].jobs.push(v1::Job::default());
-        status.nodes[0].clients.push(v1::ClientLoad::default());
-        status.conditions.push(v1::HealthCondition::default());
-        let printed = fields("", &status_document(&status));
+        let mut printed = fields("ratoon.v1.StatusResponse", "", &described);
+        printed.insert("health".to_owned());
         let differing: Vec<_> = printed.symmetric_difference(&described).collect();
         assert!(differing.is_empty(), "only printed or only described: {differing:?}");
     }

@@ -22,7 +22,7 @@ pub async fn run(context: &Context) -> Result<(), CliError> {
         }
     }
     lines.extend(corruption(&storage));
-    context.output.result(json!(storage), &lines.join("\n"))
+    context.output.response(&storage, &lines.join("\n"))
 }
 
 pub fn summary(storage: &FileStorage) -> String {
@@ -44,11 +44,10 @@ pub fn corruption(storage: &FileStorage) -> Option<String> {
 
 pub async fn list_corrupt(context: &Context) -> Result<(), CliError> {
     let client = context.default_client()?;
-    let mut page = client.list_losses(ListLossesRequest::default()).await?;
+    let mut page = client.call(ListLossesRequest::default()).await?;
     let mut files = page.files;
     while !page.cursor.is_empty() {
-        page =
-            client.list_losses(ListLossesRequest { cursor: page.cursor, by_chunk: false }).await?;
+        page = client.call(ListLossesRequest { cursor: page.cursor, by_chunk: false }).await?;
         files.extend(page.files);
     }
 
@@ -63,7 +62,7 @@ pub async fn list_corrupt(context: &Context) -> Result<(), CliError> {
 /// A paragraph with the first corrupt files, for the end of `status`.
 pub async fn preview_corrupt(client: &Client) -> String {
     // Only administrators may see the keys, and the status is complete without them.
-    let page = client.list_losses(ListLossesRequest::default()).await.unwrap_or_default();
+    let page = client.call(ListLossesRequest::default()).await.unwrap_or_default();
     if page.files.is_empty() {
         return String::new();
     }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::json;
 
 use super::address::{self, Location};
 use super::context::Context;
 use super::failure::CliError;
 use super::log::NoteFlags;
 use super::{describe, parse, text};
-use ratoon_api::types::{Name, Note, Scope};
-use ratoon_client::Client;
+use ratoon_api::proto::scope_fields;
+use ratoon_api::types::{Name, Note};
+use ratoon_api::v1;
 
 const CREATE_EXAMPLES: &str = "\
 Tags need the grant `own`, except temporary tags, whose names begin with tmp-. These need only `read`
@@ -66,19 +66,28 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Create { target: Location { profile, what, revision }, tag, ttl, note } => {
             let client = context.client_of(profile.as_deref())?;
             let note = note.note()?;
-            let made =
-                client.create_tag_with(what.scope(), &tag, &revision, note.clone(), ttl).await?;
-            require_note(&client, what.scope(), &tag, &note).await?;
+            let (collection, namespace) = scope_fields(&what.scope());
+            let request = v1::CreateTagRequest {
+                collection,
+                namespace,
+                tag: tag.to_string(),
+                revision: (&revision).into(),
+                note: Some(note.clone()),
+                ttl_ms: ttl.map_or(0, |ttl| parse::milliseconds(ttl).max(1)),
+                session: None,
+            };
+            let response = client.call(request).await?;
+            let made = response.tag.clone().unwrap_or_default();
+            require_note(&made, &note)?;
             let shown =
                 format!("tagged {what}@{tag}: {}", describe::revision(made.index, made.unix_ms));
-            output.result(json!(made), &shown)
+            output.response(&response, &shown)
         }
         Verb::List { target } => {
-            let tags = context
-                .client_of(target.profile.as_deref())?
-                .list_tags(target.what.scope())
-                .await?;
-            let rows = tags.iter().map(|tag| {
+            let (collection, namespace) = scope_fields(&target.what.scope());
+            let request = v1::ListTagsRequest { collection, namespace, consistency: None };
+            let listed = context.client_of(target.profile.as_deref())?.call(request).await?;
+            let rows = listed.tags.iter().map(|tag| {
                 let subject =
                     text::printable(tag.message.lines().next().unwrap_or_default().as_bytes());
                 let expires = tag.expires_unix_ms.map(text::time).unwrap_or_default();
@@ -94,34 +103,21 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             });
             let header = ["TAG", "INDEX", "TIME", "CLIENT", "EXPIRES", "MESSAGE"];
             let table = text::table(&header, &[1], rows.collect());
-            output.result(json!({"tags": tags}), &table)
+            output.response(&listed, &table)
         }
         Verb::Drop { target: Location { profile, what, .. }, tag } => {
             let index = context.client_of(profile.as_deref())?.drop_tag(what.scope(), &tag).await?;
-            let document =
-                json!({"collection": what.to_string(), "tag": tag.as_str(), "index": index});
-            output.result(document, &format!("dropped tag {what}@{tag}"))
+            output.response(&v1::DropTagResponse { index }, &format!("dropped tag {what}@{tag}"))
         }
     }
 }
 
 /// Fails if the tag lacks the message or the author of `note`. Creating a tag that exists at the same
 /// revision succeeds, but changes neither.
-async fn require_note(
-    client: &Client,
-    scope: Scope,
-    tag: &Name,
-    note: &Note,
-) -> Result<(), CliError> {
-    if note.message.is_empty() && note.author.is_empty() {
-        return Ok(());
-    }
-    let tags = client.list_tags(scope).await?;
-    let Some(found) = tags.iter().find(|found| found.name == tag.as_str()) else { return Ok(()) };
-
+fn require_note(found: &v1::Tag, note: &Note) -> Result<(), CliError> {
     let differs = |given: &str, stored: &str| !given.is_empty() && given != stored;
     if differs(&note.message, &found.message) || differs(&note.author, &found.author) {
-        let message = format!("the tag {tag} exists, with another message or author");
+        let message = format!("the tag {} exists, with another message or author", found.name);
         return Err(CliError::refused("already_exists", message, "drop it first, to replace it"));
     }
     Ok(())

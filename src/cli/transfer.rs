@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::context::{Context, unreachable_nodes};
 use super::failure::CliError;
+use super::output::{documents, extended};
 use super::status::best_informed;
 use super::{parse, text};
 use ratoon_api::types::{NodeId, Retry};
@@ -57,12 +58,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let shown = if details { details_text } else { progress_line };
             let lines: Vec<_> = transfers.iter().map(shown).collect();
             let text = if lines.is_empty() { "no transfers".to_owned() } else { lines.join("\n") };
-            output.result(json!({"transfers": transfers}), &text)
+            output.result(json!({"transfers": documents(&transfers)}), &text)
         }
         Verb::Cancel { receiver } => {
-            context.default_client()?.cancel_transfer(receiver).await?;
+            let request = v1::CancelTransferRequest { receiver: receiver.0 };
+            let response = context.default_client()?.call(request).await?;
             let text = format!("cancelled the transfer to node {receiver}");
-            output.result(json!({"receiver": receiver.0}), &text)
+            output.response(&response, &text)
         }
         Verb::Limit(arguments) => limit(context, &arguments).await,
     }
@@ -70,24 +72,25 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 
 async fn limit(context: &Context, arguments: &LimitArguments) -> Result<(), CliError> {
     let mut members = context.members(arguments.node).await?;
-    let mut documents = Vec::new();
+    let mut nodes = Vec::new();
     let mut lines = Vec::new();
     for member in &members.reachable {
-        let rate = match member.client.limit_transfers(arguments.bytes_per_second).await {
+        let request = v1::LimitTransfersRequest { bytes_per_second: arguments.bytes_per_second };
+        let limit = match member.client.call(request).await {
             Err(failure) if failure.retry == Retry::Later => {
                 members.unreachable.push(member.id);
                 continue;
             }
             answer => answer?,
         };
-        documents.push(json!({"node": member.id.0, "bytes_per_second": rate}));
-        let shown = match rate {
+        nodes.push(extended(&limit, json!({"node": member.id.0})));
+        let shown = match limit.bytes_per_second {
             0 => "no limit".to_owned(),
             rate => text::rate(rate),
         };
         lines.push(format!("node {}  {shown}", member.id));
     }
-    context.output.result(json!({"nodes": documents}), &lines.join("\n"))?;
+    context.output.result(json!({"nodes": nodes}), &lines.join("\n"))?;
     match members.unreachable.is_empty() {
         true => Ok(()),
         false => Err(unreachable_nodes(&members.unreachable)),

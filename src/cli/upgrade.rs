@@ -2,11 +2,12 @@
 
 use clap::Args;
 use ratoon_api::types::FeatureLevel;
-use ratoon_api::v1::NodeStatus;
+use ratoon_api::v1::{FinalizeUpgradeRequest, NodeStatus};
 use serde_json::json;
 
 use super::context::Context;
 use super::failure::CliError;
+use super::output::document;
 use super::text;
 
 const FINALIZE_HELP: &str = "\
@@ -50,7 +51,7 @@ async fn status(context: &Context) -> Result<(), CliError> {
             "id": node.id,
             "reachable": node.reachable,
             "version": node.version,
-            "supported_levels": node.supported_levels,
+            "supported_levels": node.supported_levels.as_ref().map(document),
         })
     };
     let document = json!({
@@ -72,14 +73,14 @@ async fn status(context: &Context) -> Result<(), CliError> {
 }
 
 async fn finalize(context: &Context) -> Result<(), CliError> {
-    let finalized = context.default_client()?.finalize_upgrade().await?;
+    let finalized = context.default_client()?.call(FinalizeUpgradeRequest {}).await?;
     let previous = finalized.previous_level;
     let level = finalized.level;
     let text = match level > previous {
         true => format!("raised the feature level from {previous} to {level}"),
         false => format!("the cluster already has feature level {level}"),
     };
-    context.output.result(json!({"previous_level": previous, "feature_level": level}), &text)
+    context.output.response(&finalized, &text)
 }
 
 impl Progress {

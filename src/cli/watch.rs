@@ -91,8 +91,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         && let Some(name) = name
     {
         let index = client.drop_watch(&scope.namespace, name).await?;
-        let document = json!({"watch": name.as_str(), "index": index});
-        return context.output.result(document, &format!("dropped watch {name}"));
+        let response = v1::SetWatchResponse { index, watch_index: 0 };
+        return context.output.response(&response, &format!("dropped watch {name}"));
     }
 
     let options = options(&client, &arguments).await?;

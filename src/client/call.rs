@@ -234,7 +234,7 @@ pub(super) struct Failed {
 
 impl Client {
     /// Retries a call until it succeeds, fails permanently, or times out.
-    pub(super) async fn call<Message: Clone + Sync, Answer: Send + 'static>(
+    pub(super) async fn call_as<Message: Clone + Sync, Answer: Send + 'static>(
         &self,
         kind: Kind,
         message: Message,
@@ -264,20 +264,13 @@ impl Client {
         }
     }
 
-    /// Like `call`, for long operations: one attempt may take the whole timeout, but no attempt
-    /// starts after `LONG_REPEATS_MAX`.
-    pub(super) async fn call_long<Message: Clone + Sync, Answer: Send + 'static>(
-        &self,
-        kind: Kind,
-        message: Message,
-        method: Method<Message, Answer>,
-    ) -> Result<Answer, Failure> {
-        let times = Times::slow(self.options.timeout.min(LONG_REPEATS_MAX), self.options.timeout);
-        self.call_within(kind, message, times, |choice, request| method(choice.channel, request))
-            .await
+    /// The timeouts of a long call: one attempt may take the whole timeout, but no attempt starts
+    /// after `LONG_REPEATS_MAX`.
+    pub(super) fn long_times(&self) -> Times {
+        Times::slow(self.options.timeout.min(LONG_REPEATS_MAX), self.options.timeout)
     }
 
-    /// Like `call`, with these timeouts, and with any way to send an attempt.
+    /// Like `call_as`, with these timeouts, and with any way to send an attempt.
     pub(super) async fn call_within<'a, Message: Clone + Sync, Answer: Send + 'static>(
         &self,
         kind: Kind,

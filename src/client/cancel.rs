@@ -3,17 +3,17 @@
 //! | the caller | learns whether it was in time |
 //! |---|---|
 //! | cancels the token of [`Client::cancelled_by`], and keeps waiting | from the result of the operation |
-//! | calls [`Client::cancel_merge`], in any process | from the result of that call |
+//! | sends a [`v1::CancelMergeRequest`], in any process | from the result of that call |
 //! | drops the future of the operation, and a task cancels it | from the commit history |
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use ratoon_api::types::{Code, CollectionName, Failure, Index, Name};
+use ratoon_api::types::{Code, Failure, Index, Name};
 use ratoon_api::v1::{self, cancel_merge_request::Which};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Client, rpc};
+use super::Client;
 
 /// Sends a cancellation in the background when it is dropped.
 pub(super) struct CancelOnDrop {
@@ -51,17 +51,10 @@ impl Client {
         Client { cancellation: Some(token), ..self.clone() }
     }
 
-    /// Cancels the merge, restore or load that is writing to a collection; it then changes nothing.
-    /// Returns false if there is none. Cancelling another client's operation needs the permission
-    /// `own`.
-    pub async fn cancel_merge(&self, target: &CollectionName) -> Result<bool, Failure> {
-        self.send_cancellation(&target.namespace, Which::Target(target.name.to_string())).await
-    }
-
     async fn send_cancellation(&self, namespace: &Name, which: Which) -> Result<bool, Failure> {
         let namespace = namespace.to_string();
         let request = v1::CancelMergeRequest { namespace, which: Some(which), session: None };
-        Ok(self.write_in_session(request, rpc::changes::cancel_merge).await?.cancelled)
+        Ok(self.call(request).await?.cancelled)
     }
 
     /// Drops `work` and returns None if the token of this client is cancelled first.

@@ -82,7 +82,7 @@ impl Watch {
             let Some(stream) = &mut self.stream else {
                 let request = self.request.clone();
                 self.stream =
-                    Some(self.client.call(Kind::Read, request, rpc::changes::watch).await?);
+                    Some(self.client.call_as(Kind::Read, request, rpc::server_streaming).await?);
                 continue;
             };
             if let Some(response) = next_message(stream).await? {
@@ -136,7 +136,7 @@ impl Diff {
     /// The next page, which may be empty; `None` at the end. Cancellation safe.
     pub async fn next(&mut self) -> Result<Option<v1::DiffResponse>, Failure> {
         let Some(request) = &mut self.request else { return Ok(self.last_page.take()) };
-        let page = self.client.call(Kind::Read, request.clone(), rpc::changes::diff).await?;
+        let page = self.client.call(request.clone()).await?;
         if page.cursor.is_empty() {
             self.request = None;
             self.last_page = Some(page);
@@ -199,7 +199,7 @@ impl Client {
     ) -> Result<Option<Index>, Failure> {
         let bytes_max = bytes_max.unwrap_or(0);
         let request = v1::SetWatchRequest { with_content, bytes_max, ..named_watch(scope, name) };
-        let index = self.write_in_session(request, rpc::changes::set_watch).await?.watch_index;
+        let index = self.call(request).await?.watch_index;
         Ok((index > 0).then_some(index))
     }
 
@@ -211,13 +211,13 @@ impl Client {
         index: Index,
     ) -> Result<(), Failure> {
         let request = v1::SetWatchRequest { index, ..named_watch(scope, name) };
-        self.write_in_session(request, rpc::changes::set_watch).await.map(drop)
+        self.call(request).await.map(drop)
     }
 
     /// Removes a named watch. Returns the log index.
     pub async fn drop_watch(&self, namespace: &Name, name: &Name) -> Result<Index, Failure> {
         let request = v1::SetWatchRequest { drop: true, ..named_watch(&namespace.into(), name) };
-        Ok(self.write_in_session(request, rpc::changes::set_watch).await?.index)
+        Ok(self.call(request).await?.index)
     }
 
     /// The records that differ between two collections or two namespaces, each at a revision, in
@@ -296,7 +296,7 @@ impl Client {
     ) -> Result<v1::LogResponse, Failure> {
         let scope = scope.map(Scope::to_string).unwrap_or_default();
         let request = v1::LogRequest { scope, before, consistency: Some(self.consistency.into()) };
-        self.call(Kind::Read, request, rpc::changes::log).await
+        self.call(request).await
     }
 
     /// Merges a cloned collection or namespace into its source: writes what the clone has changed
@@ -315,8 +315,7 @@ impl Client {
         options: impl Into<MergeOptions>,
     ) -> Result<v1::MergeResponse, Failure> {
         let clone = clone.into();
-        let began =
-            self.write_in_session(options.into().request(&clone), rpc::changes::merge).await?;
+        let began = self.call(options.into().request(&clone)).await?;
         self.await_merge(&clone.namespace, began).await
     }
 
@@ -344,7 +343,7 @@ impl Client {
             note: Some(note),
             ..Default::default()
         };
-        let began = self.write_in_session(request, rpc::changes::restore).await?;
+        let began = self.call(request).await?;
         self.await_merge(&scope.namespace, began).await
     }
 
@@ -371,7 +370,7 @@ impl Client {
             note: Some(note),
             ..Default::default()
         };
-        let began = self.write_in_session(request, rpc::changes::revert).await?;
+        let began = self.call(request).await?;
         self.await_merge(&scope.namespace, began).await
     }
 
@@ -394,7 +393,7 @@ impl Client {
                 began_index: began,
                 consistency: None,
             };
-            let described = self.call(Kind::Read, request, rpc::changes::describe_merge).await;
+            let described = self.call(request).await;
             status = described.map_err(|failure| unknown(&failure.message))?;
         }
         status.failure.take().map_or(Ok(status), |failure| Err(failure_from_proto(failure)))

@@ -75,17 +75,17 @@ impl RemoteChunks {
         upload
     }
 
-    fn request<'a>(&self, chunks: impl IntoIterator<Item = &'a ChunkRef>) -> v1::ChunksRequest {
+    fn request<'a>(&self, chunks: impl IntoIterator<Item = &'a ChunkRef>) -> v1::FindChunksRequest {
         let chunks = chunks.into_iter().cloned().collect();
         let namespace = self.namespace.clone();
-        v1::ChunksRequest { namespace, chunks, offset: 0, accepts_zstd: true, is_renewal: false }
+        v1::FindChunksRequest { namespace, chunks, is_renewal: false }
     }
 
     async fn send_missing(self, chunks: Vec<Chunk>) -> Result<(), Failure> {
         let mut retries = Retries::default();
         let mut remainder = Remainder::of(&self.transfer);
         let request = self.request(chunks.iter().map(|chunk| &chunk.reference));
-        let mut found = self.transfer.call(request.clone(), rpc::files::find_chunks).await?;
+        let mut found = self.transfer.call(request.clone(), rpc::unary).await?;
         let mut turn = None;
         let mut unsent_before = chunks.len();
         loop {
@@ -105,7 +105,7 @@ impl RemoteChunks {
                 Err(interruption) => self.transfer.tolerate(interruption, &mut retries)?,
             }
             sleep(RESEND_PAUSE).await;
-            found = self.transfer.call_at_home(request.clone(), rpc::files::find_chunks).await?;
+            found = self.transfer.call_at_home(request.clone(), rpc::unary).await?;
         }
     }
 
@@ -127,7 +127,7 @@ impl RemoteChunks {
         }
         let sent = CancellationToken::new();
         let mut sending = std::pin::pin!(async {
-            let receipts = self.transfer.send(messages, sent.clone(), rpc::files::put_chunks);
+            let receipts = self.transfer.send(messages, sent.clone(), rpc::streaming);
             remainder.follow(receipts.await?).await.map(drop)
         });
         if let Some(ended) = sent.run_until_cancelled(&mut sending).await {
@@ -140,8 +140,10 @@ impl RemoteChunks {
     async fn open(&self, wanted: &[ChunkRef], offset: usize) -> Result<ChunkStream, Failure> {
         let bytes_max = if self.transfer.rate == 0 { u64::MAX } else { self.transfer.rate };
         let wanted = first_chunks(wanted, bytes_max);
-        let request = v1::ChunksRequest { offset: offset as u32, ..self.request(wanted) };
-        let pieces = self.transfer.call_at_home(request, rpc::files::read_chunks).await?;
+        let v1::FindChunksRequest { namespace, chunks, .. } = self.request(wanted);
+        let request =
+            v1::ReadChunksRequest { namespace, chunks, offset: offset as u32, accepts_zstd: true };
+        let pieces = self.transfer.call_at_home(request, rpc::server_streaming).await?;
         Ok(ChunkStream { pieces, expected: wanted.to_vec().into() })
     }
 
@@ -219,15 +221,15 @@ impl ChunkSource for RemoteChunks {
 #[tonic::async_trait]
 impl ChunkSink for RemoteChunks {
     async fn missing(&self, chunks: &[ChunkRef]) -> Result<Vec<bool>, Failure> {
-        let found = self.transfer.call(self.request(chunks), rpc::files::find_chunks).await?;
+        let found = self.transfer.call(self.request(chunks), rpc::unary).await?;
         Some(found.missing)
             .filter(|results| results.len() == chunks.len())
             .ok_or_else(|| missing("result for a chunk"))
     }
 
     async fn renew(&self, chunks: &[ChunkRef]) -> Result<(), Failure> {
-        let request = v1::ChunksRequest { is_renewal: true, ..self.request(chunks) };
-        self.transfer.call(request, rpc::files::find_chunks).await.map(drop)
+        let request = v1::FindChunksRequest { is_renewal: true, ..self.request(chunks) };
+        self.transfer.call(request, rpc::unary).await.map(drop)
     }
 
     fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>> {

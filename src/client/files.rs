@@ -13,8 +13,7 @@ use ratoon_api::types::{
 use ratoon_api::v1;
 use tokio::time::timeout;
 
-use super::call::{Kind, missing};
-use super::rpc;
+use super::call::missing;
 use super::{Client, RemoteChunks};
 
 const KEEP_ALIVE: Duration = Duration::from_millis(UPLOAD_RENEWAL_MS);
@@ -29,7 +28,7 @@ pub struct Download {
     chunks: RemoteChunks,
     /// The request for permission to read the file's chunks. It is sent at most once, if a read
     /// fails for lack of that permission.
-    share: Option<(Client, v1::GetRequest)>,
+    share: Option<(Client, v1::ShareFileRequest)>,
 }
 
 impl Download {
@@ -72,7 +71,7 @@ impl Download {
         let (Code::ChunkMissing, Some((client, request))) = (failure.code, &self.share) else {
             return Err(failure);
         };
-        let shared = client.call_long(Kind::Read, request.clone(), rpc::files::share_file).await;
+        let shared = client.call(request.clone()).await;
         self.share = None;
         match shared {
             // The lost part of the file may be outside of the wanted range.
@@ -82,13 +81,14 @@ impl Download {
     }
 }
 
-fn get_request(collection: &CollectionName, key: Bytes, revision: &Revision) -> v1::GetRequest {
-    v1::GetRequest {
-        collection: Some(collection.into()),
-        key,
-        consistency: None,
-        revision: revision.into(),
-    }
+fn share_request(
+    collection: &CollectionName,
+    key: Bytes,
+    revision: &Revision,
+) -> v1::ShareFileRequest {
+    let collection = Some(collection.into());
+    let record = v1::GetRequest { collection, key, consistency: None, revision: revision.into() };
+    v1::ShareFileRequest { record: Some(record) }
 }
 
 impl Client {
@@ -154,7 +154,7 @@ impl Client {
     ) -> Result<Download, Failure> {
         let file = File::of(record)?;
         let chunks = RemoteChunks::new(self, &collection.namespace, 0, Meter::default());
-        let share = Some((self.clone(), get_request(collection, record.key.clone(), revision)));
+        let share = Some((self.clone(), share_request(collection, record.key.clone(), revision)));
         let walk = ChunkWalk::new(file.chunks.clone());
         Ok(Download { reader: FileReader::new(&file, 0..file.size), walk, file, chunks, share })
     }
@@ -167,13 +167,7 @@ impl Client {
         key: impl Into<Bytes>,
         revision: &Revision,
     ) -> Result<(Action, Index), Failure> {
-        let answer = self
-            .call_long(
-                Kind::Read,
-                get_request(collection, key.into(), revision),
-                rpc::files::share_file,
-            )
-            .await?;
+        let answer = self.call(share_request(collection, key.into(), revision)).await?;
         let Record { value, content_type, version, expires_unix_ms, .. } =
             answer.record.ok_or_else(|| missing("record"))?;
         let expiry = expires_unix_ms.map_or(Expiry::Never, Expiry::AtUnixMs);
@@ -182,8 +176,7 @@ impl Client {
 
     /// How much space files take, and where.
     pub async fn file_storage(&self) -> Result<v1::FileStorage, Failure> {
-        let request = v1::DescribeFileStorageRequest { consistency: Some(self.consistency.into()) };
-        self.call(Kind::Read, request, rpc::files::describe_file_storage).await
+        self.call(v1::DescribeFileStorageRequest::default()).await
     }
 
     /// Checks that all packs exist, and marks missing, truncated or replaced packs as corrupt.
@@ -191,47 +184,20 @@ impl Client {
         let mut cursor = Bytes::new();
         loop {
             let request = v1::CheckPacksRequest { cursor };
-            cursor = self.call_long(Kind::Read, request, rpc::files::check_packs).await?.cursor;
+            cursor = self.call(request).await?.cursor;
             if cursor.is_empty() {
                 return Ok(());
             }
         }
     }
 
-    /// A page of the files, or of the chunks, whose content is lost. The cursor is empty before the
-    /// first page and after the last.
-    pub async fn list_losses(
-        &self,
-        request: v1::ListLossesRequest,
-    ) -> Result<v1::ListLossesResponse, Failure> {
-        self.call_long(Kind::Read, request, rpc::files::list_losses).await
-    }
-
-    /// Stores the bytes of lost chunks again. Together they must be smaller than 4 MiB.
-    pub async fn repair_chunks(&self, chunks: Vec<Bytes>) -> Result<(), Failure> {
-        self.call_long(Kind::Session, v1::RepairChunksRequest { chunks }, rpc::files::repair_chunks)
-            .await
-            .map(drop)
-    }
-
     /// Issues new S3 credentials for a client. Its earlier credentials become invalid.
     pub async fn create_s3_key(&self, client: &Name) -> Result<v1::CreateS3KeyResponse, Failure> {
-        self.call_in_order(
-            Kind::Once,
-            v1::CreateS3KeyRequest { client: client.to_string() },
-            rpc::files::create_s3_key,
-        )
-        .await
-    }
-
-    /// Adds or changes a destination of backups, or requests a backup. Returns the log index.
-    pub async fn set_backup(&self, request: v1::SetBackupRequest) -> Result<Index, Failure> {
-        Ok(self.call_in_order(Kind::Session, request, rpc::backups::set_backup).await?.index)
+        self.call(v1::CreateS3KeyRequest { client: client.to_string() }).await
     }
 
     /// The destinations of backups, with their progress and warnings.
     pub async fn list_backups(&self) -> Result<Vec<v1::Backup>, Failure> {
-        let request = v1::ListBackupsRequest { consistency: Some(self.consistency.into()) };
-        Ok(self.call(Kind::Read, request, rpc::backups::list_backups).await?.backups)
+        Ok(self.call(v1::ListBackupsRequest::default()).await?.backups)
     }
 }

@@ -217,6 +217,7 @@ mod files;
 pub mod import;
 mod load;
 mod lock;
+mod methods;
 mod multiplexer;
 mod pages;
 mod profile;
@@ -234,7 +235,7 @@ mod transfer;
 mod verifier;
 mod write_order;
 
-/// The generated gRPC client of each service, for calls that [`Client`] does not provide.
+/// The generated gRPC client of each service, without retries or sessions.
 pub mod grpc {
     #![allow(missing_docs, clippy::all, clippy::too_many_lines)]
     include!(concat!(env!("OUT_DIR"), "/client/ratoon.v1.rs"));

@@ -11,7 +11,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Client;
 use super::cancel::CancelOnDrop;
-use super::rpc;
 
 /// Heartbeats per idle timeout.
 const HEARTBEATS: u32 = 6;
@@ -88,7 +87,7 @@ impl Client {
             idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
             ..v1::BeginLoadRequest::default()
         };
-        let began_index = self.write_in_session(request, rpc::changes::begin_load).await?.index;
+        let began_index = self.call(request).await?.index;
         let namespace = collection.namespace.clone();
         let target = Target { client: self.clone(), namespace, began_index };
         let keeping_alive = tokio::spawn(target.clone().keep_alive(idle / HEARTBEATS));
@@ -161,14 +160,14 @@ impl Target {
         let namespace = self.namespace.to_string();
         let began_index = self.began_index;
         let request = v1::LoadRequest { namespace, began_index, ..run };
-        self.client.write_in_session(request, rpc::changes::load).await.map(drop)
+        self.client.call(request).await.map(drop)
     }
 
     async fn end(&self, end: v1::EndLoadRequest) -> Result<(), Failure> {
         let namespace = self.namespace.to_string();
         let began_index = self.began_index;
         let request = v1::EndLoadRequest { namespace, began_index, ..end };
-        self.client.write_in_session(request, rpc::changes::end_load).await.map(drop)
+        self.client.call(request).await.map(drop)
     }
 
     async fn cancel(self) -> Result<(), Failure> {

@@ -123,30 +123,13 @@ impl Client {
         };
         let mut locks = Vec::new();
         loop {
-            let page = self.call(Kind::Read, request.clone(), rpc::records::list_locks).await?;
+            let page = self.call(request.clone()).await?;
             locks.extend(page.locks);
             if page.cursor.is_empty() {
                 return Ok(locks);
             }
             request.cursor = page.cursor;
         }
-    }
-
-    /// Frees a lock at once, whoever holds it. Returns the log index. This needs the permission `own`.
-    ///
-    /// The holder learns it at its next renewal, so until then only guards and fencing tokens exclude
-    /// it. The empty key ends the wait of a promoted mirror for the holders at its former source.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::ConditionFailed`] if the lock is not held.
-    pub async fn break_lock(
-        &self,
-        collection: &CollectionName,
-        key: impl Into<Bytes>,
-    ) -> Result<Index, Failure> {
-        let request = LockName { collection: collection.clone(), key: key.into() }.break_request();
-        Ok(self.write_in_session(request, rpc::records::release_lock).await?.index)
     }
 }
 
@@ -253,7 +236,7 @@ impl Target {
             holder: this_process(),
             ..self.name.acquire_request(self.ttl)
         };
-        let answer = self.client.write_in_session(request, rpc::records::acquire_lock).await;
+        let answer = self.client.call(request).await;
         unless_refused(answer.map(|answer| answer.fence))
     }
 }
@@ -302,7 +285,7 @@ impl Holder {
         // A slow quorum may take longer than the timeout, and still be in time.
         let expires = std::time::Instant::now() + self.time_left();
         let times = target.client.usual_times(Kind::Session).prolonged_to(expires);
-        let send = |choice: Choice, request| rpc::records::acquire_lock(choice.channel, request);
+        let send = |choice: Choice, request| rpc::unary(choice.channel, request);
         target.client.call_within(Kind::Session, request, times, send).await?;
 
         *self.renewed.lock() = sent;
@@ -314,7 +297,7 @@ impl Holder {
     async fn release(self: Arc<Self>) -> Result<bool, Failure> {
         let Target { client, name, .. } = &self.target;
         let request = name.release_request(self.fence);
-        let released = client.write_in_session(request, rpc::records::release_lock).await;
+        let released = client.call(request).await;
         Ok(unless_refused(released)?.is_some())
     }
 }

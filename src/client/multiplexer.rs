@@ -60,7 +60,7 @@ pub(super) trait Multiplexed: Message + Clone {
 }
 
 macro_rules! multiplexed {
-    ($($method:ident, $variant:ident: $request:ident => $answer:ident;)*) => {$(
+    ($($variant:ident: $request:ident => $answer:ident;)*) => {$(
         impl Multiplexed for v1::$request {
             type Answer = v1::$answer;
 
@@ -79,15 +79,15 @@ macro_rules! multiplexed {
                 channel: Channel,
                 request: Request<Self>,
             ) -> BoxFuture<'static, Result<Response<v1::$answer>, Status>> {
-                rpc::records::$method(channel, request)
+                rpc::unary(channel, request)
             }
         }
     )*};
 }
 
 multiplexed! {
-    get, Get: GetRequest => GetResponse;
-    batch, Batch: BatchRequest => BatchResponse;
+    Get: GetRequest => GetResponse;
+    Batch: BatchRequest => BatchResponse;
 }
 
 /// The streams to one endpoint.
@@ -325,7 +325,7 @@ impl Running {
             stream.next_unsent().await.map(|request| (request, stream))
         });
         let (mut headers, mut responses, _) =
-            match rpc::multiplexer::multiplex(channel, Request::new(requests)).await {
+            match rpc::streaming(channel, Request::new(requests)).await {
                 Ok(accepted) => accepted.into_parts(),
                 Err(status) if is_refusal(&status) => return state.lock().end(|| Reply::Refused),
                 // Like a call that has failed in this way: it may not even have connected.

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use ratoon_api::types::{Code, CollectionName, Consistency, Failure, Name, Note, Retry, Revision};
+use ratoon_api::types::{Code, CollectionName, Consistency, Failure, Name, Retry, Revision};
+use ratoon_api::v1;
 use tokio::task::JoinHandle;
 
 use super::Client;
@@ -102,8 +103,14 @@ impl Drop for Renewed {
 impl Tag {
     async fn create(&self, revision: &Revision) -> Result<(), Failure> {
         let Tag { client, collection, name } = self;
-        client.create_tag_with(collection, name, revision, Note::default(), Some(TTL)).await?;
-        Ok(())
+        let request = v1::CreateTagRequest {
+            collection: Some(collection.into()),
+            tag: name.to_string(),
+            revision: revision.into(),
+            ttl_ms: TTL.as_millis() as u64,
+            ..Default::default()
+        };
+        client.call(request).await.map(drop)
     }
 
     /// Renews the tag until it is gone. A renewal names the tag as its own revision, so it cannot

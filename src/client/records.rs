@@ -13,7 +13,6 @@ use ratoon_api::v1;
 
 use super::call::{Kind, missing};
 use super::read_tag::ReadTag;
-use super::rpc;
 use super::write_order::Ticket;
 use super::{Client, Pages, Written};
 
@@ -156,7 +155,7 @@ impl Client {
     /// [`revert`](Client::revert) takes, or `None` if the range had no records.
     pub async fn delete_range(&self, range: &DeleteRange) -> Result<Option<Index>, Failure> {
         let request = v1::DeleteRangeRequest::from(range);
-        let deleted = self.write_in_session(request, rpc::records::delete_range).await?;
+        let deleted = self.call(request).await?;
         Ok((!deleted.was_empty).then_some(deleted.index))
     }
 
@@ -224,7 +223,7 @@ impl Client {
         options: &ScanOptions,
     ) -> Result<ScanPage, Failure> {
         let request = options.request(collection, self.consistency);
-        self.call(Kind::Read, request, rpc::records::scan).await
+        self.call(request).await
     }
 
     /// The versions of a key, newest first, as far back as the collection's history reaches.
@@ -313,7 +312,7 @@ impl MultiGet {
             revision: (&self.revision).into(),
             digests_only: self.digests_only,
         };
-        let answer = self.client.call(Kind::Read, request, rpc::records::multi_get).await?;
+        let answer = self.client.call(request).await?;
         let answered = answer.answered as usize;
         if !(1..=keys.len()).contains(&answered) {
             let message = "the node answered for a wrong number of keys";
@@ -366,7 +365,7 @@ impl History {
             }
             self.options.limit = self.left.min(limits::HISTORY_PAGE_VERSIONS_MAX as u32);
             let request = self.options.request(&self.collection, self.client.consistency);
-            let page = self.client.call(Kind::Read, request, rpc::records::history).await?;
+            let page = self.client.call(request).await?;
             self.client.consistency = self.client.consistency.not_before(page.index);
             self.ended = page.cursor.is_empty();
             self.options.cursor = page.cursor;

@@ -93,7 +93,7 @@ impl PageReader {
             }
         }
         let opened_at = Instant::now();
-        let messages = self.transfer.call_at_home(request, rpc::replications::read_pages).await?;
+        let messages = self.transfer.call_at_home(request, rpc::server_streaming).await?;
         Ok(AnswerStream { messages, opened_at })
     }
 
@@ -149,7 +149,7 @@ impl Client {
     ) -> Result<v1::PushState, Failure> {
         let request =
             v1::PollPushRequest { scope: scope.to_string(), progress, digest: Bytes::new() };
-        Transfer::new(self, 0, Meter::default()).call(request, rpc::replications::poll_push).await
+        Transfer::new(self, 0, Meter::default()).call(request, rpc::unary).await
     }
 }
 
@@ -177,8 +177,7 @@ impl PageWriter {
         self.transfer.meter.begin(v1::Awaited::pages(pages.len(), 0));
         loop {
             if is_repeated {
-                let state =
-                    self.transfer.call_at_home(poll.clone(), rpc::replications::poll_push).await?;
+                let state = self.transfer.call_at_home(poll.clone(), rpc::unary).await?;
                 if state.step != step {
                     // Only the last receipt was lost, or the replication has changed.
                     return Ok(state);
@@ -193,7 +192,7 @@ impl PageWriter {
             let messages = messages.collect();
             let sent = CancellationToken::new();
             let writing = async {
-                let receipts = self.transfer.send(messages, sent, rpc::replications::write_pages);
+                let receipts = self.transfer.send(messages, sent, rpc::streaming);
                 remainder.follow(receipts.await?).await
             };
             match writing.await {

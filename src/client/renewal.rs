@@ -9,7 +9,7 @@ use ratoon_api::types::Failure;
 use ratoon_api::v1;
 use tonic::Status;
 
-use super::call::{Kind, missing};
+use super::call::missing;
 use super::endpoints::Choice;
 use super::rpc;
 use super::{Client, Profile};
@@ -59,7 +59,7 @@ impl Client {
         let request = v1::RenewCertificateRequest {};
         let credentials = &self.endpoints.credentials;
         let previous = credentials.profile();
-        let answer = self.call(Kind::Read, request, rpc::clients::renew_certificate).await?;
+        let answer = self.call(request).await?;
         let certificates = answer.certificates.ok_or_else(|| missing("certificates"))?;
         let _renewing = credentials.renewing.lock().await;
         // A concurrent renewal may have brought a newer authority.
@@ -92,9 +92,7 @@ impl Client {
             return Ok(());
         }
         let request = v1::RenewCertificateRequest {};
-        let answer =
-            rpc::clients::renew_certificate(choice.channel.clone(), tonic::Request::new(request))
-                .await?;
+        let answer = rpc::unary(choice.channel.clone(), tonic::Request::new(request)).await?;
         if let Some(certificates) = answer.into_inner().certificates
             && let Err(failure) = credentials.replace(&certificates).await
         {

@@ -1,14 +1,14 @@
-//! One function for each method of the API, such as `rpc::cluster::status`. It sends a request once;
-//! `call.rs` adds the retries. `build.rs` generates the functions.
+//! Sends the request of any method once; `call.rs` adds the retries.
 //!
 //! tonic's generated clients are generic over the messages, so each of a hundred methods would get its own
 //! copy of tonic's call path, in every crate that awaits it. Here all unary methods share one copy, and
 //! only encoding and decoding are compiled per message.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use futures::future::BoxFuture;
 use prost::Message;
 use ratoon_api::limits::GRPC_MESSAGE_BYTES_MAX;
+use ratoon_api::rpc::Rpc;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -21,28 +21,31 @@ use super::status::refuse_earlier_release;
 /// A request in flight.
 pub type Sending<'a, Answer> = BoxFuture<'a, Result<Response<Answer>, Status>>;
 
-/// One of the generated functions.
+/// `unary`, `server_streaming` or `streaming`.
 pub type Method<Sent, Answer> = fn(Channel, Request<Sent>) -> Sending<'static, Answer>;
-
-include!(concat!(env!("OUT_DIR"), "/rpc.rs"));
 
 /// Asks the standard gRPC health service whether the node is ready.
 pub fn is_serving(channel: Channel) -> BoxFuture<'static, bool> {
     const SERVING: u32 = 1;
-    // The request is empty, and the response has the encoding of a wrapped number.
-    let asking = unary::<u32>(channel, "/grpc.health.v1.Health/Check", Request::new(()));
-    Box::pin(async { asking.await.is_ok_and(|status| *status.get_ref() == SERVING) })
+    let asking = encoded(channel, "/grpc.health.v1.Health/Check", Request::new(Bytes::new()));
+    // The response has the encoding of a wrapped number.
+    Box::pin(async { asking.await.is_ok_and(|it| u32::decode(it.into_inner()) == Ok(SERVING)) })
 }
 
-fn unary<Answer: Message + Default>(
+pub fn encoded(
     channel: Channel,
     path: &'static str,
-    request: Request<impl Message + 'static>,
-) -> Sending<'static, Answer> {
-    let sending = send_unary(channel, path, request.map(|message| Box::new(message) as _));
+    request: Request<Bytes>,
+) -> Sending<'static, Bytes> {
+    send_unary(channel, path, request.map(|bytes| Box::new(Encoded(bytes)) as _))
+}
+
+pub fn unary<R: Rpc>(channel: Channel, request: Request<R>) -> Sending<'static, R::Response> {
+    let sending =
+        send_unary(channel, R::METHOD.path, request.map(|message| Box::new(message) as _));
     Box::pin(async move {
         let (headers, bytes, extensions) = sending.await?.into_parts();
-        match Answer::decode(bytes) {
+        match R::Response::decode(bytes) {
             Ok(answer) => Ok(Response::from_parts(headers, answer, extensions)),
             Err(error) => Err(Status::internal(error.to_string())),
         }
@@ -61,20 +64,18 @@ fn send_unary(
     })
 }
 
-fn server_streaming<Answer: Message + Default + 'static>(
+pub fn server_streaming<R: Rpc>(
     channel: Channel,
-    path: &'static str,
-    request: Request<impl Message + 'static>,
-) -> Sending<'static, Streaming<Answer>> {
-    streaming(channel, path, request.map(tokio_stream::once))
+    request: Request<R>,
+) -> Sending<'static, Streaming<R::Response>> {
+    streaming(channel, request.map(tokio_stream::once))
 }
 
-fn streaming<Sent: Message + 'static, Answer: Message + Default + 'static>(
+pub fn streaming<R: Rpc>(
     channel: Channel,
-    path: &'static str,
-    request: Request<impl futures::Stream<Item = Sent> + Send + 'static>,
-) -> Sending<'static, Streaming<Answer>> {
-    let path = PathAndQuery::from_static(path);
+    request: Request<impl futures::Stream<Item = R> + Send + 'static>,
+) -> Sending<'static, Streaming<R::Response>> {
+    let path = PathAndQuery::from_static(R::METHOD.path);
     Box::pin(async move {
         let answer = ready(channel).await?.streaming(request, path, ProstCodec::default()).await;
         refuse_earlier_release(answer)
@@ -99,6 +100,15 @@ trait AnyMessage: Send + Sync {
 impl<M: Message> AnyMessage for M {
     fn encode_to(&self, buffer: &mut EncodeBuf<'_>) -> Result<(), prost::EncodeError> {
         self.encode(buffer)
+    }
+}
+
+struct Encoded(Bytes);
+
+impl AnyMessage for Encoded {
+    fn encode_to(&self, buffer: &mut EncodeBuf<'_>) -> Result<(), prost::EncodeError> {
+        buffer.put_slice(&self.0);
+        Ok(())
     }
 }
 

@@ -17,10 +17,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use ratoon_api::proto::{WriteRequest, v1};
+use ratoon_api::rpc::WriteRequest;
 use ratoon_api::types::{Code, Failure, SessionSequence};
+use ratoon_api::v1;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 use tonic::Request;
@@ -28,7 +30,7 @@ use tonic::Request;
 use super::Client;
 use super::call::{AnyAnswer, Failed, Kind, Times, unknown};
 use super::endpoints::Choice;
-use super::rpc::{self, Method, Sending};
+use super::rpc::{self, Sending};
 use super::status::SESSION_HEADER;
 
 /// Starts one attempt of a write, with its sequence number.
@@ -149,48 +151,39 @@ impl Drop for SessionLease<'_> {
 }
 
 impl Client {
-    /// Sends a write in a session, which is opened if necessary.
-    pub(super) async fn write_in_session<
-        Message: WriteRequest + Clone + Sync,
-        Answer: Send + 'static,
-    >(
+    /// Sends an encoded write in a session, which is opened if necessary. `field` is the number of
+    /// the session in the request.
+    pub(super) async fn write_in_session(
         &self,
-        message: Message,
-        method: Method<Message, Answer>,
-    ) -> Result<Answer, Failure> {
-        self.write_in_session_within(self.attempt_max(Kind::Session), message, method).await
-    }
-
-    /// Like `write_in_session`, with this timeout for an attempt.
-    pub(super) async fn write_in_session_within<
-        Message: WriteRequest + Clone + Sync,
-        Answer: Send + 'static,
-    >(
-        &self,
-        limit: Duration,
-        message: Message,
-        method: Method<Message, Answer>,
-    ) -> Result<Answer, Failure> {
+        path: &'static str,
+        message: Bytes,
+        field: u32,
+    ) -> Result<Bytes, Failure> {
         let client = self.after_earlier_writes(self.write_order.orphans_ended()).await?;
-        client
-            .write_in_session_at(limit, message, |choice, request| method(choice.channel, request))
-            .await
-            .map_err(|failed| failed.failure)
+        let start = |choice: Choice, request: Request<()>, position: SessionSequence| {
+            let mut message = message.to_vec();
+            prost::encoding::message::encode(field, &position, &mut message);
+            AnyAnswer::of(rpc::encoded(choice.channel, path, request.map(|()| message.into())))
+        };
+        let kind = Kind::Session;
+        let attempts = Attempts { kind, limit: self.attempt_max(kind), are_numbered: false };
+        let answer = client.retry_in_session(attempts, &start).await;
+        answer.map(AnyAnswer::downcast).map_err(|failed| failed.failure)
     }
 
-    /// Like `call`, for a replicated write whose message has no session. It gets its place in the order of
+    /// Sends a replicated write whose message has no session. It gets its place in the order of
     /// writes through a header.
-    pub(super) async fn call_in_order<Message: Clone + Sync, Answer: Send + 'static>(
+    pub(super) async fn call_in_order(
         &self,
         kind: Kind,
-        message: Message,
-        method: Method<Message, Answer>,
-    ) -> Result<Answer, Failure> {
+        path: &'static str,
+        message: Bytes,
+    ) -> Result<Bytes, Failure> {
         let client = self.after_earlier_writes(self.write_order.orphans_ended()).await?;
         let start = |choice: Choice, mut request: Request<()>, position: SessionSequence| {
             let text = format!("{}/{}", position.session, position.sequence);
             request.metadata_mut().insert(SESSION_HEADER, text.parse().expect("it is ASCII"));
-            AnyAnswer::of(method(choice.channel, request.map(|()| message.clone())))
+            AnyAnswer::of(rpc::encoded(choice.channel, path, request.map(|()| message.clone())))
         };
         // A node makes a new secret for each attempt of some of these writes. Under one number, the
         // session would refuse the second as another command.
@@ -212,11 +205,7 @@ impl Client {
     }
 
     /// Like `write_in_session`, with any way to send an attempt. The caller keeps the order of writes.
-    pub(super) async fn write_in_session_at<
-        'a,
-        Message: WriteRequest + Clone + Sync,
-        Answer: Send + 'static,
-    >(
+    pub(super) async fn write_in_session_at<'a, Message: WriteRequest, Answer: Send + 'static>(
         &self,
         limit: Duration,
         message: Message,
@@ -301,7 +290,7 @@ impl Client {
     async fn fence(&self, doubtful: SessionSequence, deadline: Instant) -> Result<(), Failure> {
         let fence = SessionSequence { sequence: doubtful.sequence + 1, ..doubtful };
         let request = v1::OpenSessionRequest { session: Some(fence) };
-        match self.call_before_write(request, rpc::records::open_session, deadline).await {
+        match self.call_before_write(request, deadline).await {
             // Only these responses come from the session.
             Ok(_) | Err(Failure { code: Code::SequenceStale | Code::SessionExpired, .. }) => {
                 self.sessions.note_fenced(doubtful, fence);
@@ -314,18 +303,17 @@ impl Client {
     /// Opens a session. Retrying this is safe, because the cluster evicts superfluous sessions.
     async fn open_session(&self, deadline: Instant) -> Result<u64, Failure> {
         let request = v1::OpenSessionRequest { session: None };
-        Ok(self.call_before_write(request, rpc::records::open_session, deadline).await?.session)
+        Ok(self.call_before_write(request, deadline).await?.session)
     }
 
     /// A retryable call that prepares a write. However it fails, the write was not executed.
-    async fn call_before_write<Message: Clone + Sync, Answer: Send + 'static>(
+    async fn call_before_write(
         &self,
-        request: Message,
-        method: Method<Message, Answer>,
+        request: v1::OpenSessionRequest,
         deadline: Instant,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<v1::OpenSessionResponse, Failure> {
         let times = Times::until(deadline, self.attempt_max(Kind::Preparation));
-        let send = |choice: Choice, request| method(choice.channel, request);
+        let send = |choice: Choice, request| rpc::unary(choice.channel, request);
         match self.call_within(Kind::Preparation, request, times, send).await {
             Ok(answer) => Ok(answer),
             Err(failure) if failure.code == Code::OutcomeUnknown => {

@@ -4,7 +4,7 @@
 //! validates a request, passes it to the node's `Handle`, and converts the result.
 
 mod content;
-pub mod grpc;
+mod grpc;
 mod http;
 mod methods;
 mod pipeline;
@@ -82,17 +82,17 @@ pub async fn serve(
 ) -> Result<Listeners, ListenError> {
     let requests = handle.requests().clone();
     let pipeline = Pipeline::new(Box::new(handle.clone()), requests, &options.memory, logger);
-    let (services, shared) = services::all(&handle, &options.memory, shutdown.clone());
+    let services = services::Services::start(handle.clone(), &options.memory, shutdown.clone());
     let probed = handle.clone();
     let reporter = grpc::health::start(move || probed.health(), shutdown.clone()).await;
     let aged = handle.clone();
     let grpc = Arc::new(Grpc {
-        services,
+        services: Box::new(services.clone()),
         standard: standard_services(&reporter),
         endpoints: EndpointsHeader::new(handle.watch_nodes()),
         data_age_ms: Box::new(move || aged.data_age_ms()),
     });
-    let http = Arc::new(http::Http::new(&options, handle.clone(), shared));
+    let http = Arc::new(http::Http::new(&options, handle.clone(), services));
     let transport = |kind, Endpoint { address, tls }, cors| Transport { kind, address, tls, cors };
 
     let for_grpc = transport(Protocol::Grpc, options.grpc, None);

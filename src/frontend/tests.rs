@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Response, Status};
@@ -17,9 +18,8 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::v1 as reflection;
 
 use super::*;
-use crate::grpc::decoding::decode;
-use crate::grpc::framing::{Framed, frame};
-use crate::grpc::{Call, Messages, Service, only};
+use crate::grpc::framing::Framed;
+use crate::grpc::{Call, Dispatch, Messages, frame_only};
 use crate::pipeline::Registry;
 use ratoon_client::grpc::enrollment_client::EnrollmentClient;
 use ratoon_client::grpc::records_client::RecordsClient;
@@ -95,38 +95,24 @@ impl MemoryRecords {
     }
 }
 
-#[tonic::async_trait]
-impl Service for MemoryRecords {
-    fn name(&self) -> &'static str {
-        "ratoon.v1.Records"
-    }
-
-    async fn call(&self, mut call: Call) -> Result<Messages<Framed>, Failure> {
-        let request = call.only_message().await?;
-        only(match call.method {
-            "Put" => frame(&self.put(decode(request, None)?)?),
-            "Get" => frame(&self.get(&decode(request, None)?)?),
-            "Scan" => {
-                ScanOptions::try_from(decode::<v1::ScanRequest>(request, None)?)?;
-                frame(&v1::ScanResponse::default())
+impl Dispatch for MemoryRecords {
+    fn call(&self, mut call: Call) -> BoxFuture<'_, Result<Messages<Framed>, Failure>> {
+        Box::pin(async move {
+            match call.method {
+                "Put" => frame_only(self.put(call.request().await?)?),
+                "Get" => frame_only(self.get(&call.request().await?)?),
+                "Scan" => {
+                    ScanOptions::try_from(call.request::<v1::ScanRequest>().await?)?;
+                    frame_only(v1::ScanResponse::default())
+                }
+                "Delete" => std::future::pending().await,
+                "Join" => {
+                    call.request::<v1::JoinRequest>().await?;
+                    frame_only(v1::JoinResponse { node_id: 4, ..Default::default() })
+                }
+                _ => panic!("a defect in a service"),
             }
-            "Delete" => std::future::pending().await,
-            _ => panic!("a defect in a service"),
         })
-    }
-}
-
-struct OpenEnrollment;
-
-#[tonic::async_trait]
-impl Service for OpenEnrollment {
-    fn name(&self) -> &'static str {
-        "ratoon.v1.Enrollment"
-    }
-
-    async fn call(&self, mut call: Call) -> Result<Messages<Framed>, Failure> {
-        call.only_message().await?;
-        only(frame(&v1::JoinResponse { node_id: 4, ..Default::default() }))
     }
 }
 
@@ -146,8 +132,7 @@ impl Bench {
         let certificate = authority.issue_api(now_unix_ms()).unwrap();
         let tls = ratoon_net::api_tls(move || Some(certificate.clone())).unwrap();
         let ca_pem = ratoon_net::certificate_pem(&authority.keyring().ca_certificate);
-        let services: Vec<Box<dyn Service>> =
-            vec![Box::new(MemoryRecords::default()), Box::new(OpenEnrollment)];
+        let services = Box::new(MemoryRecords::default());
         let ready = Arc::new(AtomicBool::new(true));
         let probe = {
             let ready = Arc::clone(&ready);

@@ -24,8 +24,8 @@ use ratoon_core::state::{backups, files, read, replication, scrub};
 use ratoon_core::storage::LogStorage;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
-    ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, MembershipChange, Name,
-    NodeId, RegisteredClient, Reply, Request,
+    ClusterId, Code, Command, CommitTime, Consistency, EncodedResponse, Failure, Index,
+    MembershipChange, Name, NodeId, RegisteredClient, Request,
 };
 use ratoon_net::ServedCertificate;
 
@@ -86,12 +86,15 @@ impl Handle {
     ///
     /// Also returns the index at which the command was executed. If a session retries a command,
     /// this is the index of the first execution.
-    pub async fn execute(&self, request: Request) -> Result<(Index, Reply), Failure> {
+    pub async fn execute(&self, request: Request) -> Result<(Index, EncodedResponse), Failure> {
         self.host().propose(request).await
     }
 
     /// Like `execute`, but also waits until this node has applied the command.
-    pub async fn execute_here(&self, request: Request) -> Result<(Index, Reply), Failure> {
+    pub async fn execute_here(
+        &self,
+        request: Request,
+    ) -> Result<(Index, EncodedResponse), Failure> {
         self.host().commit(request).await
     }
 

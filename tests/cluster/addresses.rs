@@ -55,7 +55,7 @@ fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);
     cluster.wait_for("the second voter", |cluster| {
-        (cluster.status_of(second)["role"] == "follower").then_some(())
+        (cluster.status_of(second)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
     });
     let learner = cluster.add();
     let token = cluster.ok(&["node", "add", "--learner"]);

@@ -21,7 +21,8 @@ pub fn wait_for_three_voters(cluster: &mut Cluster) -> Vec<u64> {
     cluster.wait_for("three voters", |cluster| {
         let status = cluster.status()?;
         let voters = status["nodes"].as_array()?.iter().filter(|node| {
-            node["reachable"] == true && (node["role"] == "leader" || node["role"] == "follower")
+            node["reachable"] == true
+                && (node["role"] == "NODE_ROLE_LEADER" || node["role"] == "NODE_ROLE_FOLLOWER")
         });
         let ids: Vec<u64> = voters.filter_map(|node| node["id"].as_u64()).collect();
         (ids.len() == 3).then_some(ids)

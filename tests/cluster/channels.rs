@@ -16,7 +16,7 @@ fn wait_until_healthy(cluster: &mut Cluster) {
         let nodes = status["nodes"].as_array()?.iter();
         let channels = nodes.flat_map(|node| node["channels"].as_array().unwrap());
         let measured = channels.filter(|channel| {
-            channel["state"] == "up" && channel["round_trip_us"].as_u64() > Some(0)
+            channel["state"] == "STATE_UP" && channel["round_trip_us"].as_u64() > Some(0)
         });
         (measured.count() == 4).then_some(())
     });
@@ -54,7 +54,7 @@ fn a_blocked_bulk_port_is_named_everywhere_and_recovers() {
     cluster.kill(2);
     cluster.wait_for("both channels to fail", |cluster| {
         let channels = cluster.status_of(1)["channels"].clone();
-        (channels[0]["state"] == "unreachable" && channels[1]["state"] == "unreachable")
+        (channels[0]["state"] == "STATE_UNREACHABLE" && channels[1]["state"] == "STATE_UNREACHABLE")
             .then_some(())
     });
     let check = cluster.run(&["status", "--check"]).stderr;

@@ -80,7 +80,8 @@ fn a_removed_node_that_pulls_a_snapshot_exits_within_seconds() {
     cluster.wait_until_installed(learner);
     // Until then, the leader keeps the log for it.
     cluster.wait_for("the pin to be released", |cluster| {
-        cluster.status()?["pins"].as_array()?.is_empty().then_some(())
+        let status = cluster.status()?;
+        status["nodes"].as_array()?.iter().all(|node| node["pins"][0].is_null()).then_some(())
     });
     cluster.kill(learner);
     let known = cluster.status_of(1)["last_index"].as_u64();

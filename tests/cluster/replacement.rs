@@ -25,7 +25,7 @@ fn start_new(cluster: &mut Cluster, number: usize) {
     cluster.start(number);
     cluster.look_up_id(number);
     cluster.wait_for("the new node to vote", |cluster| {
-        (cluster.status_of(number)["role"] == "follower").then_some(())
+        (cluster.status_of(number)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
     });
     cluster.wait_until_equal();
 }

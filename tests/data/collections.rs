@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use ratoon_client::Client;
+use ratoon_client::{Client, v1};
 use ratoon_core::types::{
     Action, CloneCollection, Code, CollectionName, Condition, CreateTag, DeleteRange, Dependants,
-    Expiry, HistoryOptions, Name, Note, Record, Revision, ScanOptions, ScanShow, SettingsChange,
-    Write, WriteBatch,
+    Expiry, HistoryOptions, Name, Record, Revision, ScanOptions, ScanShow, SettingsChange, Write,
+    WriteBatch,
 };
 
 use crate::support::Cluster;
@@ -62,8 +62,13 @@ fn clones_and_tags_can_be_read_and_all_replicas_stay_equal() {
         follower.create_namespace(&lab).await.expect("it is created");
         let settings =
             SettingsChange { schema_label: Some("users/1".into()), ..SettingsChange::default() };
-        let created = follower.create_collection_with(&name("lab/c"), &settings).await;
-        let created_index = created.expect("it is created").created_index;
+        let request = v1::CreateCollectionRequest {
+            collection: Some((&name("lab/c")).into()),
+            settings: Some(settings.clone()),
+            session: None,
+        };
+        let created = follower.call(request).await;
+        let created_index = created.expect("it is created").collection.unwrap().created_index;
         for key in ["a", "b"] {
             follower.put(&name("lab/c"), key, "1").await.expect("it is written");
         }
@@ -113,9 +118,13 @@ fn clones_and_tags_can_be_read_and_all_replicas_stay_equal() {
         assert!(versions[2].unix_ms.is_some() && versions[2].record.is_some());
 
         // A clone of a namespace at an earlier index.
-        let copy = Name::parse("namespace", "copy").expect("it is a name");
-        let revision = Revision::Index(tagged.index);
-        let cloned = follower.clone_namespace(&lab, &copy, &revision).await.expect("it is cloned");
+        let request = v1::CreateCloneRequest {
+            source: lab.to_string(),
+            target: "copy".into(),
+            revision: (&Revision::Index(tagged.index)).into(),
+            ..Default::default()
+        };
+        let cloned = follower.call(request).await.expect("it is cloned");
         assert_eq!((cloned.collections, cloned.source_index), (1, tagged.index));
         assert_eq!(records(&leader, "copy/c", Revision::Now).await, "a=1 b=1");
     });
@@ -157,7 +166,12 @@ fn a_collection_can_be_renamed_truncated_dropped_and_restored() {
         let settings = SettingsChange { history_ms: Some(60_000), ..SettingsChange::default() };
         follower.configure_collection(&c, &settings).await.expect("it is configured");
         let new = name("default/new");
-        follower.rename_collection(&c, &new).await.expect("it is renamed");
+        let request = v1::RenameCollectionRequest {
+            from: Some((&c).into()),
+            to: Some((&new).into()),
+            session: None,
+        };
+        follower.call(request).await.expect("it is renamed");
         let described = leader.describe_collection(&new).await.expect("it exists");
         let described = described.collection.expect("it is described");
         assert_eq!(described.settings.expect("it has settings").history_ms, Some(60_000));
@@ -190,9 +204,15 @@ fn tags_can_be_created_renewed_listed_and_dropped() {
         follower.create_collection(&c).await.expect("it is created");
         follower.put(&c, "a", "1").await.expect("it is written");
         let report = tag("tmp-report");
-        let keep = async |revision: Revision, seconds| {
-            let ttl = Some(Duration::from_secs(seconds));
-            follower.create_tag_with(&c, &report, &revision, Note::default(), ttl).await
+        let keep = async |revision: Revision, seconds: u64| {
+            let request = v1::CreateTagRequest {
+                collection: Some((&c).into()),
+                tag: report.to_string(),
+                revision: (&revision).into(),
+                ttl_ms: seconds * 1_000,
+                ..Default::default()
+            };
+            follower.call(request).await.map(|response| response.tag.unwrap())
         };
         let created = keep(Revision::Now, 60).await.expect("it is created");
         follower.put(&c, "a", "2").await.expect("it is written");
@@ -306,10 +326,12 @@ fn refused_requests_about_clones_have_a_hint_and_change_nothing() {
 
         let listed = leader.list_collections(None).await.expect("they are listed");
         assert_eq!(listed.len(), depth + 1, "a refused request created a collection");
-        assert_eq!(
-            follower.drop_collection_with(&c, Dependants::Cascade).await.map(|it| it.dropped),
-            Ok(depth as u64 + 1)
-        );
+        let request = v1::DropCollectionRequest {
+            collection: Some((&c).into()),
+            dependants: Dependants::Cascade.into(),
+            ..Default::default()
+        };
+        assert_eq!(follower.call(request).await.map(|it| it.dropped), Ok(depth as u64 + 1));
     });
     cluster.wait_until_equal();
 }

@@ -130,7 +130,8 @@ fn a_new_node_has_all_packs_before_it_votes() {
     let mut cluster = Cluster::of_one(&[]);
     run(&cluster, &format!("{PUT_BIG}; ratoon cluster transfer limit 4MiB"));
     cluster.join(&[]);
-    cluster.wait_for("a voter", |it| (it.status_of(2)["role"] == "follower").then_some(()));
+    cluster
+        .wait_for("a voter", |it| (it.status_of(2)["role"] == "NODE_ROLE_FOLLOWER").then_some(()));
     assert_eq!(pack_mib(&cluster, 2), 20);
 }
 

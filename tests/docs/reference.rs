@@ -7,7 +7,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
+use prost_reflect::{DescriptorPool, FieldDescriptor, FileDescriptor, Kind, MethodDescriptor};
 use ratoon::config::{Config, SETTINGS, Setting};
+use ratoon_api::rpc;
 use ratoon_api::types::ConditionCode;
 use ratoon_cli::{help, text};
 use ratoon_client::Code;
@@ -35,6 +37,105 @@ fn check_page(name: &str, generated: &str) {
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows: String = rows.map(|cells| format!("| {} |\n", cells.join(" | "))).collect();
     format!("\n| {} |\n{}|\n{rows}", header.join(" | "), "|---".repeat(N))
+}
+
+/// The comment of an item of a `.proto` file, with one line for each paragraph.
+fn comment(file: &FileDescriptor, path: &[i32]) -> String {
+    let locations =
+        file.file_descriptor_proto().source_code_info.iter().flat_map(|it| &it.location);
+    let text: String =
+        locations.filter(|it| it.path == path).map(|it| it.leading_comments()).collect();
+    let paragraphs = text.split("\n\n").map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
+    // Markdown would read `<` as a tag, and `|` as the end of a cell.
+    Vec::from_iter(paragraphs).join("\n\n").replace('<', "&lt;").replace('|', "\\|")
+}
+
+fn link(full_name: &str) -> String {
+    let name = full_name.trim_start_matches("ratoon.v1.");
+    format!("[{name}](#{})", name.replace('.', "").to_lowercase())
+}
+
+fn type_of(field: &FieldDescriptor) -> String {
+    let single = match field.kind() {
+        Kind::Message(entry) if field.is_map() => {
+            let [key, value] = [entry.map_entry_key_field(), entry.map_entry_value_field()];
+            return format!("map from {} to {}", type_of(&key), type_of(&value));
+        }
+        Kind::Message(message) => link(message.full_name()),
+        Kind::Enum(values) => link(values.full_name()),
+        scalar => format!("{scalar:?}"),
+    };
+    match field.containing_oneof() {
+        Some(oneof) if oneof.is_synthetic() => format!("optional {single}"),
+        Some(oneof) => format!("{single}; one of `{}`", oneof.name()),
+        None if field.is_list() => format!("list of {single}"),
+        None => single,
+    }
+}
+
+fn describe_method(method: &rpc::Method, descriptor: &MethodDescriptor) -> String {
+    let stream = |is_stream| if is_stream { "a stream of " } else { "" };
+    let access = method.access.as_str_name().to_lowercase().replace('_', " ");
+    let retry = match (method.effect, method.session_field) {
+        (rpc::Effect::Read, _) => "It changes nothing",
+        (_, Some(_)) => "In a session, it is executed once",
+        _ if method.idempotent => "It may be repeated",
+        _ => "Do not repeat it after an unknown outcome",
+    };
+    format!(
+        "\n### {}/{}\n\n{}\n\nTakes {}{}, and returns {}{}. Access: {access}. {retry}.\n",
+        descriptor.parent_service().name(),
+        method.name,
+        comment(&descriptor.parent_file(), descriptor.path()),
+        stream(method.streams_requests),
+        link(descriptor.input().full_name()),
+        stream(method.streams_responses),
+        link(descriptor.output().full_name()),
+    )
+}
+
+#[test]
+fn the_page_of_the_api_is_current() {
+    let pool = DescriptorPool::decode(rpc::FILE_DESCRIPTOR_SET).unwrap();
+    let mut page = String::new();
+    for service in pool.services() {
+        page += &format!("\n## The service {}\n", service.name());
+        for descriptor in service.methods() {
+            let method = rpc::METHODS.iter().find(|it| it.name == descriptor.name()).unwrap();
+            page += &describe_method(method, &descriptor);
+        }
+    }
+
+    let mut types = BTreeMap::new();
+    let cell = |file: &FileDescriptor, path: &[i32]| comment(file, path).replace("\n\n", " ");
+    for message in pool.all_messages().filter(|message| !message.is_map_entry()) {
+        let file = message.parent_file();
+        let rows = message
+            .fields()
+            .map(|it| [format!("`{}`", it.name()), type_of(&it), cell(&file, it.path())]);
+        let fields = if rows.len() == 0 {
+            "\nIt has no fields.\n".to_owned()
+        } else {
+            table(["Field", "Type", "Meaning"], rows)
+        };
+        types.insert(message.full_name().to_owned(), (comment(&file, message.path()), fields));
+    }
+    for values in pool.all_enums() {
+        let file = values.parent_file();
+        let rows = values.values().map(|it| [format!("`{}`", it.name()), cell(&file, it.path())]);
+        types.insert(
+            values.full_name().to_owned(),
+            (comment(&file, values.path()), table(["Value", "Meaning"], rows)),
+        );
+    }
+
+    page += "\n## Messages and enums\n";
+    for (name, (comment, content)) in &types {
+        let Some(name) = name.strip_prefix("ratoon.v1.") else { continue };
+        let comment = if comment.is_empty() { String::new() } else { format!("\n{comment}\n") };
+        page += &format!("\n### {name}\n{comment}{content}");
+    }
+    check_page("api.md", &page);
 }
 
 #[test]

@@ -267,7 +267,9 @@ fn a_new_node_does_not_give_the_quorum_to_a_wrong_row_that_it_has_copied() {
     cluster.ok(&["node", "remove", &cluster.node(3).id.to_string()]);
     cluster.wait_for_exit(3);
     let new = cluster.join(&[]);
-    cluster.wait_for("a voter", |it| (it.status_of(new)["role"] == "follower").then_some(()));
+    cluster.wait_for("a voter", |it| {
+        (it.status_of(new)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
+    });
     let outcome = cluster.script("ratoon cluster scrub --now");
     assert!(outcome.code == Some(1) && outcome.stdout.contains("may have copied"), "{outcome:?}");
     assert_right(&cluster, 2);

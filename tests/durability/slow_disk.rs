@@ -34,7 +34,7 @@ fn a_new_node_survives_a_slow_fsync_during_its_install() {
 
     cluster.join_node(joiner);
     cluster.wait_for("the new node to vote", |cluster| {
-        (cluster.status_of(joiner)["role"] == "follower").then_some(())
+        (cluster.status_of(joiner)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
     });
 
     let log = cluster.node(joiner).log_since_start();

@@ -9,7 +9,6 @@
 #[cfg(libfuzzer)]
 mod guided;
 mod mutation;
-mod unimplemented;
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Debug;

@@ -139,7 +139,8 @@ fn steps_that_are_done_already_succeed() {
     }
     let index = cluster.ok(&["put", "lab/c", "k", "v"])["version"].to_string();
     let at = format!("lab/c@{index}");
-    assert_eq!(cluster.ok(&["tag", "create", &at, "t"]), cluster.ok(&["tag", "create", &at, "t"]));
+    let create_tag = || cluster.ok(&["tag", "create", &at, "t"])["tag"].take();
+    assert_eq!(create_tag(), create_tag());
     assert_eq!(cluster.run(&["tag", "create", "lab/c", "t"]).code, Some(1), "another revision");
 
     let removed = cluster.join(&["membership.promote=false"]);
@@ -180,7 +181,9 @@ fn a_command_says_soon_why_the_cluster_does_not_answer() {
     let second = cluster.join(&[]);
     cluster.wait_for("two voters", |cluster| {
         let status = cluster.status()?;
-        let is_voter = |node: &&Value| node["role"] == "leader" || node["role"] == "follower";
+        let is_voter = |node: &&Value| {
+            node["role"] == "NODE_ROLE_LEADER" || node["role"] == "NODE_ROLE_FOLLOWER"
+        };
         (status["nodes"].as_array()?.iter().filter(is_voter).count() == 2).then_some(())
     });
     cluster.ok(&["node", "add"]);

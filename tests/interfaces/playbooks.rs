@@ -58,7 +58,7 @@ fn keys_and_settings(cluster: &Cluster) -> (Value, String) {
         std::thread::sleep(ratoon_harness::POLL_INTERVAL);
     }
     let files = "find . -name '*.toml' -o -name key -o -path '*/identity/*' | sort | xargs cksum";
-    (cluster.ok(&["client", "list"]), script(cluster, files))
+    (cluster.ok(&["client", "list"])["clients"].take(), script(cluster, files))
 }
 
 #[test]

@@ -24,9 +24,9 @@ fn every_setting_of_a_namespace_or_collection_can_be_read_back() {
     let shown = run(&cluster, "ratoon namespace list");
     assert!(shown.ends_with("\nlab-* has a quota of 1.00 MiB\n"), "{shown}");
 
-    let collection = cluster.ok(&["collection", "describe", "pr/c"]);
+    let collection = cluster.ok(&["collection", "describe", "pr/c"])["collection"].take();
     assert!(collection["expires_unix_ms"].is_u64(), "{collection}");
-    assert_eq!(collection["history_ms"], 3 * 3_600_000);
+    assert_eq!(collection["settings"]["history_ms"], 3 * 3_600_000);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_join_token_is_listed_for_administrators_until_it_is_removed() {
     cluster.ok(&["client", "create", "operator", "--grant", "operate"]);
     let added = cluster.ok(&["node", "add", "--learner"]);
 
-    assert_eq!(cluster.ok(&["node", "list"])["tokens"][0]["token"], added["id"]);
+    assert_eq!(cluster.ok(&["node", "list"])["tokens"][0]["id"], added["id"]);
     assert_eq!(cluster.ok(&["node", "list", "--profile", "operator"])["tokens"], json!([]));
 
     cluster.ok(&["node", "remove", added["id"].as_str().unwrap()]);
@@ -63,15 +63,15 @@ fn a_learner_is_promoted_only_if_its_other_settings_are_valid() {
         cluster.ok(&["node", "add", "--learner"])["token"].as_str().map(String::from);
     cluster.start(second);
     let node = |cluster: &Cluster| cluster.ok(&["node", "list"])["nodes"][1].take();
-    cluster.wait_for("the learner", |it| (node(it)["role"] == "learner").then_some(()));
+    cluster.wait_for("the learner", |it| (node(it)["role"] == "NODE_ROLE_LEARNER").then_some(()));
 
     run(&cluster, "fails invalid_argument node set 2 --voter --priority 101");
-    assert_eq!(node(&cluster)["role"], "learner");
+    assert_eq!(node(&cluster)["role"], "NODE_ROLE_LEARNER");
 
     let set = ["node", "set", "2", "--voter", "--priority", "-5"];
     cluster.wait_for("the promotion", |it| it.try_ok(&set));
     let node = node(&cluster);
-    assert_eq!((&node["role"], &node["priority"]), (&json!("follower"), &json!(-5)));
+    assert_eq!((&node["role"], &node["priority"]), (&json!("NODE_ROLE_FOLLOWER"), &json!(-5)));
 }
 
 #[test]

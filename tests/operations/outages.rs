@@ -52,7 +52,10 @@ fn the_events_of_dead_nodes_stay_and_quorum_loss_is_no_good_news() {
         event(cluster, 1, "condition_began", "no_leader node 1")
     });
 
-    assert_eq!([&at_risk["severity"], &lost["severity"]], ["warning", "critical"]);
+    assert_eq!(
+        [&at_risk["severity"], &lost["severity"]],
+        ["SEVERITY_WARNING", "SEVERITY_CRITICAL"]
+    );
     assert_eq!(event(&cluster, 1, "condition_ended", "quorum_at_risk"), None);
     assert!(event(&cluster, 1, "started", "node 2").is_some());
 

@@ -75,7 +75,9 @@ fn one_command_restores_a_lost_cluster_which_then_grows_again() {
     cluster.start(1);
     assert!(cluster.ok(&["status"])["scrub"]["last_cycle"].is_null(), "findings of old nodes");
     let second = cluster.join(&[]);
-    cluster.wait_for("a voter", |it| (it.status_of(second)["role"] == "follower").then_some(()));
+    cluster.wait_for("a voter", |it| {
+        (it.status_of(second)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
+    });
     run(&cluster, "ratoon merge default/d; ratoon get default/c last; ratoon client renew app
          same default/c@first big big --profile app; fails permission_denied put default/c k v --profile app");
     cluster.wait_until_equal();
@@ -104,7 +106,9 @@ fn a_new_node_takes_its_data_from_a_backup_or_else_from_the_other_nodes() {
         cluster.node_mut(node).start_flags =
             ["--from", &path(&cluster, url), "--key-file", "key"].map(String::from).into();
         cluster.join_node(node);
-        cluster.wait_for("a voter", |it| (it.status_of(node)["role"] == "follower").then_some(()));
+        cluster.wait_for("a voter", |it| {
+            (it.status_of(node)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
+        });
         assert_eq!(pack_mib(&cluster, node), 20);
     }
     cluster.wait_until_equal();

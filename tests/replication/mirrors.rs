@@ -127,7 +127,8 @@ fn a_mirror_has_only_the_permissions_of_its_remote_and_survives_a_rotation() {
     near.ok(&["get", &format!("copy/c@source={version}"), "new"]);
     far.ok(&["client", "set", "near", "--disabled", "true"]);
     near.wait_for("a degraded mirror", |near| {
-        (near.ok(&["mirror", "list"])["replications"][0]["state"] == "degraded").then_some(())
+        (near.ok(&["mirror", "list"])["replications"][0]["state"] == "REPLICATION_STATE_DEGRADED")
+            .then_some(())
     });
     fails(&near, "mirror drop copy", "needs_force");
 }
@@ -145,7 +146,7 @@ fn the_mirror_of_a_restored_cluster_follows_only_after_its_remote_is_resumed() {
     assert!(printed.contains("ratoon remote resume"), "{printed}");
     near.start(1);
     let is_suspended =
-        |near: &Cluster| near.ok(&["remote", "list"])["remotes"][0]["suspended"] == true;
+        |near: &Cluster| near.ok(&["remote", "list"])["remotes"][0]["is_suspended"] == true;
     assert!(is_suspended(&near));
     near.wait_for("the mirror to say why it does not follow", |near| {
         near.script("ratoon mirror list; ratoon status --jobs")

@@ -161,7 +161,7 @@ fn a_snapshot_with_a_corrupt_manifest_is_replaced() {
     cluster.start(1);
     let second = cluster.join(&[]);
     let done = cluster.wait_until_installed(second);
-    assert_ne!(done.text("snapshot_id"), created["id"]);
+    assert_ne!(done.text("snapshot_id"), created["snapshot"]["id"]);
     cluster.wait_until_equal();
 }
 

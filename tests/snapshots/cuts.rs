@@ -197,7 +197,8 @@ fn a_wrong_beginning_of_a_chunk_is_detected_and_replaced() {
         let receipts = files.put_chunks(stream::iter([wrong])).await.unwrap().into_inner();
         receipts.try_collect::<Vec<_>>().await.unwrap_err();
         let wanted = vec![chunk.reference.clone()];
-        let request = v1::ChunksRequest { namespace, chunks: wanted.clone(), ..Default::default() };
+        let request =
+            v1::FindChunksRequest { namespace, chunks: wanted.clone(), ..Default::default() };
         let found = files.find_chunks(request).await.unwrap().into_inner();
         assert_eq!(found.offsets, [PIECE_BYTES as u32]);
 

@@ -45,7 +45,7 @@ fn a_transfer_continues_when_the_leader_changes() {
     let fourth = cluster.join(&[FILES, "bulk.bytes_per_second_max=6291456"]);
     let before = cluster.wait_until_pulling(fourth, 4 * MIB);
     for listing in [&["status"][..], &["node", "list"]] {
-        assert_eq!(cluster.ok(listing)["nodes"][3]["role"], "learner", "{listing:?}");
+        assert_eq!(cluster.ok(listing)["nodes"][3]["role"], "NODE_ROLE_LEARNER", "{listing:?}");
     }
 
     let old = cluster.leader();

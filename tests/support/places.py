@@ -55,11 +55,11 @@ def console_data(cluster: Cluster) -> dict:
 def assert_shown(cluster: Cluster, code: str) -> bool:
     found = with_code(cluster.json("status"), code)
     assert found, "not in status --json"
-    severity, advice = found[0]["severity"], found[0]["advice"]
+    severity, advice = found[0]["severity"].removeprefix("SEVERITY_"), found[0]["advice"]
     text = cluster.ok("status")
-    assert f"{severity.upper()} {code}\n" in text and advice in text, text
+    assert f"{severity} {code}\n" in text and advice in text, text
     check = cluster.run("status --check")
-    if severity == "notice":
+    if severity == "NOTICE":
         assert code not in check.stderr, check
     else:
         assert check.returncode == 1 and code in check.stderr, check

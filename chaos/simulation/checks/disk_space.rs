@@ -74,6 +74,6 @@ pub(super) fn command_in(entry: &LogEntry) -> Option<Command> {
 }
 
 fn stores_records(entry: &LogEntry) -> bool {
-    let Some(Command::Write(batch)) = command_in(entry) else { return false };
+    let Some(Command::Batch(batch)) = command_in(entry) else { return false };
     batch.writes.iter().any(|write| matches!(write.action, Some(Action::Put(_))))
 }

@@ -9,6 +9,7 @@ use ratoon_core::types::{Action, Index, WriteBatch};
 use ratoon_history::{Effect, History, Operation, Outcome};
 
 use super::replay::Replay;
+use crate::responses::existed;
 
 /// Compares every response with a replay of the log.
 pub fn check(history: &History, replay: &Replay) -> Result<()> {
@@ -65,7 +66,10 @@ fn check_answer(operation: &Operation, replay: &Replay, done: &BTreeSet<&[u8]>) 
             let (executed, answer) =
                 replay.executed.get(index).context("an acknowledged write is lost")?;
             ensure!(executed == batch, "another write is at its index: {executed:?}");
-            ensure!(answer.as_ref() == Ok(reply), "the log answers {answer:?}");
+            ensure!(
+                answer.as_ref().is_ok_and(|it| existed(it) == *reply),
+                "the log answers {answer:?}"
+            );
         }
         (Effect::Write(batch), Some((_, Outcome::NotDone))) => {
             let was_done = values(batch).any(|value| done.contains(value));

@@ -33,7 +33,7 @@ use ratoon_core::kv::View;
 use ratoon_core::raft::{Boot, HardState, InstallPlan, LogStart, LogWrite, RaftStatus};
 use ratoon_core::state::{ContentDigest, read};
 use ratoon_core::storage::memory::{MemoryLog, MemoryState};
-use ratoon_core::types::{Committed, Index, NodeId, Pin, Reply, Role, SnapshotId, Term};
+use ratoon_core::types::{Committed, EncodedResponse, Index, NodeId, Pin, Role, SnapshotId, Term};
 
 use message::Message;
 use ratoon_history::{History, OperationId, Outcome, linearizable};
@@ -282,7 +282,7 @@ impl Checks {
     }
 
     /// Called when a caller received the response to a request that was executed at this index.
-    pub fn acknowledged(&mut self, index: Index, request: Bytes, reply: Reply) {
+    pub fn acknowledged(&mut self, index: Index, request: Bytes, reply: EncodedResponse) {
         self.model.acknowledged(index, request, reply);
     }
 

@@ -11,14 +11,14 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::codec;
 use ratoon_core::kv::View;
-use ratoon_core::types::{Command, Committed, Failure, Index, Payload, Reply};
+use ratoon_core::types::{Command, Committed, EncodedResponse, Failure, Index, Payload};
 
 use crate::cluster::{EPOCH_MS, changes, collection};
 use crate::model::draw::Draw;
 use crate::model::draw::is_about_collection;
 use crate::model::fields::{collection_in, decode_valid};
 use crate::model::reads;
-use crate::model::reference::{Answer, Reference, agree};
+use crate::model::reference::{Actual, Answer, Prediction, Reference, agree};
 use ratoon_history::random::Random;
 
 /// Number of random reads in each check of a final state.
@@ -32,7 +32,7 @@ pub struct Model {
     /// The model's response to each entry; None: it does not model the command.
     answers: Vec<Option<Answer>>,
     /// Requests that were acknowledged to a caller, with their responses, by index.
-    acknowledged: BTreeMap<Index, (Bytes, Reply)>,
+    acknowledged: BTreeMap<Index, (Bytes, EncodedResponse)>,
 }
 
 impl Default for Model {
@@ -70,7 +70,7 @@ impl Model {
         let (time, request) = codec::decode_entry(bytes.clone())?;
         if request.is_empty() {
             self.reference.skip(time);
-            return Ok(Some((entry.index, Ok(Reply::Done))));
+            return Ok(Some((entry.index, Ok(Prediction::Done))));
         }
         let request = match decode_valid(request) {
             Ok(request) => request,
@@ -81,7 +81,7 @@ impl Model {
         };
         let is_of_others = |command: &Command| match command {
             Command::CreateCollection(create) => collection_in(&create.collection) != collection(),
-            Command::Write(_) => !changes(command, &collection()),
+            Command::Batch(_) => !changes(command, &collection()),
             Command::OpenSession(_) | Command::StepClock(_) => false,
             _ => request.session.is_none(),
         };
@@ -94,13 +94,13 @@ impl Model {
     }
 
     /// Called when a caller received the response to a request that was executed at this index.
-    pub fn acknowledged(&mut self, index: Index, request: Bytes, reply: Reply) {
+    pub fn acknowledged(&mut self, index: Index, request: Bytes, reply: EncodedResponse) {
         self.acknowledged.insert(index, (request, reply));
     }
 
     /// Checks the response to an entry in a replay of the log. `position` is the position of the
     /// entry in the log.
-    pub fn check(&self, position: usize, entry: &Committed, actual: &Answer) -> Result<()> {
+    pub fn check(&self, position: usize, entry: &Committed, actual: &Actual) -> Result<()> {
         if let Some((request, reply)) = self.acknowledged.get(&entry.index) {
             let Payload::Command(bytes) = &entry.payload else { bail!("a command is lost") };
             ensure!(codec::decode_entry(bytes.clone())?.1 == *request, "a command is lost");
@@ -154,7 +154,7 @@ fn is_modelled(command: &Command) -> bool {
                 | Command::EndCopy(_)
                 | Command::AdvanceLayer(_)
                 | Command::DeleteRange(_)
-                | Command::Write(_)
+                | Command::Batch(_)
                 | Command::OpenSession(_)
                 | Command::StepClock(_)
                 | Command::ComputeDigest(_)

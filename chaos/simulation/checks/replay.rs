@@ -10,7 +10,7 @@ use ratoon_core::state::{ContentDigest, Genesis, State, content_digest, genesis}
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::MemoryState;
 use ratoon_core::types::{
-    Action, Command, Committed, Failure, Index, Payload, Reply, Request, SessionSequence,
+    Action, Command, Committed, EncodedResponse, Failure, Index, Payload, Request, SessionSequence,
     WriteBatch,
 };
 
@@ -23,7 +23,7 @@ use crate::cluster;
 #[derive(Default)]
 pub struct Replay {
     /// Executed batches with their responses, by index.
-    pub executed: BTreeMap<Index, (WriteBatch, Result<Reply, Failure>)>,
+    pub executed: BTreeMap<Index, (WriteBatch, Result<EncodedResponse, Failure>)>,
     /// The versions of each key, oldest first: index and value; None: deleted.
     pub versions: BTreeMap<Vec<u8>, Vec<(Index, Option<Bytes>)>>,
     /// Content of the state at the requested indexes.
@@ -96,7 +96,7 @@ impl Replay {
         value.clone().map(|value| (*version, value))
     }
 
-    fn record(&mut self, index: Index, batch: WriteBatch, reply: Result<Reply, Failure>) {
+    fn record(&mut self, index: Index, batch: WriteBatch, reply: Result<EncodedResponse, Failure>) {
         if reply.is_ok() {
             for write in &batch.writes {
                 let value = match &write.action {
@@ -120,7 +120,7 @@ fn writes_of(entry: &Committed) -> Option<(Option<SessionSequence>, WriteBatch)>
     let Request { session, command, client: _ } = codec::decode_request(request).ok()?;
     match command {
         command if !cluster::changes(&command, &cluster::collection()) => None,
-        Command::Write(batch) => Some((session, batch.try_into().ok()?)),
+        Command::Batch(batch) => Some((session, batch.try_into().ok()?)),
         _ => None,
     }
 }

@@ -8,8 +8,8 @@ use ratoon_core::codec;
 use ratoon_core::raft::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_core::state::ContentDigest;
 use ratoon_core::types::{
-    Action, Addresses, CollectionName, Command, Committed, Condition, Digest, Node, NodeId,
-    Payload, Pin, Reply, Request, SnapshotId, Write, WriteBatch,
+    Action, Addresses, CollectionName, Command, Committed, Condition, Digest, EncodedResponse,
+    Node, NodeId, Payload, Pin, Request, SnapshotId, Write, WriteBatch,
 };
 use ratoon_snapshot::proto::PullRequest;
 use ratoon_snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
@@ -44,12 +44,14 @@ fn a_wrong_answer_and_a_lost_command_are_detected() {
     let entry = Committed { index: 2, term: 1, payload };
     let mut model = Model::default();
     model.follow(std::slice::from_ref(&entry)).unwrap();
-    let check = |model: &Model, reply| model.check(0, &entry, &(2, Ok(Reply::Session(reply))));
+    let opened =
+        |session| EncodedResponse::of(&ratoon_core::proto::v1::OpenSessionResponse { session });
+    let check = |model: &Model, reply| model.check(0, &entry, &(2, Ok(opened(reply))));
     check(&model, 2).unwrap();
     check(&model, 3).unwrap_err();
-    model.acknowledged(2, request, Reply::Session(2));
+    model.acknowledged(2, request, opened(2));
     check(&model, 2).unwrap();
-    model.acknowledged(2, Bytes::from_static(b"another"), Reply::Session(2));
+    model.acknowledged(2, Bytes::from_static(b"another"), opened(2));
     check(&model, 2).unwrap_err();
 }
 
@@ -437,7 +439,7 @@ fn wrote(
     existed: bool,
 ) {
     let id = history.begin(called, effect);
-    history.end(id, ended, Outcome::Applied(index, Reply::written(vec![existed])));
+    history.end(id, ended, Outcome::Applied(index, vec![existed]));
 }
 
 #[test]
@@ -454,7 +456,7 @@ fn an_acknowledged_write_must_take_effect_even_if_its_answer_has_only_a_version(
     for (seen, is_linearizable) in [(Some((5, "a")), true), (None, false)] {
         let mut history = History::default();
         let id = history.begin(1, put("a", Condition::Always));
-        history.end(id, 2, Outcome::Applied(5, Reply::Done));
+        history.end(id, 2, Outcome::Applied(5, Vec::new()));
         read(&mut history, 3, 4, seen);
         assert_eq!(linearizable::check(&history).is_ok(), is_linearizable);
     }
@@ -513,7 +515,7 @@ fn a_refused_write_that_was_executed_is_detected() {
     history.end(id, 2, Outcome::NotDone);
     history::check(&history, &Replay::default()).unwrap();
     let mut replay = Replay::default();
-    replay.executed.insert(5, (batch, Ok(Reply::Done)));
+    replay.executed.insert(5, (batch, Ok(EncodedResponse::default())));
     history::check(&history, &replay).unwrap_err();
 }
 
@@ -521,9 +523,9 @@ fn a_refused_write_that_was_executed_is_detected() {
 fn a_write_that_was_executed_twice_is_detected() {
     let Effect::Write(batch) = put("a", Condition::Always) else { unreachable!() };
     let mut replay = Replay::default();
-    replay.executed.insert(5, (batch.clone(), Ok(Reply::Done)));
+    replay.executed.insert(5, (batch.clone(), Ok(EncodedResponse::default())));
     history::check(&History::default(), &replay).unwrap();
-    replay.executed.insert(6, (batch, Ok(Reply::Done)));
+    replay.executed.insert(6, (batch, Ok(EncodedResponse::default())));
     history::check(&History::default(), &replay).unwrap_err();
 }
 
@@ -535,7 +537,10 @@ fn a_log_order_that_contradicts_client_times_is_detected() {
         let value = if index == 8 { "a" } else { "b" };
         let effect = put(value, Condition::Always);
         let Effect::Write(batch) = effect.clone() else { unreachable!() };
-        let reply = Reply::written(vec![false]);
+        let reply = EncodedResponse::of(&ratoon_core::proto::v1::BatchResponse {
+            existed: vec![false],
+            ..Default::default()
+        });
         replay.executed.insert(index, (batch, Ok(reply)));
         wrote(&mut history, called, ended, effect, index, false);
     }

@@ -9,10 +9,11 @@ use ratoon_core::raft::{Answer, ClientRequest};
 use ratoon_core::replica::calls;
 use ratoon_core::types::{
     Action, Code, CollectionName, Command, Condition, Failure, Index, NodeId, Record, Register,
-    Reply, Request, Retry, SessionSequence, Write, WriteBatch,
+    Request, Retry, SessionSequence, Write, WriteBatch,
 };
 
 use super::{Ask, Cluster, Event};
+use crate::responses::{existed, session_in};
 use ratoon_history::{Effect, OperationId, Outcome};
 
 /// The origin of a request.
@@ -317,7 +318,8 @@ impl Cluster {
                 self.note_seen(client, operation, &response);
                 self.end_operation(operation, outcome)?;
             }
-            (None, Response::Answer(Ok(Answer::Applied(_, Reply::Session(session))))) => {
+            (None, Response::Answer(Ok(Answer::Applied(_, response)))) => {
+                let session = session_in(&response);
                 self.clients[client].session = Some(session);
                 self.clients[client].sequence = 0;
             }
@@ -369,7 +371,7 @@ fn leaves_doubt(response: &Response) -> bool {
 fn judge(doing: &Doing, response: &Response) -> Option<Outcome> {
     match response {
         Response::Answer(Ok(Answer::Applied(index, reply))) => {
-            Some(Outcome::Applied(*index, reply.clone()))
+            Some(Outcome::Applied(*index, existed(reply)))
         }
         Response::Value(index, record) => {
             let value = record.as_ref().map(|record| (record.version, record.value.clone()));

@@ -74,7 +74,7 @@ impl Cluster {
 pub fn changes(command: &Command, name: &CollectionName) -> bool {
     let is_named = |field: &Option<v1::CollectionName>| *field == Some(name.into());
     match command {
-        Command::Write(batch) => batch.writes.iter().any(|write| is_named(&write.collection)),
+        Command::Batch(batch) => batch.writes.iter().any(|write| is_named(&write.collection)),
         Command::DeleteRange(range) => is_named(&range.collection),
         Command::ConfigureCollection(configure) => is_named(&configure.collection),
         Command::DropCollection(drop) => is_named(&drop.collection),

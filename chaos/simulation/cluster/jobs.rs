@@ -10,7 +10,7 @@ use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_core::replica::timing::scrub_call_ms_max;
 use ratoon_core::replica::{ApplyOutput, calls};
-use ratoon_core::types::{self, Code, Failure, Index, NodeId, Role};
+use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
 use ratoon_snapshot::proto::receiver;
 
 use super::calls::Origin;
@@ -196,10 +196,6 @@ impl Cluster {
     }
 
     pub(super) fn answer_job(&mut self, reply: Reply<Answer>, result: Result<Answer, Failure>) {
-        if let Ok(Answer::Applied(_, types::Reply::Purged { rows, .. })) = result {
-            self.figures.garbage_steps += 1;
-            self.figures.rows_collected += rows;
-        }
         // The task may have given up.
         let _unheard = reply.send(result);
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use ratoon_core::raft::Answer;
 use ratoon_core::types::{
-    Code, Command, Failure, Grants, Keyring, MembershipChange, NodeId, Release, Reply, Retry,
+    Code, Command, Failure, Grants, Keyring, MembershipChange, NodeId, Release, Retry,
     SessionSequence, SettingsChange,
 };
 
@@ -15,6 +15,7 @@ use super::boot::addresses;
 use super::clients::{Caller, Response, collection, propose};
 use super::operations::{KEY_HASH, Operation, guest_name, operator_name};
 use super::{Ask, Cluster, Event, keys};
+use crate::responses::session_in;
 
 /// Request timeout.
 const PATIENCE_US: u64 = 8_000_000;
@@ -299,11 +300,8 @@ impl Cluster {
 
     fn step_done(&mut self, step: &Step, response: Response) -> Result<()> {
         match (step, response) {
-            (
-                Step::OpenSession,
-                Response::Answer(Ok(Answer::Applied(_, Reply::Session(session)))),
-            ) => {
-                self.operator.session = Some(session);
+            (Step::OpenSession, Response::Answer(Ok(Answer::Applied(_, response)))) => {
+                self.operator.session = Some(session_in(&response));
                 self.operator.sequence = 0;
             }
             (Step::RedeemToken { number, .. }, Response::Enrolled { node, sponsor, register }) => {

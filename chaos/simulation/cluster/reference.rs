@@ -11,7 +11,7 @@ use ratoon_core::proto::internal::v1::{Page, ReceivePage};
 use ratoon_core::state::State;
 use ratoon_core::storage::StateStorage;
 use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
-use ratoon_core::types::{Command, Failure, Index, Payload, Reply};
+use ratoon_core::types::{Command, EncodedResponse, Failure, Index, Payload};
 
 use super::Cluster;
 use crate::model::fields::decode_valid;
@@ -20,7 +20,7 @@ use crate::model::fields::decode_valid;
 pub struct Entry {
     pub index: Index,
     pub command: Option<Command>,
-    pub reply: Result<Reply, Failure>,
+    pub reply: Result<EncodedResponse, Failure>,
     /// The state after the entry.
     pub state: MemoryCheckpoint,
 }
@@ -88,8 +88,12 @@ impl Cluster {
         let first = founder.disk.state().context("no state")?.checkpoint()?;
         let state = State::load(&*first.view())?;
         let db = MemoryState::from_checkpoint(&first);
-        let entry =
-            Entry { index: state.applied(), command: None, reply: Ok(Reply::Done), state: first };
+        let entry = Entry {
+            index: state.applied(),
+            command: None,
+            reply: Ok(EncodedResponse::default()),
+            state: first,
+        };
         self.reference = Some(Reference { state, db, entries: vec![Arc::new(entry)] });
         Ok(())
     }

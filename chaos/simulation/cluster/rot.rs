@@ -335,7 +335,7 @@ impl Cluster {
             let Payload::Command(bytes) = &entry.payload else { return false };
             let request =
                 decode_entry(bytes.clone()).and_then(|(_, request)| decode_request(request));
-            request.is_ok_and(|it| matches!(it.command, Command::Write(_)))
+            request.is_ok_and(|it| matches!(it.command, Command::Batch(_)))
         };
         let taint = self.machine(node).disk.taint;
         if taint.skips_next_write

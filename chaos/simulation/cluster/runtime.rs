@@ -331,7 +331,7 @@ impl Cluster {
             );
         }
         if let Origin::Job(_) = waiting.origin {
-            self.finish(node, waiting, Ok(Answer::Applied(index, ratoon_core::types::Reply::Done)));
+            self.finish(node, waiting, Ok(Answer::Applied(index, Default::default())));
             return Ok(());
         }
         let (Ask::Get(key), Origin::Caller(caller, attempt)) = (&waiting.ask, &waiting.origin)

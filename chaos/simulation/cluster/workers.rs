@@ -198,6 +198,8 @@ impl Cluster {
         let process = self.machine_mut(node).alive();
         process.commit_clock.note(&output.report, now);
         process.jobs.iter().for_each(|jobs| jobs.note_applied(&output));
+        self.figures.garbage_steps += output.purged.len() as u64;
+        self.figures.rows_collected += output.purged.iter().map(|step| step.rows).sum::<u64>();
         self.report(node, output.report);
         Ok(())
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ratoon_core::raft::{Answer, Input};
 use ratoon_core::retry;
 use ratoon_core::types::{
-    Action, Code, Command, Condition, NodeId, Reply, SessionSequence, Write, WriteBatch,
+    Action, Code, Command, Condition, NodeId, SessionSequence, Write, WriteBatch,
 };
 use ratoon_history::random::Random;
 use ratoon_history::{Effect, OperationId, Outcome};
@@ -14,6 +14,7 @@ use ratoon_history::{Effect, OperationId, Outcome};
 use super::calls::Origin;
 use super::clients::{Caller, ClientEvent, Response, collection, propose};
 use super::{Ask, Cluster, Event};
+use crate::responses::{existed, session_in};
 
 /// The smallest value of a writer. The values of all other clients are smaller.
 pub const VALUE_BYTES_MIN: u64 = 5_000;
@@ -171,12 +172,17 @@ impl Cluster {
 
         writer.failures = 0;
         let (_, operation) = writer.request.take().expect("it has waited for one");
-        if let Reply::Session(session) = reply {
+        if writer.session.is_none() {
+            let session = session_in(&reply);
             writer.session = Some(SessionSequence { session, sequence: 0 });
         }
         if let Some(operation) = operation {
             writer.writes_left -= 1;
-            self.checks.end_operation(operation, self.now_us, Outcome::Applied(index, reply))?;
+            self.checks.end_operation(
+                operation,
+                self.now_us,
+                Outcome::Applied(index, existed(&reply)),
+            )?;
         }
         self.push(0, Event::Writer(number, ClientEvent::Next));
         Ok(())

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use ratoon_core::proto::internal::v1::CreateAccessToken;
 use ratoon_core::proto::v1;
 use ratoon_core::types::{
-    Code, Command, Grants, Index, Name, Permission, RegisteredClient, Reply, TokenId,
+    Code, Command, Grants, Index, Name, Permission, RegisteredClient, TokenId,
 };
 
 use super::fields::{collection_in, name_of, scope_of, valid};
+use super::reference::Prediction;
 use super::reference::Reference;
 
 /// The namespaces that a command concerns, with the permission that it needs in each. None: the
@@ -16,7 +17,7 @@ use super::reference::Reference;
 fn needs(command: &Command) -> Option<Vec<(Name, Permission)>> {
     let of = |collection: &Option<v1::CollectionName>| collection_in(collection).namespace;
     Some(match command {
-        Command::Write(batch) => {
+        Command::Batch(batch) => {
             batch.writes.iter().map(|write| (of(&write.collection), Permission::Write)).collect()
         }
         Command::CreateNamespace(v1::CreateNamespaceRequest { name, .. })
@@ -109,23 +110,27 @@ impl Reference {
     pub(super) fn create_access_token(
         &mut self,
         create: &CreateAccessToken,
-    ) -> Result<Reply, Code> {
+    ) -> Result<Prediction, Code> {
         let client = self.clients.get(&name_of(&create.client)).ok_or(Code::ClientNotFound)?;
         let id = TokenId(valid(create.secret_hash[..8].try_into()));
         self.access_tokens.insert((client.name.clone(), id));
-        let time_unix_ms = self.clock().unix_ms + create.ttl_ms;
-        Ok(Reply::Revision { index: self.index(), time_unix_ms })
+        let expires_unix_ms = self.clock().unix_ms + create.ttl_ms;
+        Ok(Prediction::exactly(&v1::CreateAccessTokenResponse {
+            id: id.to_string(),
+            expires_unix_ms,
+            token: String::new(),
+        }))
     }
 
     pub(super) fn revoke_access_token(
         &mut self,
         revoke: &v1::RevokeAccessTokenRequest,
-    ) -> Result<Reply, Code> {
+    ) -> Result<Prediction, Code> {
         let token = (name_of(&revoke.client), valid(revoke.id.parse()));
-        self.access_tokens.remove(&token).then_some(Reply::Done).ok_or(Code::TokenUnknown)
+        self.access_tokens.remove(&token).then_some(Prediction::Done).ok_or(Code::TokenUnknown)
     }
 
-    pub(super) fn client_command(&mut self, command: &Command) -> Result<Reply, Code> {
+    pub(super) fn client_command(&mut self, command: &Command) -> Result<Prediction, Code> {
         let mut changed = self.clients.clone();
         match command {
             Command::CreateClient(create) => {
@@ -173,6 +178,6 @@ impl Reference {
         self.access_tokens
             .retain(|(name, _)| !changed[name].disabled || self.clients[name].disabled);
         self.clients = changed;
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 }

@@ -5,23 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ratoon_core::codec;
 use ratoon_core::limits::{CLONE_DEPTH_MAX, SESSIONS_MAX, TTL_MS_MAX};
+use ratoon_core::proto::v1;
 use ratoon_core::types::{
     CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
-    Name, Reply, Request, Revision, SessionSequence, SettingsChange, TokenId,
+    Name, Request, Revision, SessionSequence, SettingsChange, TokenId,
 };
 
 use super::fields::{collection_in, name_of, revision_in, scope_of, valid};
-use super::reference::{Answer, Collection, Era, ReadView, Reference, Session, Tag, UNKNOWN_COUNT};
+use super::reference::{Answer, Collection, Era, Prediction, ReadView, Reference, Session, Tag};
 use super::time::{Running, Time, sum};
 
 /// As in the state machine.
 const EXPIRED_PER_ENTRY_MAX: usize = 16;
 
-type Result = std::result::Result<Reply, Code>;
+type Result = std::result::Result<Prediction, Code>;
 
 impl Reference {
-    /// Applies the next entry. The model does not know how many rows garbage collection deletes,
-    /// and answers 0.
+    /// Applies the next entry.
     pub fn apply(&mut self, time: u64, request: &Request) -> Answer {
         self.skip(time);
         let index = self.index();
@@ -61,7 +61,9 @@ impl Reference {
             };
         }
         let answer = match request.command {
-            Command::OpenSession(_) => (index, Ok(Reply::Session(id))),
+            Command::OpenSession(_) => {
+                (index, Ok(Prediction::exactly(&v1::OpenSessionResponse { session: id })))
+            }
             _ => (index, self.execute(client, &request.command)),
         };
         if let Some(session) = self.sessions.get_mut(&id) {
@@ -110,21 +112,25 @@ impl Reference {
             Command::Purge(purge) => self.purge(purge),
             Command::TrimChanges(trim) => {
                 self.trim_changes(trim.layer, trim.to);
-                Ok(Reply::Purged { rows: 0, bytes: 0, done: true })
+                Ok(Prediction::Purged { done: true })
             }
             Command::TrimTimes(trim) => {
                 self.trim_times(trim.to_ms);
-                Ok(Reply::Purged { rows: 0, bytes: 0, done: true })
+                Ok(Prediction::Purged { done: true })
             }
             Command::CopyBelow(step) => self.copy_below(step),
             Command::EndCopy(end) => {
                 self.end_copy(end.layer, end.proved);
-                Ok(Reply::Done)
+                Ok(Prediction::Done)
             }
-            Command::Write(batch) => self.write(&valid(batch.clone().try_into())),
+            Command::Batch(batch) => self.write(&valid(batch.clone().try_into())),
             Command::OpenSession(_) => Ok(self.open_session(client)),
             Command::StepClock(step) => {
-                Ok(Reply::ClockConfirmed(self.step_clock(step.by_ms, step.is_confirmed)))
+                let confirmed_ms = self.step_clock(step.by_ms, step.is_confirmed);
+                Ok(Prediction::exactly(&v1::ConfirmClockResponse {
+                    confirmed_ms,
+                    index: self.index(),
+                }))
             }
             Command::CreateTag(create) => {
                 let tag = CreateTag {
@@ -139,7 +145,7 @@ impl Reference {
             }
             Command::Expire(_) => {
                 self.expire_tags();
-                Ok(Reply::Done)
+                Ok(Prediction::Done)
             }
             _ => self.collection_command(client, command),
         }
@@ -172,11 +178,14 @@ impl Reference {
             }),
             Command::MaterializeCollection(request) => {
                 let era = self.collection(&collection_in(&request.collection))?.era_mut();
-                let count = u64::from(era.want_copies(!request.cancel));
-                Ok(Reply::Collections { count, index: self.index() })
+                let under_way = era.want_copies(!request.cancel);
+                Ok(Prediction::exactly(&v1::MaterializeCollectionResponse {
+                    under_way,
+                    index: self.index(),
+                }))
             }
             // Nodes, join tokens and pins are not modelled.
-            _ => Ok(Reply::Done),
+            _ => Ok(Prediction::Done),
         }
     }
 
@@ -185,7 +194,7 @@ impl Reference {
             return Err(Code::AlreadyExists);
         }
         self.namespaces.insert(name, self.index());
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     fn drop_namespace(&mut self, name: &Name) -> Result {
@@ -197,7 +206,7 @@ impl Reference {
             return Err(Code::NamespaceNotEmpty);
         }
         self.namespaces.remove(name);
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     fn require_free(&self, name: &CollectionName) -> std::result::Result<(), Code> {
@@ -231,7 +240,14 @@ impl Reference {
         self.require_free(name)?;
         let collection_id = self.next_id;
         self.begin(name, era, None);
-        Ok(Reply::CollectionCreated { collection_id, created_unix_ms: self.clock().unix_ms })
+        let collection = Some(v1::Collection {
+            name: Some(name.into()),
+            collection_id,
+            created_index: self.index(),
+            created_unix_ms: self.clock().unix_ms,
+            ..Default::default()
+        });
+        Ok(Prediction::exactly(&v1::CreateCollectionResponse { collection, index: self.index() }))
     }
 
     fn configure(&mut self, name: &CollectionName, settings: &SettingsChange) -> Result {
@@ -241,7 +257,7 @@ impl Reference {
         }
         let history_ms = collection.era().history_ms;
         collection.eras.iter_mut().for_each(|era| era.history_ms = history_ms);
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     fn rename(&mut self, from: &CollectionName, to: &CollectionName) -> Result {
@@ -249,7 +265,7 @@ impl Reference {
         self.require_free(to)?;
         let index = self.index();
         self.collection(from)?.names.push((index, Some(to.clone())));
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     fn drop_collection(
@@ -283,7 +299,10 @@ impl Reference {
                 collection.era_mut().closed = Some(index);
             }
         }
-        Ok(Reply::Collections { count: dropped.len() as u64, index })
+        Ok(Prediction::exactly(&v1::DropCollectionResponse {
+            index,
+            dropped: dropped.len() as u64,
+        }))
     }
 
     /// Starts to materialize these clones. A clone that reads the layer of another of these clones
@@ -299,15 +318,15 @@ impl Reference {
             let Some(collection) = self.collections.get_mut(clone) else { continue };
             collection.era_mut().want_copies(true);
         }
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     fn require_owner(&self, client: Option<&Name>, collections: &BTreeSet<u64>) -> Result {
-        let Some(client) = client else { return Ok(Reply::Done) };
+        let Some(client) = client else { return Ok(Prediction::Done) };
         for name in collections.iter().filter_map(|id| self.collections[id].name()) {
             self.authorize(client, &Command::drop_collection(name.clone()))?;
         }
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     /// The clones that read data of this collection.
@@ -347,7 +366,7 @@ impl Reference {
         }
         collection.era_mut().closed = None;
         collection.names.push((index, Some(name.clone())));
-        Ok(Reply::Collections { count: UNKNOWN_COUNT, index: dropped_index - 1 })
+        Ok(Prediction::Restored { from_index: dropped_index - 1 })
     }
 
     fn truncate(&mut self, name: &CollectionName) -> Result {
@@ -365,7 +384,7 @@ impl Reference {
         };
         collection.eras.push(era);
         self.next_id += 1;
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     fn clone_collection(&mut self, clone: &CloneCollection) -> Result {
@@ -379,7 +398,12 @@ impl Reference {
         }
         let collection_id = self.next_id;
         self.begin(&clone.target, era, Some(origin));
-        Ok(Reply::CollectionCreated { collection_id, created_unix_ms: self.clock().unix_ms })
+        Ok(Prediction::exactly(&v1::CreateCloneResponse {
+            index: self.index(),
+            collection_id,
+            created_unix_ms: self.clock().unix_ms,
+            ..Default::default()
+        }))
     }
 
     /// Creates the first era of a clone: a copy of all versions up to the read view.
@@ -475,7 +499,12 @@ impl Reference {
         }
         *self = changed;
         let index = if sources.is_empty() { self.index() } else { index };
-        Ok(Reply::Collections { count: sources.len() as u64, index })
+        Ok(Prediction::exactly(&v1::CreateCloneResponse {
+            index: self.index(),
+            collections: sources.len() as u64,
+            source_index: index,
+            ..Default::default()
+        }))
     }
 
     fn delete_range(&mut self, range: &DeleteRange) -> Result {
@@ -496,7 +525,7 @@ impl Reference {
         era.first_write.get_or_insert(index);
         era.changes.insert(index);
         era.uncounted = true;
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     /// Resolves a revision to a collection, its layer and an index. Revisions before the
@@ -531,7 +560,7 @@ impl Reference {
             tag = Tag { expires, ..known.clone() };
         }
         self.collection(&create.collection)?.tags.insert(create.tag.clone(), tag);
-        Ok(Reply::Revision { index, time_unix_ms: self.clock_of(index).unix_ms })
+        Ok(Prediction::Tagged { index, unix_ms: self.clock_of(index).unix_ms })
     }
 
     fn drop_tag(&mut self, collection: &CollectionName, name: &Name) -> Result {
@@ -540,7 +569,7 @@ impl Reference {
             return Err(Code::PermissionDenied);
         }
         self.collection(collection)?.tags.remove(name);
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     /// Removes the expired tags among those with the earliest deadlines.
@@ -563,7 +592,7 @@ impl Reference {
         }
     }
 
-    fn open_session(&mut self, client: Option<&Name>) -> Reply {
+    fn open_session(&mut self, client: Option<&Name>) -> Prediction {
         if self.sessions.len() >= SESSIONS_MAX {
             // The client with the most sessions loses its oldest session.
             let mut counts: BTreeMap<Option<Name>, usize> = BTreeMap::new();
@@ -580,7 +609,7 @@ impl Reference {
         let used = index;
         let client = client.cloned();
         self.sessions.insert(index, Session { used, client, ..Session::default() });
-        Reply::Session(index)
+        Prediction::exactly(&v1::OpenSessionResponse { session: index })
     }
 }
 

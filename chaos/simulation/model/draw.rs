@@ -169,9 +169,12 @@ impl<'a> Draw<'a> {
                 }
                 .into()
             }
-            14 => {
-                RevokeAccessTokenRequest { client, id: TokenId::of(&TOKEN_HASH).to_string() }.into()
+            14 => RevokeAccessTokenRequest {
+                client,
+                id: TokenId::of(&TOKEN_HASH).to_string(),
+                session: None,
             }
+            .into(),
             0..5 => Command::create_client(name, [0; 32], grants),
             5 => Command::drop_client(name),
             6..8 => {

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ratoon_core::types::{
-    Action, Code, Condition, CopyBelow, Index, Purge, Reply, Write, WriteBatch,
-};
+use ratoon_core::types::{Action, Code, Condition, CopyBelow, Index, Purge, Write, WriteBatch};
 use serde_json::Value as Json;
 
 use super::commands::expiry;
+use super::reference::Prediction;
 use super::reference::{Era, Pass, Reference, Shown, Value, Version};
 
-type Result = std::result::Result<Reply, Code>;
+type Result = std::result::Result<Prediction, Code>;
 
 impl Reference {
     pub(super) fn write(&mut self, batch: &WriteBatch) -> Result {
@@ -62,7 +61,11 @@ impl Reference {
             era.changes.insert(index);
             era.keys.entry(key.clone()).or_default().push(Version { index, value });
         }
-        Ok(Reply::Written { existed, sums })
+        Ok(Prediction::exactly(&ratoon_core::proto::v1::BatchResponse {
+            version: self.index(),
+            existed,
+            sums,
+        }))
     }
 
     /// The content of a key after an action; None: the action writes nothing.
@@ -158,7 +161,7 @@ impl Reference {
     }
 
     pub(super) fn purge(&mut self, purge: &Purge) -> Result {
-        let reply = |done| Ok(Reply::Purged { rows: 0, bytes: 0, done });
+        let reply = |done| Ok(Prediction::Purged { done });
         if !purge.to.is_empty() && purge.to < purge.from {
             return Err(Code::InvalidArgument);
         }
@@ -198,7 +201,7 @@ impl Reference {
         {
             era.copied_to = (!step.to.is_empty()).then(|| step.to.clone());
         }
-        Ok(Reply::Done)
+        Ok(Prediction::Done)
     }
 
     /// Ends the materialization of a layer. The model copied all records when it created the clone,

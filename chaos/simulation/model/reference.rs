@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ratoon_core::proto::v1;
 use ratoon_core::types::{
-    Code, CollectionName, Index, Name, Record, RegisteredClient, Reply, Revision, SettingsChange,
-    TokenId,
+    Code, CollectionName, EncodedResponse, Index, Name, Purged, Record, RegisteredClient, Revision,
+    SettingsChange, TokenId,
 };
 use serde_json::Value as Json;
 
@@ -121,28 +122,68 @@ pub struct Session {
     pub answer: Option<(Bytes, Answer)>,
 }
 
-/// The index at which a command was executed, and its result.
-pub type Answer = (Index, Result<Reply, Code>);
+/// The index at which a command was executed, and the result that the model predicts.
+pub type Answer = (Index, Result<Prediction, Code>);
+/// The same for the state machine.
+pub type Actual = (Index, Result<EncodedResponse, Code>);
 
-/// In a response of the model: a number of records that the state only estimates.
-pub const UNKNOWN_COUNT: u64 = u64::MAX;
+/// What the model knows about a response.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Prediction {
+    /// It is empty, or has only the index of the command.
+    Done,
+    Exactly(EncodedResponse),
+    /// The model does not know how many rows garbage collection deletes.
+    Purged {
+        done: bool,
+    },
+    /// The state only estimates the number of records.
+    Restored {
+        from_index: Index,
+    },
+    /// The model has no notes.
+    Tagged {
+        index: Index,
+        unix_ms: u64,
+    },
+}
 
-/// Compares a response with the model's, which does not predict what garbage collection deletes.
-pub fn agree(actual: &Answer, expected: &Answer) -> anyhow::Result<()> {
-    let mut actual = actual.clone();
-    if let Ok(Reply::Purged { rows, bytes, .. }) = &mut actual.1 {
-        *rows = 0;
-        *bytes = 0;
+impl Prediction {
+    pub fn exactly(response: &impl prost::Message) -> Prediction {
+        Prediction::Exactly(EncodedResponse::of(response))
     }
-    if let Ok(Reply::Collections { count: UNKNOWN_COUNT, .. }) = expected.1
-        && let Ok(Reply::Collections { count, .. }) = &mut actual.1
-    {
-        *count = UNKNOWN_COUNT;
+
+    fn fits(&self, index: Index, actual: &EncodedResponse) -> bool {
+        match self {
+            Prediction::Done => {
+                actual.0.is_empty()
+                    || *actual == EncodedResponse::of(&v1::DropTagResponse { index })
+            }
+            Prediction::Exactly(expected) => actual == expected,
+            Prediction::Purged { done } => actual.decode().is_ok_and(|it: Purged| it.done == *done),
+            Prediction::Restored { from_index } => {
+                actual.decode().is_ok_and(|it: v1::MergeResponse| {
+                    it.index == index && it.from_index == *from_index
+                })
+            }
+            Prediction::Tagged { index, unix_ms } => {
+                let tag = actual.decode().ok().and_then(|it: v1::CreateTagResponse| it.tag);
+                tag.is_some_and(|tag| tag.index == *index && tag.unix_ms == *unix_ms)
+            }
+        }
     }
-    match actual == *expected {
-        true => Ok(()),
-        false => Err(anyhow::anyhow!("it answers {actual:?}, the model {expected:?}")),
-    }
+}
+
+pub fn agree(actual: &Actual, expected: &Answer) -> anyhow::Result<()> {
+    let fits = match (&actual.1, &expected.1) {
+        (Ok(response), Ok(prediction)) => prediction.fits(actual.0, response),
+        (response, prediction) => response.as_ref().err() == prediction.as_ref().err(),
+    };
+    anyhow::ensure!(
+        fits && actual.0 == expected.0,
+        "it answers {actual:?}, the model {expected:?}"
+    );
+    Ok(())
 }
 
 #[derive(Clone, Debug)]

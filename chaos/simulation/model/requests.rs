@@ -52,7 +52,7 @@ impl Draw<'_> {
         }
         let client = self.sender();
         let command = self.command();
-        let may_repeat = matches!(command, Command::Write(_)) || is_about_collection(&command);
+        let may_repeat = matches!(command, Command::Batch(_)) || is_about_collection(&command);
         if may_repeat && client.is_some() && self.random.chance(400) {
             return self.keyed(Request { session: None, client, command });
         }

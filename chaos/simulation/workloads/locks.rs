@@ -3,9 +3,7 @@
 use anyhow::{Result, ensure};
 use ratoon_core::proto::v1;
 use ratoon_core::state::read;
-use ratoon_core::types::{
-    Code, CollectionName, Command, Index, LockName, LockTtl, Reply, RunningTime,
-};
+use ratoon_core::types::{Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -35,7 +33,7 @@ impl Workload for Locks {
         let required_holder = match command {
             Command::AcquireLock(request) => (request.fence != 0).then_some(request.fence),
             Command::ReleaseLock(release) => Some(release.fence),
-            Command::Write(batch) => match self.guard_in(batch) {
+            Command::Batch(batch) => match self.guard_in(batch) {
                 None => return Ok(()),
                 fence => fence,
             },
@@ -50,7 +48,9 @@ impl Workload for Locks {
         let expected = (holder != required_holder).then_some(Code::ConditionFailed);
         ensure!(refusal == expected, "the holder of the lock is {holder:?}, but {entry}");
         match (command, &entry.reply) {
-            (Command::AcquireLock(_), Ok(Reply::Fence(fence))) => {
+            (Command::AcquireLock(_), Ok(response)) => {
+                let fence =
+                    &response.decode::<ratoon_core::proto::v1::AcquireLockResponse>()?.fence;
                 if required_holder.is_none() {
                     ensure!(self.fences.last() < Some(fence), "a fence has gone back: {entry}");
                     world.environment.lock().figures.locks += 1;

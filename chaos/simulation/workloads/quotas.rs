@@ -28,7 +28,7 @@ fn collection() -> CollectionName {
 
 impl Workload for Quotas {
     fn check_entry(&mut self, world: &mut World, _: Site, entry: &Entry) -> Result<()> {
-        let Some(Command::Write(batch)) = &entry.command else { return Ok(()) };
+        let Some(Command::Batch(batch)) = &entry.command else { return Ok(()) };
         let is_limited = |write: &v1::Write| {
             write.collection.as_ref().is_some_and(|name| name.namespace == NAMESPACE)
         };

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::stream;
-use ratoon_client::{Code, Failure};
+use ratoon_client::{Code, Failure, v1};
 
 use ratoon_harness::NodeNumber;
 use ratoon_runner::cluster::ChaosCluster;
@@ -104,7 +104,7 @@ impl Upgrade<'_> {
         self.cluster.compare_digests().await?;
         self.read_files().await?;
         if program == self.cluster.launcher.program {
-            let refusal = self.cluster.client().finalize_upgrade().await.err();
+            let refusal = self.cluster.client().call(v1::FinalizeUpgradeRequest {}).await.err();
             let refusal = refusal.context("the upgrade was finalized beside an old node")?;
             ensure!(refusal.code == Code::Incompatible, "finalize: {refusal}");
             self.cluster.timeline.note(format!("finalize is refused: {}", refusal.message));
@@ -115,7 +115,7 @@ impl Upgrade<'_> {
     async fn finalize(&mut self) -> Result<()> {
         let cluster = &mut *self.cluster;
         let fault = cluster.begin_fault(kind::FINALIZE, &[], "all nodes run the new release");
-        let levels = cluster.client().finalize_upgrade().await?;
+        let levels = cluster.client().call(v1::FinalizeUpgradeRequest {}).await?;
         ensure!(levels.level > levels.previous_level, "the level was not raised: {levels:?}");
         cluster.end_and_recover(fault).await
     }
@@ -146,7 +146,8 @@ impl Upgrade<'_> {
     /// Checks that a full scrub finds nothing to repair. The scrub compares all rows, and reads all
     /// packs.
     async fn require_no_repair(&mut self) -> Result<()> {
-        let began = self.cluster.client().scrub(None, true).await?;
+        let request = v1::ScrubRequest { collection: String::new(), now: true };
+        let began = self.cluster.client().call(request).await?.index;
         let status = self.cluster.wait_for("a scrub", async |cluster| {
             let status = cluster.client().status(false).await.ok().and_then(|status| status.scrub);
             status.filter(|status| status.finished.iter().any(|scrub| scrub.end_index > began))

@@ -8,8 +8,8 @@ use ratoon_core::codec;
 use ratoon_core::kv::View;
 use ratoon_core::state::{ContentDigest, DigestRun, Genesis, content_digest};
 use ratoon_core::types::{
-    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload,
-    RegisteredClient, Reply, Request,
+    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload, Purged,
+    RegisteredClient, Request,
 };
 
 use super::replica::Replica;
@@ -18,7 +18,7 @@ use ratoon_simulation::model::draw::Draw;
 use ratoon_simulation::model::fields::decode_valid;
 use ratoon_simulation::model::figures::Figures;
 use ratoon_simulation::model::reads::{self, OpenScan};
-use ratoon_simulation::model::reference::{Answer, Reference, agree};
+use ratoon_simulation::model::reference::{Actual, Prediction, Reference, agree};
 
 /// Creation time of the cluster.
 const FOUNDED_MS: u64 = 1_000_000;
@@ -134,7 +134,7 @@ struct Stage {
     steady: Replica,
     /// Writes in batches, crashes, and is replaced by snapshots.
     other: Replica,
-    log: Vec<(Committed, Answer)>,
+    log: Vec<(Committed, Actual)>,
     scans: Vec<OpenScan>,
     figures: Figures,
 }
@@ -184,7 +184,7 @@ impl Stage {
             },
             None => {
                 self.model.skip(step.time);
-                (entry.index, Ok(Reply::Done))
+                (entry.index, Ok(Prediction::Done))
             }
         };
         let context = || format!("entry {}, {:?}", entry.index, step.request);
@@ -207,13 +207,18 @@ impl Stage {
         format!("entry {}, {:?}", self.model.index(), step.request)
     }
 
-    fn count(&mut self, step: &Step, answer: &Answer) {
+    fn count(&mut self, step: &Step, answer: &Actual) {
         let Some(request) = &step.request else { return };
         let kind = kind(&request.command);
         let end = if answer.1.is_ok() { "done" } else { "refused" };
         self.figures.count(format!("{kind} {end}"));
         self.figures.count("commands");
-        if let Ok(Reply::Purged { rows, done, .. }) = &answer.1 {
+        if matches!(
+            request.command,
+            Command::Purge(_) | Command::TrimChanges(_) | Command::TrimTimes(_)
+        ) && let Ok(response) = &answer.1
+            && let Ok(Purged { rows, done, .. }) = &response.decode()
+        {
             self.figures.add("rows collected", *rows);
             self.figures.add("passes of garbage collection", u64::from(*done));
         }

@@ -15,7 +15,7 @@ use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
 use ratoon_history::random::Random;
-use ratoon_simulation::model::reference::Answer;
+use ratoon_simulation::model::reference::Actual;
 
 /// Maximum number of entries that a restarted replica writes in one batch.
 const BATCH_ENTRIES_MAX: u64 = 8;
@@ -107,7 +107,7 @@ impl Replica {
     }
 
     /// Applies the next entry and adds its writes to the batch.
-    pub fn apply(&mut self, entry: &Committed) -> Result<Answer> {
+    pub fn apply(&mut self, entry: &Committed) -> Result<Actual> {
         let outcome = match &self.store {
             Store::Memory(db) => self.state.apply(&db.latest(), &mut self.batch, entry)?,
             Store::Disk(disk) => {
@@ -152,7 +152,7 @@ impl Replica {
 
     /// Replaces the state with the checkpoint, like a lagging node that installs a snapshot, and
     /// applies the rest of the log. Returns false if there is no checkpoint.
-    pub fn install(&mut self, log: &[(Committed, Answer)], random: &mut Random) -> Result<bool> {
+    pub fn install(&mut self, log: &[(Committed, Actual)], random: &mut Random) -> Result<bool> {
         let Some(checkpoint) = self.checkpoint.take() else { return Ok(false) };
         match (&mut self.store, checkpoint) {
             (Store::Memory(db), Checkpoint::Memory(checkpoint)) => {
@@ -171,7 +171,7 @@ impl Replica {
 
     /// Crashes, restarts with the flushed data, and applies the rest of the log. Returns the number
     /// of entries that the crash had lost.
-    pub fn crash(&mut self, log: &[(Committed, Answer)], random: &mut Random) -> Result<u64> {
+    pub fn crash(&mut self, log: &[(Committed, Actual)], random: &mut Random) -> Result<u64> {
         match &mut self.store {
             Store::Memory(db) => db.crash(),
             Store::Disk(disk) => {
@@ -182,7 +182,7 @@ impl Replica {
         self.catch_up(log, random)
     }
 
-    fn catch_up(&mut self, log: &[(Committed, Answer)], random: &mut Random) -> Result<u64> {
+    fn catch_up(&mut self, log: &[(Committed, Actual)], random: &mut Random) -> Result<u64> {
         self.batch = Batch::default();
         self.state = State::load(&*view_of(&self.store))?;
         let applied = self.state.applied();

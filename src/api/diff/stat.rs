@@ -19,6 +19,8 @@ const ROWS_MIN: usize = 4;
 const DEPTH_MAX: usize = 8;
 /// Estimated memory for one directory in the JSON output, not counting its name.
 const DIRECTORY_BYTES: usize = 1024;
+/// If the directories need more memory, the deepest level is no longer counted separately.
+const BYTES_MAX: usize = 128 * MIB;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
 struct Counts {
@@ -76,7 +78,6 @@ pub struct Stat {
     directories: Directories,
     depth: usize,
     bytes: usize,
-    bytes_max: usize,
     total: Counts,
     /// The number of folder markers. They are not included in any other count.
     pub folder_markers: u64,
@@ -84,25 +85,18 @@ pub struct Stat {
 
 impl Default for Stat {
     fn default() -> Stat {
-        Stat::within(128 * MIB)
+        Stat {
+            directories: Directories::new(),
+            depth: DEPTH_MAX,
+            bytes: 0,
+            total: Counts::default(),
+            folder_markers: 0,
+        }
     }
 }
 
 impl Stat {
     pub const HEADER: [&str; 6] = ["DIRECTORY", "ADDED", "CHANGED", "DELETED", "CONFLICTS", "SIZE"];
-
-    /// Creates empty counts that use at most about `bytes_max` of memory. If the directories do not
-    /// fit, the deepest level is no longer counted separately.
-    pub fn within(bytes_max: usize) -> Stat {
-        Stat {
-            directories: Directories::new(),
-            depth: DEPTH_MAX,
-            bytes: 0,
-            bytes_max,
-            total: Counts::default(),
-            folder_markers: 0,
-        }
-    }
 
     pub fn add(&mut self, difference: &Difference) {
         if is_marker(difference) {
@@ -116,7 +110,7 @@ impl Stat {
         }
         *self.directories.entry(directory.to_vec()).or_default() += counts;
         self.total += counts;
-        while self.bytes > self.bytes_max && self.depth > 0 {
+        while self.bytes > BYTES_MAX && self.depth > 0 {
             self.depth -= 1;
             self.directories = self.at_depth(self.depth);
             self.bytes = self.directories.keys().map(|path| memory_for(path)).sum();
@@ -213,7 +207,7 @@ mod tests {
     #[test]
     #[ignore = "slow: make test-all"]
     fn a_directory_for_each_key_is_not_kept_in_memory() {
-        const DIRECTORIES_MAX: usize = 128 * MIB / DIRECTORY_BYTES;
+        const DIRECTORIES_MAX: usize = BYTES_MAX / DIRECTORY_BYTES;
         let stat = added((0..=DIRECTORIES_MAX).map(|number| format!("users/{number}/name")));
         assert_eq!(stat.directories.keys().collect::<Vec<_>>(), [b"users/"]);
         assert_eq!(stat.total.added, DIRECTORIES_MAX as u64 + 1);

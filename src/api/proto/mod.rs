@@ -3,8 +3,8 @@
 mod common;
 mod error;
 mod failure;
-pub(crate) mod json;
 mod loads;
+mod names;
 mod reads;
 mod records;
 mod requests;
@@ -18,4 +18,3 @@ pub use error::DecodeError;
 pub use failure::{failure_from_proto, failure_to_proto};
 pub use loads::{LoadedAction, Removals, Run, ValidRun, loaded_from, loaded_to};
 pub use records::{bounds_from, keys_from};
-pub use requests::WriteRequest;

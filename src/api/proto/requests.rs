@@ -3,15 +3,6 @@
 use super::v1;
 use crate::types::{CloneCollection, CreateTag, Digest, Grants, MergeOptions, Revision, Scope};
 
-/// A request that changes the replicated state. It can be retried safely if it has a session and a
-/// sequence number.
-pub trait WriteRequest {
-    fn session_mut(&mut self) -> &mut Option<v1::SessionSequence>;
-}
-
-// The build script implements it for every message that has a session.
-include!(concat!(env!("OUT_DIR"), "/write_requests.rs"));
-
 /// The session of a request whose sequence number is an idempotency key.
 const KEYED_SESSION: u64 = u64::MAX;
 

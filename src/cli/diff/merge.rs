@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::describe::full_name;
 use crate::failure::CliError;
 use crate::log::{self, NoteFlags};
+use crate::output::{documents, extended};
 use crate::undo::{self, Undo};
 use crate::{parse, text};
 use ratoon_api::types::{
@@ -277,8 +278,8 @@ impl Done {
         cluster: Option<&str>,
     ) -> Result<(), CliError> {
         let Done { what, response, left_out, mut document } = self;
-        let v1::MergeResponse { target, changed, index, from_index, .. } = response;
-        let scope: Scope = target.parse()?;
+        let v1::MergeResponse { changed, index, .. } = response;
+        let scope: Scope = response.target.parse()?;
 
         // The change is done, so the command must not fail now.
         let mut entries = match client.log(Some(&scope), index + 1).await {
@@ -302,17 +303,13 @@ impl Done {
             let conflicts = text::counted(left_out, "conflict");
             lines.push(format!("  left out: {conflicts}, decided for ours"));
         }
-        document["target"] = target.into();
-        document["changed_records"] = changed.into();
         document["kept_conflicts"] = left_out.into();
-        document["collections"] = json!(entries);
-        document["index"] = index.into();
-        document["from_index"] = from_index.into();
+        document["collections"] = documents(&entries);
 
         let has_changed = changed > 0 || !entries.is_empty();
         let undo =
             (has_changed && !is_final).then(|| Undo::revert(context, cluster, &scope, index));
-        undo::report(context, document, &lines.join("\n"), undo)
+        undo::report(context, extended(&response, document), &lines.join("\n"), undo)
     }
 }
 

@@ -6,12 +6,13 @@ use super::issuing_keyring;
 use super::upgrade::ask_release;
 use crate::host::{Host, Route};
 use crate::proto::internal::v1::RedeemToken;
+use crate::proto::internal::v1::RedeemTokenResponse;
 use crate::raft::ClientRequest;
 use crate::replica::{StateView, refuse_loopback};
 use crate::state::{files, read};
 use crate::types::{
     Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
-    MembershipChange, Node, NodeId, Principal, RegisteredClient, Reply, Request, SessionSequence,
+    MembershipChange, Node, NodeId, Principal, RegisteredClient, Request, SessionSequence,
 };
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
@@ -149,10 +150,9 @@ pub async fn enroll(
         keys: Some(join_keys(&*issuing_keyring(host)?)?),
         levels: Some(levels),
     };
-    match host.commit(Command::from(redeem)).await? {
-        (_, Reply::Node(node)) => Ok(Enrolled { node, is_repeated: false }),
-        (_, other) => Err(Failure::new(Code::Internal, format!("unexpected reply {other:?}"))),
-    }
+    let (_, response) = host.commit(Command::from(redeem)).await?;
+    let RedeemTokenResponse { node } = response.decode()?;
+    Ok(Enrolled { node: NodeId(node), is_repeated: false })
 }
 
 /// Validates a join token before anything is proposed. Anonymous clients may ask to join, so

@@ -1,4 +1,4 @@
-//! Encoding of Raft log entries and of replies to forwarded commands.
+//! Encoding of Raft log entries.
 //!
 //! The lengths of entries and requests are checked before they are parsed.
 
@@ -10,7 +10,7 @@ use crate::limits::{BATCH_WRITES_MAX, ENTRY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::proto::fields::{Fields, count_nested};
 use crate::proto::internal::v1 as wire;
 use crate::proto::{client_from, session_from};
-use crate::types::{Code, Failure, Principal, Reply, Request};
+use crate::types::{Code, Failure, Principal, Request};
 
 /// The protobuf field numbers of each command that has a list of writes, and of the list within the
 /// command. These commands are a batch, and a run of a load (an atomic import).
@@ -116,14 +116,6 @@ pub fn decode_entry(bytes: Bytes) -> Result<(u64, Bytes), DecodeError> {
     }
     let entry = decode_message::<wire::Entry>("entry", bytes)?;
     Ok((entry.monotonic_ms, entry.request))
-}
-
-pub fn encode_reply(reply: &Reply) -> Bytes {
-    wire::Reply::from(reply).encode_to_vec().into()
-}
-
-pub fn decode_reply(bytes: Bytes) -> Result<Reply, DecodeError> {
-    decode_message::<wire::Reply>("reply", bytes)?.try_into()
 }
 
 fn decode_message<M: Message + Default>(

@@ -73,16 +73,6 @@ fn commands_and_replies_round_trip() {
             assert_eq!(decode_request(encode_request(&request)), Ok(request));
         }
     }
-    for reply in [
-        Reply::Done,
-        Reply::written(vec![true, false]),
-        Reply::Session(3),
-        Reply::Node(NodeId(4)),
-        Reply::CollectionCreated { collection_id: 5, created_unix_ms: 6 },
-        Reply::ClockConfirmed(7),
-    ] {
-        assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
-    }
     let entry = encode_entry(77, b"request");
     assert_eq!(decode_entry(entry), Ok((77, Bytes::from_static(b"request"))));
 }

@@ -30,8 +30,8 @@ use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
 use crate::types::{
     Action, Addresses, CloneCollection, CollectionName, Command, Condition, ConfState, CopyBelow,
-    CreateTag, DeleteRange, Dependants, Expiry, Grants, Name, NodeId, Purge, Reply, Request,
-    Revision, SessionSequence, SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
+    CreateTag, DeleteRange, Dependants, Expiry, Grants, Name, NodeId, Purge, Request, Revision,
+    SessionSequence, SettingsChange, SnapshotId, TokenId, Write, WriteBatch,
 };
 use ratoon_fuzz::{Target, Verdict, bounded, canonical, round_trips};
 
@@ -434,24 +434,6 @@ fn entries() {
             assert!(matches!(error, DecodeError::Malformed { .. }), "{error}");
         }
         round_trips(input, decode, |(time, request)| encode_entry(*time, request))
-    });
-}
-
-#[test]
-fn replies() {
-    let replies = [
-        ("done", Reply::Done),
-        ("written", Reply::written(vec![true, false, true])),
-        ("session", Reply::Session(3)),
-        ("node", Reply::Node(NodeId(4))),
-        ("created", Reply::CollectionCreated { collection_id: 5, created_unix_ms: 6 }),
-        ("clock-confirmed", Reply::ClockConfirmed(7)),
-    ];
-    let examples =
-        replies.into_iter().map(|(name, reply)| (name, encode_reply(&reply).to_vec())).collect();
-    Target::new("reply", examples).run(|input| {
-        let decode = |bytes: &[u8]| decode_reply(Bytes::copy_from_slice(bytes));
-        round_trips(input, decode, encode_reply)
     });
 }
 

@@ -16,7 +16,6 @@ mod fuzz;
 
 pub use crate::proto::DecodeError;
 pub use entry::{
-    changes_client, decode_entry, decode_reply, decode_request, encode_entry, encode_reply,
-    encode_request, sender_of,
+    changes_client, decode_entry, decode_request, encode_entry, encode_request, sender_of,
 };
 pub use install_plan::{INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan};

@@ -34,7 +34,7 @@ use crate::proto::v1;
 use crate::raft::{Answer, ClientRequest, Input};
 use crate::replica::{LiveState, StateView, calls};
 use crate::types::{
-    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Reply, Request,
+    Code, CommitTime, Consistency, EncodedResponse, Failure, Index, Keyring, NodeId, Now, Request,
 };
 
 #[async_trait]
@@ -160,7 +160,10 @@ impl dyn Host {
     }
 
     /// Returns once the leader has applied the request, with the index at which it was executed.
-    pub async fn propose(&self, request: impl Into<Request>) -> Result<(Index, Reply), Failure> {
+    pub async fn propose(
+        &self,
+        request: impl Into<Request>,
+    ) -> Result<(Index, EncodedResponse), Failure> {
         let request = request.into();
         let proposal = calls::proposal(&request);
         match self.request(proposal, Route::AnyLeader).await? {
@@ -170,7 +173,10 @@ impl dyn Host {
     }
 
     /// Like `propose`, but also waits until this node has applied the request.
-    pub async fn commit(&self, request: impl Into<Request>) -> Result<(Index, Reply), Failure> {
+    pub async fn commit(
+        &self,
+        request: impl Into<Request>,
+    ) -> Result<(Index, EncodedResponse), Failure> {
         let (index, reply) = self.propose(request).await?;
         let applied = || self.live().health().mark().map(|mark| mark.index);
         loop {

@@ -11,9 +11,8 @@ use parking_lot::Mutex;
 use super::{JobBoard, Place};
 use crate::conditions::Conditions;
 use crate::pack::PackId;
-use crate::raft::Input;
 use crate::replica::{ApplyOutput, Collected, LoadMeter, PackProgress, Pipeline};
-use crate::types::{Failure, Reply};
+use crate::types::Failure;
 
 #[derive(Default)]
 pub struct JobState {
@@ -46,14 +45,12 @@ impl JobState {
     /// Updates the counters, and wakes the jobs that have new work. Call it with each output of the
     /// applier.
     pub fn note_applied<S>(&self, output: &ApplyOutput<S>) {
-        let Input::Applied { replies, .. } = &output.report else { return };
         self.written_versions.fetch_add(output.written_versions, Ordering::Relaxed);
-        for applied in replies {
-            match applied.reply {
-                Ok(Reply::Started) => self.started.raise(),
-                Ok(Reply::Purged { rows, bytes, .. }) => self.collected.lock().add(rows, bytes),
-                _ => {}
-            }
+        if output.starts_work {
+            self.started.raise();
+        }
+        for purged in &output.purged {
+            self.collected.lock().add(purged.rows, purged.bytes);
         }
     }
 }

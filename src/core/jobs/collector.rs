@@ -13,7 +13,7 @@ use crate::kv::View;
 use crate::proto::internal::v1::EndCopy;
 use crate::raft::{Answer, ClientRequest};
 use crate::state::{Planner, Step, read, stores_data};
-use crate::types::{Code, Command, Failure, Reply};
+use crate::types::{Code, Command, Failure, Purged};
 
 /// Interval between checks for garbage, ms.
 const CHECK_MS: u64 = 1_000;
@@ -79,6 +79,8 @@ impl Job for Collector {
             return Ok(JobStep::Idle { pause_ms: CHECK_MS });
         };
         let is_purge = matches!(step, Step::Collect(Command::Purge(_)));
+        let deletes = is_purge
+            || matches!(step, Step::Collect(Command::TrimChanges(_) | Command::TrimTimes(_)));
         let clients_wait =
             matches!(step, Step::Collect(Command::AdvanceLayer(_) | Command::AdvanceMerge(_)));
         // These steps take turns with the steps that delete garbage, so longer pauses would delay
@@ -89,21 +91,18 @@ impl Job for Collector {
         let began_ms = self.host.elapsed_ms();
         self.host.jobs().load.lock().note_job_proposal();
         let answer = self.host.request(proposal(step), Route::OnlyThisNode).await;
-        match &answer {
-            Ok(Answer::Applied(_, Reply::Purged { done: true, .. })) if is_purge => {
-                self.host.jobs().collected.lock().passes += 1;
-            }
-            // Only copies and merges are refused. Collecting garbage instead makes space for them.
-            Err(Failure { code: Code::DiskFull, .. }) => {
-                self.planner.pause_copies_until(now_ms + COPY_PAUSE_MS);
-            }
-            _ => {}
+        // Only copies and merges are refused. Collecting garbage instead makes space for them.
+        if let Err(Failure { code: Code::DiskFull, .. }) = &answer {
+            self.planner.pause_copies_until(now_ms + COPY_PAUSE_MS);
         }
+
         let took_ms = self.host.elapsed_ms() - began_ms;
         let pause_ms = match answer? {
             _ if clients_wait => 0,
-            Answer::Applied(_, Reply::Purged { rows, .. }) => {
-                self.pause_after_deleting(rows, took_ms)
+            Answer::Applied(_, response) if deletes => {
+                let purged: Purged = response.decode()?;
+                self.host.jobs().collected.lock().passes += u64::from(is_purge && purged.done);
+                self.pause_after_deleting(purged.rows, took_ms)
             }
             _ => took_ms,
         };

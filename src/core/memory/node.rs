@@ -39,7 +39,7 @@ use crate::storage::{
 };
 use crate::types::{
     Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
-    NodeId, Now, Payload, RegisteredClient, Release, Reply,
+    NodeId, Now, Payload, RegisteredClient, Release,
 };
 
 const FOUNDER: NodeId = NodeId(1);
@@ -254,7 +254,7 @@ impl MemoryHost {
         if outcome.digest_due {
             self.live.health.keep_view(index, self.db.view());
         }
-        if outcome.reply == Ok(Reply::Started) {
+        if outcome.starts_work {
             self.jobs.started.raise();
         }
         Ok(Answer::Applied(outcome.index, outcome.reply?))

@@ -23,7 +23,7 @@ impl Command {
     pub const COMPUTE_DIGEST: Command = Command::ComputeDigest(internal::ComputeDigest {});
 
     pub fn write(batch: WriteBatch) -> Command {
-        Command::Write((&batch).into())
+        Command::Batch((&batch).into())
     }
 
     pub fn create_access_token(token: &BearerToken, ttl_ms: u64, grants: Vec<String>) -> Command {
@@ -123,7 +123,7 @@ impl Command {
     }
 
     pub fn drop_client(name: Name) -> Command {
-        Command::DropClient(internal::DropClient { name: name.to_string() })
+        Command::DropClient(v1::DropClientRequest { name: name.to_string(), session: None })
     }
 
     pub fn create_token(

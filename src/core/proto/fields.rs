@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn writes_are_counted_in_all_occurrences_of_a_message_field() {
         let batch = v1::BatchRequest { writes: vec![v1::Write::default(); 3], session: None };
-        let command = internal::v1::request::Command::Write(batch);
+        let command = internal::v1::request::Command::Batch(batch);
         let request = internal::v1::Request { command: Some(command), ..Default::default() };
         // A parser merges the two occurrences of the field `write` into one message.
         let twice = request.encode_to_vec().repeat(2);

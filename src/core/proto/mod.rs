@@ -8,7 +8,6 @@ pub mod fields;
 pub(crate) mod keyring;
 mod membership;
 mod names;
-mod reply;
 
 #[cfg(test)]
 mod tests;

@@ -10,8 +10,8 @@ use ratoon_snapshot::{EmbeddedSnapshot, SnapshotOffer};
 use super::{LogEntry, LogStart, LogWrite};
 use crate::log::InstallPlan;
 use crate::types::{
-    Code, CommitTime, Committed, ConfState, Failure, Index, MembershipChange, Name, Node, NodeId,
-    Pin, Reply, Role, SnapshotId, Term,
+    Code, CommitTime, Committed, ConfState, EncodedResponse, Failure, Index, MembershipChange,
+    Name, Node, NodeId, Pin, Role, SnapshotId, Term,
 };
 
 /// A client whose permissions a node has checked.
@@ -260,7 +260,7 @@ pub struct AppliedReply {
     /// The index at which the command was executed: the entry's index, or an earlier index if this
     /// is a retry in a session.
     pub executed_at: Index,
-    pub reply: Result<Reply, Failure>,
+    pub reply: Result<EncodedResponse, Failure>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -292,7 +292,7 @@ impl ClientRequest {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Answer {
     /// The command was applied at this index, with this reply.
-    Applied(Index, Reply),
+    Applied(Index, EncodedResponse),
     /// The given node is the leader now.
     Leader(NodeId),
     /// The log begins after this index.

@@ -8,7 +8,7 @@ use super::core::Core;
 use super::proposals::{Admitted, Proposals};
 use super::{Answer, AttemptId, ClientRequest, RequestId, Route};
 use crate::codec::decode_request;
-use crate::types::{Code, Command, Failure, Reply};
+use crate::types::{Code, Command, EncodedResponse, Failure};
 
 impl Core {
     pub(super) fn take_read(&mut self, request_id: RequestId) {
@@ -105,7 +105,7 @@ impl Core {
             ClientRequest::Membership(change, client) => {
                 match self.membership.propose(cx, change, client, Some(attempt)) {
                     Ok(Some(_)) => return None,
-                    Ok(None) => Ok(Answer::Applied(cx.applied(), Reply::Done)),
+                    Ok(None) => Ok(Answer::Applied(cx.applied(), EncodedResponse::default())),
                     Err(failure) => Err(failure),
                 }
             }

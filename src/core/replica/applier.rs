@@ -23,7 +23,7 @@ use crate::raft::{
 };
 use crate::state::{State, require_supported};
 use crate::storage::{Generations, LogStorage, StateStorage, Storage};
-use crate::types::{Committed, Index, Payload};
+use crate::types::{Committed, Index, Payload, Purged};
 
 /// Maximum number of `Output::Apply` in one group.
 const GROUP_MAX: usize = 64;
@@ -48,6 +48,10 @@ pub struct ApplyOutput<S> {
     pub digests: Vec<(Index, Arc<dyn View>)>,
     /// Versions of records that the entries have written.
     pub written_versions: u64,
+    /// Whether an entry has given the jobs new work.
+    pub starts_work: bool,
+    /// The garbage that each step of garbage collection has deleted.
+    pub purged: Vec<Purged>,
     /// The state that an install has replaced, if it was open. Close it before `remove_old_generations`.
     pub replaced: Option<S>,
 }
@@ -130,6 +134,8 @@ impl<S: Storage> Applier<S> {
         let mut pins = false;
         let mut nodes = false;
         let mut written_versions = 0;
+        let mut starts_work = false;
+        let mut purged = Vec::new();
         for entry in entries {
             let level = state.feature_level();
             let outcome = state.apply(&view, &mut batch, entry)?;
@@ -156,6 +162,8 @@ impl<S: Storage> Applier<S> {
             if outcome.digest_due {
                 self.live.health.keep_view(entry.index, db.view_for_sweep());
             }
+            starts_work |= outcome.starts_work;
+            purged.extend((outcome.purged.rows > 0).then_some(outcome.purged));
             marks.push(state.mark());
             replies.push(AppliedReply {
                 index: entry.index,
@@ -178,7 +186,7 @@ impl<S: Storage> Applier<S> {
             time: state.time(),
             unconfirmed_ms: state.clock_unconfirmed_ms(),
         };
-        Ok(ApplyOutput { report, digests, written_versions, replaced: None })
+        Ok(ApplyOutput { report, digests, written_versions, starts_work, purged, replaced: None })
     }
 
     /// Executes the plan of an install. A step that a crash interrupts is repeated at boot: see
@@ -254,7 +262,14 @@ impl<S: Storage> Applier<S> {
             self.live.change_state(state.register(), || self.live.switch(generation, db));
         self.live.health.note_applied(&[state.mark()]);
         self.state = Some(state);
-        ApplyOutput { report, digests: Vec::new(), written_versions: 0, replaced }
+        ApplyOutput {
+            report,
+            digests: Vec::new(),
+            written_versions: 0,
+            starts_work: false,
+            purged: Vec::new(),
+            replaced,
+        }
     }
 }
 

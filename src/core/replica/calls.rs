@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::refuse_loopback;
+use crate::codec;
 use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
-use crate::codec::{self, decode_reply, encode_reply};
 use crate::proto::internal::v1::{
     Done, FindObjectCall, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest,
     PeerResponse, ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer,
@@ -14,7 +14,9 @@ use crate::proto::v1::ClusterEvent;
 use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
 use crate::raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
 use crate::state::{plan_request, stores_data};
-use crate::types::{Addresses, Code, Failure, Index, MembershipChange, NodeId, Request, Term};
+use crate::types::{
+    Addresses, Code, EncodedResponse, Failure, Index, MembershipChange, NodeId, Request, Term,
+};
 
 /// A call from another node.
 #[derive(Debug)]
@@ -177,8 +179,7 @@ pub fn decode_known(known: KnownAddresses) -> Result<Known, Failure> {
 /// Encodes the core's answer to a call.
 pub fn encode_result(result: Result<Answer, Failure>) -> Bytes {
     encode_response(result.map(|answer| match answer {
-        Answer::Applied(index, reply) => {
-            let reply = encode_reply(&reply);
+        Answer::Applied(index, EncodedResponse(reply)) => {
             Some(peer_response::Body::Propose(ProposeAnswer { index, reply }))
         }
         Answer::Declined => Some(peer_response::Body::Declined(Done {})),
@@ -290,10 +291,7 @@ fn forwarded(
         (_, Some(peer_response::Body::Declined(_))) => Ok(Answer::Declined),
         (ClientRequest::TransferLeader(to), _) => Ok(Answer::Leader(*to)),
         (_, Some(peer_response::Body::Propose(answer))) => {
-            let reply = decode_reply(answer.reply).map_err(|error| {
-                unknown(format!("node {leader} sent an invalid answer: {error}"))
-            })?;
-            Ok(Answer::Applied(answer.index, reply))
+            Ok(Answer::Applied(answer.index, EncodedResponse(answer.reply)))
         }
         _ => Err(unknown(format!("node {leader} answered without a result"))),
     }
@@ -314,7 +312,7 @@ pub fn scrub_answer(body: Option<peer_response::Body>) -> Result<ScrubAnswer, Fa
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::types::{Command, Reply};
+    use crate::types::Command;
 
     const LEADER: NodeId = NodeId(1);
     const FOLLOWER: NodeId = NodeId(2);
@@ -349,7 +347,7 @@ mod tests {
         let routes: Vec<_> = commands.iter().flatten().map(|(_, route)| *route).collect();
         assert_eq!(routes, [route(7), route(9)]);
 
-        let applied = Answer::Applied(20, Reply::Done);
+        let applied = Answer::Applied(20, EncodedResponse::default());
         let answers = [applied.clone(), applied.clone(), Answer::Declined];
         let results =
             commands.into_iter().zip(answers).map(|(command, answer)| command.and(Ok(answer)));
@@ -364,7 +362,7 @@ mod tests {
         let failed = |code| outcomes(Err(Failure::new(code, "")));
         assert_eq!(failed(Code::Unavailable), vec![Ok(Answer::Declined); 3]);
         assert_eq!(failed(Code::OutcomeUnknown), vec![Err(Code::OutcomeUnknown); 3]);
-        let too_few = encode_results(vec![Ok(Answer::Applied(20, Reply::Done))]);
+        let too_few = encode_results(vec![Ok(Answer::Applied(20, EncodedResponse::default()))]);
         assert_eq!(outcomes(Ok(too_few)), vec![Err(Code::OutcomeUnknown); 3]);
     }
 }

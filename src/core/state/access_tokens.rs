@@ -9,7 +9,7 @@ use crate::codec::stored;
 use crate::kv::View;
 use crate::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use crate::proto::v1;
-use crate::types::{AccessToken, Code, Failure, Grants, Name, Reply, TokenId};
+use crate::types::{AccessToken, Code, Credential, Failure, Grants, Name, TokenId};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
@@ -53,14 +53,15 @@ fn with_restriction(
 }
 
 impl Execution<'_> {
-    /// Also deletes the expired access tokens of the client. Returns the time of the expiry.
+    /// Also deletes the expired access tokens of the client. The response lacks the access token
+    /// itself, whose secret is in no log.
     pub fn create_access_token(
         &mut self,
         client: &Name,
         hash: [u8; 32],
         ttl_ms: u64,
         restriction: Option<Grants>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::CreateAccessTokenResponse, RequestError> {
         let register = &self.state.register;
         let now = self.time();
         if !register.clients.contains_key(client) {
@@ -76,9 +77,18 @@ impl Execution<'_> {
             let hint = "revoke some: `ratoon client token list CLIENT` shows them";
             return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
         }
+        let expires = now.after(ttl_ms);
+        if let Some(Credential::Token(parent)) = self.client.as_ref().map(|it| &it.credential)
+            && expires.monotonic_ms > parent.expires.monotonic_ms
+        {
+            let message = "an access token cannot create one that expires later than itself";
+            return Err(Failure::new(Code::PermissionDenied, message)
+                .hint("shorten the TTL")
+                .into());
+        }
+
         self.remove_access_tokens(client, is_over);
         let id = TokenId::of(&hash);
-        let expires = now.after(ttl_ms);
         let row = stored::AccessToken { hash, expires };
         self.transaction.put(&Key::AccessToken(client.clone(), id), &row);
         if let Some(grants) = &restriction {
@@ -87,21 +97,21 @@ impl Execution<'_> {
         }
         let token = with_restriction(&self.transaction, client, row)?;
         self.access_tokens_mut().insert((client.clone(), id), token);
-        Ok(Reply::Revision { index: self.index(), time_unix_ms: expires.unix_ms })
+        Ok(v1::CreateAccessTokenResponse {
+            id: id.to_string(),
+            expires_unix_ms: expires.unix_ms,
+            token: String::new(),
+        })
     }
 
-    pub fn revoke_access_token(
-        &mut self,
-        client: &Name,
-        id: TokenId,
-    ) -> Result<Reply, RequestError> {
+    pub fn revoke_access_token(&mut self, client: &Name, id: TokenId) -> Result<(), RequestError> {
         if !self.state.register.access_tokens.contains_key(&(client.clone(), id)) {
             let message = format!("the client {client} has no access token {id}");
             let hint = format!("`ratoon client token list {client}` shows its tokens");
             return Err(Failure::new(Code::TokenUnknown, message).hint(hint).into());
         }
         self.remove_access_tokens(client, |token| TokenId::of(&token.hash) == id);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub fn remove_access_tokens(

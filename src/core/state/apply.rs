@@ -11,7 +11,8 @@ use bytes::Bytes;
 use crate::codec::stored::{self, Applied, CommitTime, OwnedRow};
 use crate::codec::{DecodeError, decode_entry};
 use crate::types::{
-    Code, Committed, Failure, Index, Payload, RegisteredClient, Reply, Revision, TEST_LEVEL,
+    Code, Committed, EncodedResponse, Failure, Index, Payload, Purged, RegisteredClient, Revision,
+    TEST_LEVEL,
 };
 
 use super::commands::{Effect, Plan, PlannedRequest, plan_request};
@@ -32,6 +33,10 @@ pub struct Execution<'a> {
     pub nodes_changed: bool,
     /// Whether the entry asks for a content digest.
     pub digest_due: bool,
+    /// Whether the entry gives the jobs of the leader new work.
+    pub starts_work: bool,
+    /// The garbage that the entry has deleted.
+    pub purged: Purged,
     /// The client whose command is executed; None: a node's own command, which has all permissions.
     pub client: Option<Arc<RegisteredClient>>,
     /// Bytes of old values that the entry has read and parsed.
@@ -58,7 +63,7 @@ pub fn apply(
     let counters = state.counters.clone();
     let mut execution = Execution::at(state, transaction, committed.index);
     let (index, reply) = match &committed.payload {
-        Payload::Empty => (committed.index, Ok(Reply::Done)),
+        Payload::Empty => (committed.index, Ok(EncodedResponse::default())),
         Payload::Command(entry) => match execution.open(entry)? {
             Ok(Some((request, bytes))) => {
                 let executed = execution.run(request, &bytes)?;
@@ -66,16 +71,17 @@ pub fn apply(
                 executed
             }
             // The only purpose of an entry without a request is to expire records.
-            Ok(None) => (committed.index, Ok(Reply::Done)),
+            Ok(None) => (committed.index, Ok(EncodedResponse::default())),
             Err(failure) => (committed.index, Err(failure)),
         },
         Payload::ConfChange { context, conf_state } => {
-            (committed.index, execution.change_membership(context, conf_state)?)
+            let result = execution.change_membership(context, conf_state)?;
+            (committed.index, result.map(|()| EncodedResponse::default()))
         }
     };
     execution.close(&counters);
-    let Execution { pins_changed, nodes_changed, digest_due, .. } = execution;
-    Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due })
+    let Execution { pins_changed, nodes_changed, digest_due, starts_work, purged, .. } = execution;
+    Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due, starts_work, purged })
 }
 
 impl<'a> Execution<'a> {
@@ -89,6 +95,8 @@ impl<'a> Execution<'a> {
             pins_changed: false,
             nodes_changed: false,
             digest_due: false,
+            starts_work: false,
+            purged: Purged::default(),
             client: None,
             work_bytes: Cell::new(0),
             ledger: Ledger::default(),
@@ -164,18 +172,18 @@ impl<'a> Execution<'a> {
     }
 
     /// Executes a command, regardless of its session.
-    pub fn execute(&mut self, plan: Plan) -> Result<Result<Reply, Failure>, StateError> {
+    pub fn execute(&mut self, plan: Plan) -> Result<Result<EncodedResponse, Failure>, StateError> {
         if let Err(refusal) = self.check_protection(&plan)? {
             return Ok(Err(refusal));
         }
-        let Plan { rules, effect } = plan;
+        let Plan { rules, effect, .. } = plan;
         let audit = rules.audit.map(|audit| self.classify(audit)).transpose()?;
         let result = self.attempt(|execution| {
             let reply = execution.perform(effect)?;
             execution.settle(rules.may_overdraw_quota).map(|()| reply)
         })?;
-        if let Ok(reply) = &result {
-            self.audit(audit, reply)?;
+        if let (Ok(_), Some(audit)) = (&result, audit) {
+            self.audit(audit)?;
         }
         Ok(result)
     }
@@ -201,9 +209,9 @@ impl<'a> Execution<'a> {
         }
     }
 
-    fn perform(&mut self, effect: Effect) -> Result<Reply, RequestError> {
+    fn perform(&mut self, effect: Effect) -> Result<EncodedResponse, RequestError> {
         match effect {
-            Effect::Write(batch) => self.write(&batch),
+            Effect::Write(batch) => Ok(EncodedResponse::of(&self.write(&batch)?)),
             Effect::Call(call) => call(self),
             Effect::Membership(_) => {
                 // An ordinary command would change this state, but not Raft's membership.

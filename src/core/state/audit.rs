@@ -9,7 +9,7 @@ use std::fmt::Display;
 
 use crate::codec::stored::{AuditEntry, AuditShare};
 use crate::limits::AUDIT_ENTRIES_MAX;
-use crate::types::{Index, Reply, Scope, escape};
+use crate::types::{Index, Scope, escape};
 
 use super::apply::Execution;
 use super::error::StateError;
@@ -20,16 +20,13 @@ use super::rows;
 pub struct Audit {
     pub part: AuditPart,
     pub action: &'static str,
-    pub object: Describe,
+    pub object: String,
     /// Whether the command adds no line if a node has sent it in its own name.
     pub is_routine_for_nodes: bool,
     /// The collection or namespace that the command changes. If that is a disposable clone, the
     /// line goes to the part of the audit log for clones.
     pub subject: Option<Scope>,
 }
-
-/// Names what the command has changed. None: this reply adds no line.
-type Describe = Box<dyn FnOnce(&Reply) -> Option<String> + Send>;
 
 impl Audit {
     /// A change of data by a client.
@@ -49,16 +46,13 @@ impl Audit {
 
     /// A change of access to the data, by a client or by a node.
     pub fn access(action: &'static str, object: impl Display) -> Audit {
-        let object = object.to_string();
-        Audit::by_reply(AuditPart::Access, action, |_| Some(object))
-    }
-
-    pub fn by_reply(
-        part: AuditPart,
-        action: &'static str,
-        object: impl FnOnce(&Reply) -> Option<String> + Send + 'static,
-    ) -> Audit {
-        Audit { part, action, object: Box::new(object), is_routine_for_nodes: false, subject: None }
+        Audit {
+            part: AuditPart::Access,
+            action,
+            object: object.to_string(),
+            is_routine_for_nodes: false,
+            subject: None,
+        }
     }
 
     pub fn routine_for_nodes(self) -> Audit {
@@ -85,12 +79,10 @@ impl Execution<'_> {
         })
     }
 
-    /// Adds the line of an executed command, if it has one.
-    pub fn audit(&mut self, audit: Option<Audit>, reply: &Reply) -> Result<(), StateError> {
-        let Some(Audit { part, action, object, is_routine_for_nodes, .. }) = audit else {
-            return Ok(());
-        };
-        let Some(object) = object(reply) else { return Ok(()) };
+    /// Adds a line. The rules of a command usually name it; its effect calls this if only some
+    /// executions are worth a line.
+    pub fn audit(&mut self, audit: Audit) -> Result<(), StateError> {
+        let Audit { part, action, object, is_routine_for_nodes, .. } = audit;
         let client = self.client_name().to_owned();
         if client.is_empty() && is_routine_for_nodes {
             return Ok(());

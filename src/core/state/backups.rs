@@ -15,7 +15,7 @@ use crate::limits::{
 use crate::proto::internal::v1::BackupRow;
 use crate::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use crate::types::validate_store_url;
-use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, Reply, ShownTime};
+use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, ShownTime};
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
     let row = rows::message(view, &Key::Backup(url.to_owned()))?;
@@ -73,9 +73,12 @@ pub fn fingerprint(view: &dyn View) -> Result<Bytes, StateError> {
 }
 
 impl Execution<'_> {
-    pub fn backup_command(&mut self, command: &BackupCommand) -> Result<Reply, RequestError> {
+    pub fn backup_command(&mut self, command: &BackupCommand) -> Result<(), RequestError> {
         let (url, row) = match command {
-            BackupCommand::Set(set) => return self.set_backup(set).map(|()| Reply::Started),
+            BackupCommand::Set(set) => {
+                self.starts_work = true;
+                return self.set_backup(set);
+            }
             BackupCommand::Start(url) => {
                 (url, BackupRow { job: self.index(), ..destination(&self.transaction, url)? })
             }
@@ -101,7 +104,7 @@ impl Execution<'_> {
             }
         };
         self.transaction.put_message(&Key::Backup(url.clone()), &row);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     fn set_backup(&mut self, set: &SetBackupRequest) -> Result<(), RequestError> {

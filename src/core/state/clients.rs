@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::codec::stored;
 use crate::limits::CLIENTS_MAX;
-use crate::types::{Code, Failure, Grants, Name, Principal, RegisteredClient, Reply};
+use crate::types::{Code, Failure, Grants, Name, Principal, RegisteredClient};
 
 use super::apply::Execution;
 use super::commands::Plan;
@@ -33,7 +33,7 @@ impl Execution<'_> {
     }
 
     /// Registers a client. Registering an identical client again succeeds, so a retry is safe.
-    pub fn create_client(&mut self, client: RegisteredClient) -> Result<Reply, RequestError> {
+    pub fn create_client(&mut self, client: RegisteredClient) -> Result<(), RequestError> {
         let name = &client.name;
         match self.state.register.clients.get(name) {
             // The response to the first attempt was lost.
@@ -49,7 +49,7 @@ impl Execution<'_> {
             }
             None => self.put_client(client)?,
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Changes the fields that are not None. The old key is refused from then on.
@@ -59,7 +59,7 @@ impl Execution<'_> {
         key: Option<[u8; 32]>,
         grants: Option<Grants>,
         disabled: Option<bool>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let known = self.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
         let mut client = RegisteredClient::clone(known);
         client.key = key.unwrap_or(client.key);
@@ -77,10 +77,10 @@ impl Execution<'_> {
         } else if has_new_key {
             self.revoke_credentials(name);
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    pub fn drop_client(&mut self, name: &Name) -> Result<Reply, RequestError> {
+    pub fn drop_client(&mut self, name: &Name) -> Result<(), RequestError> {
         if !self.state.register.clients.contains_key(name) {
             return Err(client_not_found(name).into());
         }
@@ -92,7 +92,7 @@ impl Execution<'_> {
         self.end_invitations_of(name);
         self.transaction.delete(&Key::Client(name.clone()));
         Arc::make_mut(&mut self.state.register).clients.remove(name);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Revokes all credentials of a client except its key.

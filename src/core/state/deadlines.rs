@@ -6,7 +6,7 @@
 
 use crate::codec::stored::{CommitTime, Deadline, RunningTime};
 use crate::kv::View;
-use crate::types::{Dependants, Reply, Scope};
+use crate::types::{Dependants, Scope};
 
 use super::apply::Execution;
 use super::audit::Audit;
@@ -66,7 +66,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    pub fn expire(&mut self, lacks_space: bool) -> Result<Reply, RequestError> {
+    pub fn expire(&mut self, lacks_space: bool) -> Result<(), RequestError> {
         self.remove_yielding_tags(lacks_space)?;
 
         let mut purged = Vec::new();
@@ -80,10 +80,11 @@ impl Execution<'_> {
                 Err(_refusal) => self.set_deadline(owner, Some(RETRY_MS))?,
             }
         }
-        let names = (!purged.is_empty()).then(|| purged.join(", "));
-        let audit = Audit::by_reply(AuditPart::Clones, "expire clone", |_| names);
-        self.audit(Some(audit), &Reply::Done)?;
-        Ok(Reply::Done)
+        if !purged.is_empty() {
+            let audit = Audit::access("expire clone", purged.join(", "));
+            self.audit(Audit { part: AuditPart::Clones, ..audit })?;
+        }
+        Ok(())
     }
 
     /// Expires one owner. If that purges a clone, returns the name of the clone.

@@ -35,7 +35,6 @@ use crate::proto::internal::v1::BackupRow;
 use crate::proto::v1::{FileStorage, Remote};
 use crate::types::{
     ClusterId, Code, ConfState, Failure, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
-    Reply,
 };
 
 /// The distance of an epoch from the last known index, if the clock cannot be used.
@@ -290,7 +289,7 @@ impl Execution<'_> {
         self.renew_versions(&new.tail)?;
         self.charge_new_versions()?;
         new.tail.after.map_or(Ok(()), |committed| self.restart_merges_after(committed))?;
-        self.audit(Some(Audit::access(action, format!("node {}", new.node.id))), &Reply::Done)?;
+        self.audit(Audit::access(action, format!("node {}", new.node.id)))?;
         self.close(&counters);
         Ok(())
     }

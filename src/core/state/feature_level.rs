@@ -3,10 +3,11 @@
 //! explains how to add a level.
 
 use super::apply::Execution;
+use super::audit::Audit;
 use super::error::{RequestError, StateError};
 use super::{State, read};
 use crate::kv::View;
-use crate::types::{Code, Failure, FeatureLevel, NodeId, Release, Reply};
+use crate::types::{Code, Failure, FeatureLevel, NodeId, Release};
 
 /// Fails unless `release` can run a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {
@@ -30,9 +31,9 @@ impl Execution<'_> {
         &mut self,
         level: FeatureLevel,
         confirmed: &[u64],
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         if level <= self.state.feature_level() {
-            return Ok(Reply::Done);
+            return Ok(());
         }
         let is_unconfirmed = |node: &&NodeId| !confirmed.contains(&node.0);
         if let Some(node) = self.state.nodes.keys().find(is_unconfirmed) {
@@ -40,7 +41,8 @@ impl Execution<'_> {
             return Err(Failure::new(Code::MembershipBusy, message).hint("try again").into());
         }
         self.state.counters.feature_level = level;
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(self.audit(Audit::access("finalize upgrade", format!("feature level {level}")))?)
     }
 }
 
@@ -61,14 +63,14 @@ mod tests {
     fn the_level_never_falls() {
         let mut replica = Replica::new();
         replica.run(raise(TEST_LEVEL, &[1])).unwrap();
-        assert_eq!(replica.run(raise(FIRST_LEVEL, &[1])), Ok(Reply::Done));
+        replica.run(raise(FIRST_LEVEL, &[1])).unwrap();
         assert_eq!(replica.state.feature_level(), TEST_LEVEL);
     }
 
     #[test]
     fn a_raised_level_survives_a_restart_and_needs_a_release_that_supports_it() {
         let mut replica = Replica::new();
-        assert_eq!(replica.run(raise(TEST_LEVEL, &[1])), Ok(Reply::Started));
+        replica.run(raise(TEST_LEVEL, &[1])).unwrap();
 
         let load = |release| load_supported(&replica.view(), &release);
         assert_eq!(load(Release::NEXT).unwrap().feature_level(), TEST_LEVEL);
@@ -104,6 +106,6 @@ mod tests {
         let levels = Some(FeatureLevels { lowest: TEST_LEVEL, highest: TEST_LEVEL });
         let refusal = replica.run(Command::from(RedeemToken { levels, ..redeem })).unwrap_err();
         assert_eq!(refusal.code, Code::Incompatible);
-        assert_eq!(replica.run(usual()), Ok(Reply::Node(NodeId(2))));
+        assert_eq!(node_in(replica.run(usual())), Ok(NodeId(2)));
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::key::{self, Key, split_version, version_row};
 use super::testing::*;
 use super::{RequestError, State, StateError, content_digest, read};
-use crate::codec::{decode_reply, encode_entry, encode_reply, encode_request};
+use crate::codec::{encode_entry, encode_request};
 use crate::kv::Family;
 use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 
@@ -145,9 +145,6 @@ fn apply_log(entries: &[Bytes], one_batch: bool) -> Option<(Replica, bool)> {
         match replica.apply(Payload::Command(entry.clone())) {
             Ok(outcome) => {
                 any |= outcome.reply.is_ok();
-                if let Ok(reply) = outcome.reply {
-                    assert_eq!(decode_reply(encode_reply(&reply)).unwrap(), reply);
-                }
             }
             Err(StateError::TooOld { .. }) => return None,
             Err(error) => panic!("{error}"),

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::codec::{keys, stored};
-use crate::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys, Reply};
+use crate::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
@@ -39,7 +39,7 @@ impl Execution<'_> {
     /// Installs the next keyring. It also revokes the unused join tokens, because they tell a
     /// machine to trust the old CA. Only a planned rotation, which has a grace period, keeps the S3
     /// keys.
-    pub fn rotate_authority(&mut self, next: &Keyring) -> Result<Reply, RequestError> {
+    pub fn rotate_authority(&mut self, next: &Keyring) -> Result<(), RequestError> {
         let current = &self.state.register.keyring;
         let nodes = |keyring: &Keyring| {
             let keys = keyring.nodes.iter().cloned().map(|it| (it.node, it.key, it.encryption_key));
@@ -54,7 +54,7 @@ impl Execution<'_> {
             self.revoke_all_s3_keys();
         }
         self.put_keyring(next.clone())?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub(super) fn put_keyring(&mut self, keyring: Keyring) -> Result<(), StateError> {

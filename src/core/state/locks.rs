@@ -26,7 +26,7 @@ use crate::codec::stored::{CommitTime, Lock, LockCount, RunningTime};
 use crate::kv::View;
 use crate::limits::{LOCK_TTL_MS_MAX, LOCKS_OF_CLIENT_MAX};
 use crate::types::{
-    Action, Code, CollectionName, Condition, Failure, LockName, LockTtl, Name, Reply, Scope,
+    Action, Code, CollectionName, Condition, Failure, LockName, LockTtl, Name, Scope,
     ShownDuration, Write,
 };
 
@@ -68,7 +68,7 @@ impl Execution<'_> {
         name: &LockName,
         ttl: LockTtl,
         holder: String,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<u64, RequestError> {
         self.require_lockable(name)?;
         self.require_no_former_holders(&name.collection)?;
         if let Some(lock) = self.held_lock(name)? {
@@ -93,31 +93,31 @@ impl Execution<'_> {
         let lock =
             Lock { fence, reserved_ms: ttl.reserved_ms(), client, holder, acquired_unix_ms: 0 };
         self.put_lock(name, lock)?;
-        Ok(Reply::Fence(fence))
+        Ok(fence)
     }
 
-    pub fn renew_lock(&mut self, name: &LockName, fence: u64) -> Result<Reply, RequestError> {
+    pub fn renew_lock(&mut self, name: &LockName, fence: u64) -> Result<(), RequestError> {
         self.require_lockable(name)?;
         let lock = self.require_holder(name, fence)?;
         self.set_deadline(Expiring::Lock(name.clone()), Some(lock.reserved_ms))?;
-        Ok(Reply::Fence(fence))
+        Ok(())
     }
 
-    pub fn release_lock(&mut self, name: &LockName, fence: u64) -> Result<Reply, RequestError> {
+    pub fn release_lock(&mut self, name: &LockName, fence: u64) -> Result<(), RequestError> {
         self.require_holder(name, fence)?;
         self.remove_lock(name)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Frees a lock at once. Its holder learns that at its next renewal or guarded write.
-    pub fn break_lock(&mut self, name: &LockName) -> Result<Reply, RequestError> {
+    pub fn break_lock(&mut self, name: &LockName) -> Result<(), RequestError> {
         if self.held_lock(name)?.is_none() {
             let message = format!("{} is not held", shown(name));
             let hint = format!("`ratoon lock list {}` shows its locks", name.collection);
             return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
         }
         self.remove_lock(name)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub(super) fn remove_lock(&mut self, name: &LockName) -> Result<(), StateError> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::codec::stored::{self, AtIndex};
 use crate::types::{
-    Code, ConfState, Failure, Index, MembershipChange, Node, NodeId, Pin, Reply, SnapshotId,
+    Code, ConfState, Failure, Index, MembershipChange, Node, NodeId, Pin, SnapshotId,
 };
 
 use super::apply::Execution;
@@ -23,14 +23,14 @@ impl Execution<'_> {
         &mut self,
         context: &Bytes,
         conf_state: &ConfState,
-    ) -> Result<Result<Reply, Failure>, StateError> {
+    ) -> Result<Result<(), Failure>, StateError> {
         let before = self.take_conf_state(conf_state);
         if context.is_empty() {
-            return Ok(Ok(Reply::Done));
+            return Ok(Ok(()));
         }
         let request = match self.open(context)? {
             Ok(Some((request, _))) => request,
-            Ok(None) => return Ok(Ok(Reply::Done)),
+            Ok(None) => return Ok(Ok(())),
             Err(failure) => return Ok(Err(failure)),
         };
         let PlannedRequest { client, plan, .. } = request;
@@ -45,7 +45,7 @@ impl Execution<'_> {
             }
             Effect::Membership(MembershipChange::Promote(node)) => {
                 match self.state.nodes.contains_key(&node) {
-                    true => Ok(Reply::Done),
+                    true => Ok(()),
                     false => Err(node_not_found(node)),
                 }
             }
@@ -58,11 +58,11 @@ impl Execution<'_> {
                 "a conf change contains a command that is not a membership change",
             )),
         };
-        if let Ok(reply) = &changed {
+        if let (Ok(()), Some(audit)) = (&changed, plan.rules.audit) {
             // The node that received the request has checked the permissions. Raft has made the
             // change anyway.
             self.client = client.and_then(|it| self.state.register.clients.get(&it.name).cloned());
-            self.audit(plan.rules.audit, reply)?;
+            self.audit(audit)?;
         }
         Ok(changed)
     }
@@ -83,7 +83,7 @@ impl Execution<'_> {
 
     /// Pins the Raft log for a new member, but only the entries after this one, because every
     /// snapshot that the member can receive includes this entry.
-    fn add_learner(&mut self, node: NodeId, before: &ConfState) -> Result<Reply, Failure> {
+    fn add_learner(&mut self, node: NodeId, before: &ConfState) -> Result<(), Failure> {
         if !self.state.nodes.contains_key(&node) {
             return Err(node_not_found(node));
         }
@@ -95,10 +95,10 @@ impl Execution<'_> {
                 renewed_ms: self.time().monotonic_ms,
             });
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    fn remove_node(&mut self, node: NodeId) -> Result<Reply, Failure> {
+    fn remove_node(&mut self, node: NodeId) -> Result<(), Failure> {
         let removed = self.state.nodes.remove(&node).ok_or_else(|| node_not_found(node))?;
         if removed.priority != 0 {
             self.transaction.delete(&Key::Priority(node));
@@ -108,10 +108,10 @@ impl Execution<'_> {
         let index = self.index();
         self.transaction.put(&Key::RemovedNode(node), &AtIndex { index });
         self.release_pin(node);
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    pub fn set_priority(&mut self, id: NodeId, priority: i32) -> Result<Reply, RequestError> {
+    pub fn set_priority(&mut self, id: NodeId, priority: i32) -> Result<(), RequestError> {
         let node = self.state.nodes.get_mut(&id).ok_or_else(|| node_not_found(id))?;
         node.priority = priority;
         self.nodes_changed = true;
@@ -119,7 +119,7 @@ impl Execution<'_> {
             0 => self.transaction.delete(&Key::Priority(id)),
             _ => self.transaction.put(&Key::Priority(id), &stored::Priority(priority)),
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Sets or renews a pin. For the same snapshot it only moves forward, so that a delayed renewal
@@ -129,7 +129,7 @@ impl Execution<'_> {
         receiver: NodeId,
         index: Index,
         snapshot: Option<(SnapshotId, NodeId)>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         if !self.state.nodes.contains_key(&receiver) {
             return Err(node_not_found(receiver).into());
         }
@@ -150,15 +150,14 @@ impl Execution<'_> {
             }
         };
         self.put_pin(Pin { receiver, index, snapshot, renewed_ms: self.time().monotonic_ms });
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    pub fn release_pin(&mut self, receiver: NodeId) -> Reply {
+    pub fn release_pin(&mut self, receiver: NodeId) {
         if self.state.pins.remove(&receiver).is_some() {
             self.transaction.delete(&Key::Pin(receiver));
             self.pins_changed = true;
         }
-        Reply::Done
     }
 
     fn put_pin(&mut self, pin: Pin) {

@@ -92,8 +92,8 @@ use crate::codec::stored::{self, Counters};
 use crate::kv::{Batch, View};
 use crate::proto::internal::v1::ChainMark;
 use crate::types::{
-    ClusterId, CommitTime, Committed, ConfState, Failure, FeatureLevel, Index, Node, NodeId, Pin,
-    Register, Reply, Term,
+    ClusterId, CommitTime, Committed, ConfState, EncodedResponse, Failure, FeatureLevel, Index,
+    Node, NodeId, Pin, Purged, Register, Term,
 };
 
 pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
@@ -133,7 +133,7 @@ pub struct Outcome {
     /// entry's index if the entry retries a command of a session.
     pub index: Index,
     /// The result of the command, which is the same on every replica.
-    pub reply: Result<Reply, Failure>,
+    pub reply: Result<EncodedResponse, Failure>,
     /// Whether `pins()` may have changed.
     pub pins_changed: bool,
     /// Whether `nodes()` may have changed.
@@ -141,6 +141,10 @@ pub struct Outcome {
     /// Whether a content digest is due. Every replica then keeps a view at this index, so that the
     /// replicas can be compared.
     pub digest_due: bool,
+    /// Whether the jobs of the leader have new work.
+    pub starts_work: bool,
+    /// The garbage that the entry has deleted.
+    pub purged: Purged,
 }
 
 impl State {

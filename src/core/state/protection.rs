@@ -14,7 +14,7 @@
 //! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
 
 use crate::codec::stored::Namespace;
-use crate::types::{Code, CollectionName, Failure, Name, Reply};
+use crate::types::{Code, CollectionName, Failure, Name};
 
 use super::apply::Execution;
 use super::commands::Plan;
@@ -34,10 +34,10 @@ impl Execution<'_> {
         &mut self,
         namespace: &Name,
         is_protected: bool,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let mut row = catalog::require_namespace(&self.transaction, namespace)?;
         if row.is_protected() == is_protected {
-            return Ok(Reply::Done);
+            return Ok(());
         }
         if is_protected {
             self.rule_out_pending_changes(namespace)?;
@@ -49,7 +49,7 @@ impl Execution<'_> {
             *count = count.saturating_sub(1);
         }
         self.transaction.put(&Key::Namespace(namespace.clone()), &row);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Refuses a command that would change a protected namespace.

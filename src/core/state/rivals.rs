@@ -4,11 +4,12 @@
 //! No command lifts the refusal: only the next takeover does.
 
 use super::apply::Execution;
+use super::audit::Audit;
 use super::error::RequestError;
 use crate::limits::RIVALS_MAX;
 use crate::proto::internal::v1::TakeOver;
 use crate::proto::v1::{CreateTagRequest, DropTagRequest};
-use crate::types::{Code, Command, Failure, FileCommand, Index, Keyring, Name, Reply};
+use crate::types::{Code, Command, Failure, FileCommand, Index, Keyring, Name};
 
 impl TakeOver {
     /// Whether `RecordRival` would record this epoch.
@@ -68,14 +69,15 @@ pub(super) fn runs_despite_rivals(command: &Command) -> bool {
 }
 
 impl Execution<'_> {
-    /// Records another takeover by its epoch. The reply is `Started` if the rival is new.
-    pub fn record_rival(&mut self, epoch: Index) -> Result<Reply, RequestError> {
+    /// Records another takeover by its epoch.
+    pub fn record_rival(&mut self, epoch: Index) -> Result<(), RequestError> {
         let mut keyring = Keyring::clone(&self.state.register.keyring);
         match &mut keyring.take_over {
             Some(take_over) if take_over.is_new_rival(epoch) => take_over.rivals.push(epoch),
-            _ => return Ok(Reply::Done),
+            _ => return Ok(()),
         }
         self.put_keyring(keyring)?;
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(self.audit(Audit::access("meet rival", format!("epoch {epoch}")))?)
     }
 }

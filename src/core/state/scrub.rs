@@ -16,7 +16,7 @@ use crate::pack::PackId;
 use crate::proto::internal::v1::{OpenedView, RowRange, ScrubPosition, ScrubProgress, ScrubRow};
 use crate::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
 use crate::types::REPAIR_COMPLETED;
-use crate::types::{LayerId, NodeId, Reply, ScrubCommand};
+use crate::types::{LayerId, NodeId, ScrubCommand};
 
 /// The limit of each list: running scrubs, finished ones, and repair events.
 const LISTED_MAX: usize = 8;
@@ -24,9 +24,8 @@ const LISTED_MAX: usize = 8;
 const LAYER_FAMILIES: [Family; 3] = [Family::Records, Family::Ranges, Family::Changes];
 
 impl Execution<'_> {
-    /// Applies a command about scrubs. Replies `Started` if the command is an event for the audit
-    /// log.
-    pub fn scrub_command(&mut self, command: &ScrubCommand) -> Result<Reply, RequestError> {
+    /// Applies a command about scrubs. Returns whether it is an event for the audit log.
+    pub fn scrub_command(&mut self, command: &ScrubCommand) -> Result<bool, RequestError> {
         let mut row = row(&self.transaction)?;
         let is_event = match command {
             ScrubCommand::Start(request) => self.start_scrub(&mut row, request)?,
@@ -48,7 +47,8 @@ impl Execution<'_> {
             }
         };
         self.transaction.put_message(&Key::Scrub, &row);
-        Ok(if is_event { Reply::Started } else { Reply::Done })
+        self.starts_work = is_event;
+        Ok(is_event)
     }
 
     /// Records that no scrub has compared a node's state yet, because the node may receive a

@@ -15,7 +15,8 @@ use twox_hash::XxHash3_128;
 use crate::codec::stored::{self, Answer};
 use crate::kv::Family;
 use crate::limits::SESSIONS_MAX;
-use crate::types::{Code, Failure, Index, Name, Reply, SessionSequence};
+use crate::proto::v1;
+use crate::types::{Code, EncodedResponse, Failure, Index, Name, SessionSequence};
 
 use super::apply::Execution;
 use super::commands::PlannedRequest;
@@ -23,19 +24,19 @@ use super::error::StateError;
 use super::key::Key;
 
 /// The index at which a command was executed, and its outcome.
-pub(super) type Executed = (Index, Result<Reply, Failure>);
+pub(super) type Executed = (Index, Result<EncodedResponse, Failure>);
 
 impl stored::Session {
-    /// The row by which replicas are compared, if it is not the stored one: releases may word a refusal
-    /// differently.
+    /// The row by which replicas are compared, if it is not the stored one. A newer release may word a
+    /// refusal differently, or have more fields in a response.
     pub(super) fn without_wording(&self) -> Option<Vec<u8>> {
-        let stored::Outcome::Failed { .. } = self.outcome.as_ref()?.outcome else { return None };
         let mut session = self.clone();
-        if let stored::Outcome::Failed { message, hint, .. } =
-            &mut session.outcome.as_mut()?.outcome
-        {
-            *message = Default::default();
-            *hint = Default::default();
+        match &mut session.outcome.as_mut()?.outcome {
+            stored::Outcome::Succeeded(response) => response.clear(),
+            stored::Outcome::Failed { message, hint, .. } => {
+                message.clear();
+                hint.clear();
+            }
         }
         Some(stored::encode(&session))
     }
@@ -82,7 +83,7 @@ impl Execution<'_> {
         let executed = if position.sequence > session.sequence {
             let result = if request.opens_session {
                 // It only uses up its sequence number; see `OpenSessionRequest`.
-                Ok(Reply::Session(position.session))
+                Ok(EncodedResponse::of(&v1::OpenSessionResponse { session: position.session }))
             } else {
                 self.execute(request.plan)?
             };
@@ -128,7 +129,7 @@ impl Execution<'_> {
         }
     }
 
-    pub fn open_session(&mut self) -> Reply {
+    pub fn open_session(&mut self) -> v1::OpenSessionResponse {
         let client = self.client_name().to_owned();
         while self.state.session_uses.values().map(BTreeSet::len).sum::<usize>() >= SESSIONS_MAX
             && let Some(oldest) = self.take_oldest_session()
@@ -139,7 +140,7 @@ impl Execution<'_> {
         self.state.session_uses.entry(client.clone()).or_default().insert((id, id));
         let session = stored::Session { client, last_use: id, sequence: 0, outcome: None };
         self.transaction.put(&Key::Session(id), &session);
-        Reply::Session(id)
+        v1::OpenSessionResponse { session: id }
     }
 
     pub fn end_sessions_of(&mut self, client: &Name) {

@@ -13,9 +13,7 @@ use crate::limits::{
     LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX,
 };
 use crate::proto::v1;
-use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Reply, SetSlot,
-};
+use crate::types::{Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, SetSlot};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
@@ -155,7 +153,7 @@ impl MirrorReport {
 }
 
 impl Execution<'_> {
-    pub fn set_slot(&mut self, set: &SetSlot) -> Result<Reply, RequestError> {
+    pub fn set_slot(&mut self, set: &SetSlot) -> Result<Index, RequestError> {
         let collection_id = catalog::scope_id(&self.transaction, &set.scope)?;
         let collection_id = if set.scope.name.is_some() { collection_id } else { 0 };
         if set.index > self.index() {
@@ -217,7 +215,7 @@ impl Execution<'_> {
         }
 
         self.transaction.put(&Key::Slot(name), &slot);
-        Ok(Reply::WatchIndex(if slot.needs_content { 0 } else { slot.index }))
+        Ok(if slot.needs_content { 0 } else { slot.index })
     }
 
     fn new_slot(&mut self, collection_id: u64, set: &SetSlot) -> Result<Slot, RequestError> {
@@ -248,14 +246,14 @@ impl Execution<'_> {
         })
     }
 
-    pub fn drop_slot(&mut self, name: CollectionName) -> Result<Reply, RequestError> {
+    pub fn drop_slot(&mut self, name: CollectionName) -> Result<(), RequestError> {
         if self.own_slot(&name)?.is_none() {
             return Err(
                 Failure::new(Code::WatchNotFound, format!("there is no watch {name}")).into()
             );
         }
         self.remove_slot(name);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Returns the slot with this name, if it exists. Fails if the client may not change it.

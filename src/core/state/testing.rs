@@ -201,7 +201,7 @@ impl Replica {
     }
 
     /// Applies a command without a session.
-    pub fn run(&mut self, command: impl Into<Command>) -> Result<Reply, Failure> {
+    pub fn run(&mut self, command: impl Into<Command>) -> Result<EncodedResponse, Failure> {
         self.request(&Request::from(command.into())).reply
     }
 
@@ -210,7 +210,7 @@ impl Replica {
         &mut self,
         client: &RegisteredClient,
         command: impl Into<Command>,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<EncodedResponse, Failure> {
         let client = Some(client.principal());
         self.request(&Request { session: None, client, command: command.into() }).reply
     }
@@ -233,7 +233,7 @@ impl Replica {
         self.apply(Payload::ConfChange { context, conf_state }).unwrap()
     }
 
-    pub fn write(&mut self, writes: Vec<Write>) -> Result<Reply, Failure> {
+    pub fn write(&mut self, writes: Vec<Write>) -> Result<EncodedResponse, Failure> {
         self.run(Command::write(WriteBatch { writes }))
     }
 
@@ -258,10 +258,7 @@ impl Replica {
         let secret_hash = *blake3::hash(host.as_bytes()).as_bytes();
         self.run(Command::create_token(secret_hash, 1000, false, String::new())).unwrap();
         let addresses = addresses(host);
-        match self.run(Command::redeem_token(secret_hash, addresses, join_keys())).unwrap() {
-            Reply::Node(node) => node,
-            other => panic!("a token gave {other:?}"),
-        }
+        node_in(self.run(Command::redeem_token(secret_hash, addresses, join_keys()))).unwrap()
     }
 
     pub fn layer_of(&self, name: &str) -> LayerId {
@@ -272,10 +269,7 @@ impl Replica {
     pub fn collect(&mut self, layer: LayerId) -> u64 {
         // In a cluster, a pass begins later than the writes whose garbage it collects.
         self.clock_ms += 1;
-        match self.run(purge(layer, "", "")).unwrap() {
-            Reply::Purged { rows, .. } => rows,
-            other => panic!("a purge was answered with {other:?}"),
-        }
+        decoded::<Purged>(self.run(purge(layer, "", ""))).rows
     }
 
     /// Applies the next step of the planner, if one is due.
@@ -288,13 +282,7 @@ impl Replica {
         self.write_batch();
         let step = self.planner.next(&self.store.latest(), clock_ms).unwrap()?;
         let entry = encode_entry(self.clock_ms, &step.clone().encode());
-        let rows = match self.apply(Payload::Command(entry)).unwrap().reply.unwrap() {
-            Reply::Purged { rows, .. } => rows,
-            reply => {
-                assert_eq!(reply, Reply::Done, "{step:?}");
-                0
-            }
-        };
+        let Purged { rows, .. } = decoded(self.apply(Payload::Command(entry)).unwrap().reply);
         Some(Done { step, rows })
     }
 
@@ -325,7 +313,8 @@ impl Replica {
     /// Begins a merge or a restore that needs several entries, and returns its index.
     #[track_caller]
     pub fn begin_merge(&mut self, command: impl Into<Command>) -> Index {
-        assert_eq!(self.run(command), Ok(Reply::Started));
+        let began = self.run(command);
+        assert!(is_running(&began), "{began:?}");
         self.state.applied()
     }
 
@@ -620,13 +609,35 @@ pub fn lock_name(of: &str, key: &str) -> LockName {
 impl Replica {
     /// Acquires a lock as a node, and returns its fence.
     pub fn acquire(&mut self, name: &LockName) -> Result<u64, Failure> {
-        match self.run(acquire_lock(name))? {
-            Reply::Fence(fence) => Ok(fence),
-            other => panic!("a lock was answered with {other:?}"),
-        }
+        Ok(self.run(acquire_lock(name))?.decode::<v1::AcquireLockResponse>()?.fence)
     }
 }
 
 pub fn acquire_lock(name: &LockName) -> Command {
     name.acquire_request(LockTtl::from_ms(1_000).unwrap()).into()
+}
+
+/// The response of a command that has succeeded.
+#[track_caller]
+pub fn decoded<M: prost::Message + Default>(result: Result<EncodedResponse, Failure>) -> M {
+    result.unwrap().decode().unwrap()
+}
+
+/// Whether a merge, a restore or a revert continues in the background.
+pub fn is_running(result: &Result<EncodedResponse, Failure>) -> bool {
+    result.is_ok() && decoded::<v1::MergeResponse>(result.clone()).index == 0
+}
+
+/// Whether each key of a batch existed before it.
+pub fn existed(response: &EncodedResponse) -> Vec<bool> {
+    response.decode::<v1::BatchResponse>().unwrap().existed
+}
+
+#[track_caller]
+pub fn session_in(result: Result<EncodedResponse, Failure>) -> u64 {
+    decoded::<v1::OpenSessionResponse>(result).session
+}
+
+pub fn node_in(result: Result<EncodedResponse, Failure>) -> Result<NodeId, Failure> {
+    Ok(NodeId(result?.decode::<crate::proto::internal::v1::RedeemTokenResponse>()?.node))
 }

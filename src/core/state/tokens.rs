@@ -11,8 +11,8 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
 };
 use crate::types::{
-    Addresses, Code, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Reply, Retry,
-    ShownDuration, TokenId,
+    Addresses, Code, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Retry, ShownDuration,
+    TokenId,
 };
 
 use super::apply::Execution;
@@ -29,7 +29,7 @@ impl Execution<'_> {
         ttl_ms: u64,
         learner: bool,
         host: &str,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         if !(1..=TOKEN_TTL_MS_MAX).contains(&ttl_ms) {
             let longest = ShownDuration(TOKEN_TTL_MS_MAX);
             let message = format!("a join token expires after 1 ms to {longest}");
@@ -50,15 +50,15 @@ impl Execution<'_> {
             client: self.client_name().to_owned(),
         };
         self.transaction.put(&key, &token);
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    pub fn revoke_token(&mut self, id: TokenId) -> Result<Reply, RequestError> {
+    pub fn revoke_token(&mut self, id: TokenId) -> Result<(), RequestError> {
         let mut tokens = rows::tokens().all(&self.transaction)?.into_iter();
         match tokens.find(|(hash, token)| TokenId::of(hash) == id && token.used_by.is_none()) {
             Some((hash, _)) => {
                 self.transaction.delete(&Key::Token(hash));
-                Ok(Reply::Done)
+                Ok(())
             }
             None => {
                 let message = format!("there is no unused join token {id}");
@@ -113,11 +113,11 @@ impl Execution<'_> {
         addresses: &Addresses,
         keys: &JoinKeys,
         levels: FeatureLevels,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<NodeId, RequestError> {
         validate_addresses(addresses)?;
         let joined = check_token(&self.transaction, secret_hash, addresses, &keys.key, self.time());
         if let Some(node) = joined? {
-            return Ok(Reply::Node(node));
+            return Ok(node);
         }
         levels.require("the new node", "the cluster", self.state.feature_level())?;
         let key = Key::Token(*secret_hash);
@@ -137,14 +137,14 @@ impl Execution<'_> {
             lacks_packs: false,
             priority: 0,
         });
-        Ok(Reply::Node(id))
+        Ok(id)
     }
 
     pub fn set_node_addresses(
         &mut self,
         node: NodeId,
         addresses: &Addresses,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         validate_addresses(addresses)?;
         let Some(known) = self.state.nodes.get(&node) else {
             return Err(super::membership::node_not_found(node).into());
@@ -153,7 +153,7 @@ impl Execution<'_> {
         if addresses.version > known.addresses.version {
             self.put_node(Node { addresses: addresses.clone(), ..known.clone() });
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub fn put_node(&mut self, node: Node) {

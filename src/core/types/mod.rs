@@ -17,7 +17,8 @@ pub use ratoon_snapshot::proto::Now;
 
 pub use access::{AccessToken, Credential, Principal, RegisteredClient, S3KeyHash};
 pub use command::{
-    BackupCommand, Command, CopyBelow, FileCommand, Purge, Reply, Request, ScrubCommand,
+    BackupCommand, Command, CopyBelow, EncodedResponse, FileCommand, Purge, Purged, Request,
+    ScrubCommand,
 };
 pub use guests::{GuestPermissions, Invitations};
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};

@@ -1,9 +1,11 @@
-// Calls the HTTP API of the node that has served this page. It changes nothing, except to revoke
-// its own access token. `ratoon dev` serves the page itself. It forwards these calls to a node, and
-// also accepts steps that inject faults.
+// Calls the node that has served this page: its methods by the Connect protocol, and its routes for
+// records. It changes nothing, except to revoke its own access token. `ratoon dev` serves the page
+// itself. It forwards these calls to a node, and also accepts steps that inject faults.
+
+import { TYPES } from "./schema.js";
 
 // Relative, so that the console also works behind a proxy with a prefix.
-const BASE = new URL("../v1/", import.meta.url);
+const BASE = new URL("../", import.meta.url);
 const TOKEN_ITEM = "ratoon.token";
 const DISPOSABLE_ITEM = "ratoon.disposable";
 const TIMEOUT_MS = 60_000;
@@ -12,7 +14,7 @@ const STATUS_TIMEOUT_MS = 10_000;
 // A step may wait for a transfer, and a check for all of them.
 const STEP_TIMEOUT_MS = 3_600_000;
 
-/** A problem document of the node (docs/reference/errors.md). The code `unreachable` means that there was no response. */
+/** A failure of the node (docs/reference/errors.md). The code `unreachable` means that there was no response. */
 export class Failure extends Error {
     constructor({ code, detail, hint = "", status = 0 }) {
         super(detail);
@@ -37,7 +39,7 @@ export const token = {
 };
 
 export function revokeToken() {
-    return request("token", { method: "DELETE", timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json());
+    return call("Clients/RevokeAccessToken", {}, STATUS_TIMEOUT_MS);
 }
 
 /** From the last status. It saves `evenIfStale` the wait for a read that would fail. */
@@ -47,26 +49,71 @@ let isServedByDev = false;
 
 /** Null unless `ratoon dev` serves the page. `nodes` says what was done to each node. */
 export function dev() {
-    const call = (path, options) => request(`../dev/${path}`, options, (answer) => answer.json());
+    const send = (path, options) => request(`dev/${path}`, options, (answer) => answer.json());
     return isServedByDev ? {
-        nodes: async () => (await call("nodes", { timeoutMs: STATUS_TIMEOUT_MS })).nodes,
-        step: (words) => call("step", { method: "POST", body: words, timeoutMs: STEP_TIMEOUT_MS }),
-        check: () => call("check", { method: "POST", timeoutMs: STEP_TIMEOUT_MS }),
+        nodes: async () => (await send("nodes", { timeoutMs: STATUS_TIMEOUT_MS })).nodes,
+        step: (words) => send("step", { method: "POST", body: words, timeoutMs: STEP_TIMEOUT_MS }),
+        check: () => send("check", { method: "POST", timeoutMs: STEP_TIMEOUT_MS }),
     } : null;
 }
 
 export async function getEvents() {
-    return (await request("status/events", { timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json())).events;
+    return (await call("Cluster/Status", { events: true }, STATUS_TIMEOUT_MS)).events;
 }
 
+/** Adds the `health`, the `transfers` of all nodes, and the `pins` of the node with the newest state. */
 export async function getStatus() {
-    const status = await request("status/details", { timeoutMs: STATUS_TIMEOUT_MS }, (answer) => answer.json());
-    isLeaderMissing = status.leader === 0;
-    return status;
+    const status = await call("Cluster/Status", {}, STATUS_TIMEOUT_MS);
+    const { leader, conditions, nodes } = status;
+    isLeaderMissing = leader === 0;
+    return {
+        ...status,
+        health: ["critical", "warning"].find((worst) => conditions.some((it) => it.severity === worst)) ?? "ok",
+        transfers: nodes.flatMap((node) => node.transfers),
+        pins: nodes.toSorted((one, other) => other.applied_index - one.applied_index)[0]?.pins ?? [],
+    };
 }
 
+/** Calls a method of proto/ratoon/v1, like `Changes/Log`. The request is in the JSON mapping of protobuf. */
+export async function call(method, message, timeoutMs) {
+    const headers = { "Content-Type": "application/json" };
+    const options = { method: "POST", body: JSON.stringify(message), headers, timeoutMs };
+    return converted(await request(`ratoon.v1.${method}`, options, (answer) => answer.json()), TYPES[method]);
+}
+
+/**
+ * Integers become numbers, `NODE_ROLE_LEADER` becomes `leader`, a collection's name `NAMESPACE/NAME`, bytes
+ * an array, and an absent field null. A cursor stays text, because it is only put into addresses and sent back.
+ */
+function converted(value, type) {
+    if (value === undefined) return null;
+    if (Array.isArray(value)) return value.map((item) => converted(item, type));
+    if (type === "CollectionName") return `${value.namespace}/${value.name}`;
+    if (type in TYPES) {
+        return mapValues(TYPES[type], (fieldType, name) => (name === "cursor" ? value.cursor : converted(value[name], fieldType)));
+    }
+    const [kind, name] = type.split(" ");
+    if (kind === "map") return mapValues(value, (item) => converted(item, name));
+    if (kind === "enum") return String(value).toLowerCase().replace(`${name}_`, "").replace("unspecified", "unknown");
+    if (kind === "bytes") return fromBase64(value);
+    return kind === "string" || kind === "bool" ? value : Number(value);
+}
+
+function mapValues(object, change) {
+    return Object.fromEntries(Object.entries(object).map(([key, value]) => [key, change(value, key)]));
+}
+
+export function fromBase64(text) {
+    return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+}
+
+export function consistency(stale) {
+    return { level: stale ? "LEVEL_STALE" : "LEVEL_LINEARIZABLE" };
+}
+
+/** Calls a route, like `records/NAMESPACE/NAME`. */
 export function get(path, query) {
-    return request(path, { query }, (answer) => answer.json());
+    return request(`v1/${path}`, { query }, (answer) => answer.json());
 }
 
 /** The first bytes of a value or a file, so that a huge one costs no more than a small one. */
@@ -81,11 +128,11 @@ export async function getContent(path, query, bytesMax) {
         };
     };
     try {
-        return await request(path, { query, headers: { Range: `bytes=0-${bytesMax - 1}` } }, read);
+        return await request(`v1/${path}`, { query, headers: { Range: `bytes=0-${bytesMax - 1}` } }, read);
     } catch (failure) {
         // Every range is outside of an empty value.
         if (failure.status !== 416) throw failure;
-        return request(path, { query }, read);
+        return request(`v1/${path}`, { query }, read);
     }
 }
 
@@ -110,6 +157,12 @@ export function collectionPath(name) {
         throw new Failure({ code: "invalid_name", detail: "the link does not name a collection" });
     }
     return name;
+}
+
+/** The same as a field of a request. */
+export function collectionName(text) {
+    const [namespace, name] = collectionPath(text).split("/");
+    return { namespace, name };
 }
 
 /** Omits the parameters that are empty. */
@@ -146,10 +199,12 @@ async function request(path, { method, body, query, headers, timeoutMs = TIMEOUT
     }
 }
 
+/** Routes send a problem document, and methods an error of Connect. Anything else is from a proxy. */
 async function failureOf(answer) {
-    if (answer.headers.get("Content-Type") === "application/problem+json") {
-        return new Failure(await answer.json());
-    }
+    const type = answer.headers.get("Content-Type");
+    if (type === "application/problem+json") return new Failure(await answer.json());
+    const failure = type === "application/json" && (await answer.json()).details?.[0]?.debug;
+    if (failure) return new Failure({ ...failure, detail: failure.message, status: answer.status });
     const detail = `${location.host} has answered with the HTTP status ${answer.status}`;
     return new Failure({ code: "unreachable", detail, hint: "check the proxy in front of the node" });
 }

@@ -1,4 +1,4 @@
-// Turns numbers and bytes into text for people. An unknown number, which the API sends as null, becomes a dash.
+// Turns numbers and bytes into text for people. An unknown number, which is null, becomes a dash.
 
 export const UNKNOWN = "–";
 

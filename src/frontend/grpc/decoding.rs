@@ -26,7 +26,7 @@ pub(crate) fn decode<M: Name + Default>(
     }
 }
 
-fn check(name: &str, bytes: &[u8], budget: Option<&Budget>) -> Result<(), Failure> {
+pub(crate) fn check(name: &str, bytes: &[u8], budget: Option<&Budget>) -> Result<(), Failure> {
     check_fields(bytes)?;
     let items = schema::count_items(name, bytes)?;
     match budget {
@@ -49,7 +49,7 @@ fn check_fields(bytes: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn malformed(problem: impl std::fmt::Display) -> Failure {
+pub(crate) fn malformed(problem: impl std::fmt::Display) -> Failure {
     Failure::new(Code::InvalidArgument, format!("the message is malformed: {problem}"))
         .hint("the request is not a message of this method; check the client")
 }

@@ -23,12 +23,23 @@ use super::Messages;
 use super::decoding::malformed;
 use crate::pipeline::Budget;
 
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 /// Responses that are ready together share a frame of about this size.
 const BATCH_BYTES: usize = 32 * KIB;
 
 /// An encoded message with its prefix.
 pub(crate) struct Framed(Vec<u8>);
+
+impl Framed {
+    pub fn into_bytes(self) -> Bytes {
+        self.0.into()
+    }
+
+    /// Returns the message without its prefix.
+    pub fn into_message(self) -> Bytes {
+        self.into_bytes().slice(PREFIX_BYTES..)
+    }
+}
 
 pub(crate) fn frame(message: &impl Message) -> Result<Framed, Failure> {
     let mut bytes = prefix(message.encoded_len())?;

@@ -1,9 +1,10 @@
 //! The standard gRPC health service. It reports whether the node is ready, also to anonymous
 //! clients.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::methods::service_names;
+use crate::methods::METHODS;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -44,7 +45,8 @@ async fn report(reporter: HealthReporter, probe: impl Fn() -> Health, shutdown: 
 async fn set_all(reporter: &HealthReporter, serving: bool) {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     // The empty name stands for the whole server.
-    for service in service_names().chain([""]) {
+    let services = METHODS.values().map(|method| method.service).chain([""]);
+    for service in BTreeSet::from_iter(services) {
         reporter.set_service_status(service, status).await;
     }
 }

@@ -1,5 +1,6 @@
 //! The server side of gRPC. `build.rs` generates a trait for each service of the API, such as `Records`,
-//! and a `Service` that decodes a call and passes it to the trait, such as `RecordsServer`.
+//! and the `Dispatch` that decodes a call and passes it to its trait. A method whose request is a
+//! command needs no code here: by default, it executes that command.
 //!
 //! tonic's generated servers are generic over the messages, so each of a hundred methods would get its own
 //! copy of tonic's call path. Here only encoding and decoding are compiled per message. The traits take a
@@ -9,12 +10,13 @@ pub(crate) mod decoding;
 pub(crate) mod endpoints;
 pub(crate) mod framing;
 pub(crate) mod health;
-mod schema;
+pub(crate) mod schema;
 pub(crate) mod server;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::{Message, Name};
@@ -24,22 +26,16 @@ use ratoon_core::types::{Code, Failure};
 use self::decoding::{decode, malformed};
 use self::framing::{Framed, frame};
 use crate::pipeline::{Budget, Caller, Connection};
+use crate::services::Services;
 
 include!(concat!(env!("OUT_DIR"), "/services.rs"));
-
-/// The schema of the API, as an encoded `FileDescriptorSet`.
-pub const FILE_DESCRIPTOR_SET: &[u8] =
-    include_bytes!(concat!(env!("OUT_DIR"), "/api_descriptors.bin"));
 
 /// The messages of a streaming request or response. A failure is the last item.
 pub(crate) type Messages<T> = BoxStream<'static, Result<T, Failure>>;
 
-#[tonic::async_trait]
-pub(crate) trait Service: Send + Sync {
-    /// The full name of the service, like `ratoon.v1.Records`.
-    fn name(&self) -> &'static str;
-
-    async fn call(&self, call: Call) -> Result<Messages<Framed>, Failure>;
+/// Executes a call of any method. Each response has the prefix that gRPC and Connect share.
+pub(crate) trait Dispatch: Send + Sync {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<Messages<Framed>, Failure>>;
 }
 
 /// An authorized call whose messages are not read yet.
@@ -61,7 +57,11 @@ impl Call {
     }
 
     /// Reads the single request message of a method that takes no stream.
-    pub async fn only_message(&mut self) -> Result<Bytes, Failure> {
+    pub async fn request<M: Name + Default>(&mut self) -> Result<M, Failure> {
+        decode(self.only_message().await?, self.budget.as_deref())
+    }
+
+    async fn only_message(&mut self) -> Result<Bytes, Failure> {
         let first = self.messages.try_next().await?;
         let first = first.ok_or_else(|| malformed("the request has no message"))?;
         match self.messages.try_next().await? {
@@ -70,18 +70,18 @@ impl Call {
         }
     }
 
-    fn decode_all<M: Name + Default + 'static>(self) -> Messages<M> {
+    fn requests<M: Name + Default + 'static>(self) -> Messages<M> {
         self.messages.map(move |bytes| decode(bytes?, self.budget.as_deref())).boxed()
     }
 }
 
 /// Wraps the single response message of a method that returns no stream.
-pub(crate) fn only(framed: Result<Framed, Failure>) -> Result<Messages<Framed>, Failure> {
-    Ok(stream::iter([Ok(framed?)]).boxed())
+pub(crate) fn frame_only(message: impl Message) -> Result<Messages<Framed>, Failure> {
+    Ok(stream::iter([Ok(frame(&message)?)]).boxed())
 }
 
-fn frame_all<M: Message + 'static>(messages: Messages<M>) -> Messages<Framed> {
-    messages.map(|message| frame(&message?)).boxed()
+fn frame_all<M: Message + 'static>(messages: Messages<M>) -> Result<Messages<Framed>, Failure> {
+    Ok(messages.map(|message| frame(&message?)).boxed())
 }
 
 pub(crate) fn no_such_method() -> Failure {

@@ -7,16 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use prost::Message;
-use prost_types::FileDescriptorSet;
-use prost_types::field_descriptor_proto::Label;
+use ratoon_api::rpc::{self, Effect};
 use ratoon_core::limits::MESSAGE_FIELDS_MAX;
 use ratoon_core::proto::fields::Fields;
 use ratoon_core::types::{Code, Failure, Release};
 
-use super::FILE_DESCRIPTOR_SET;
 use super::decoding::{malformed, too_many_fields};
-use crate::methods::{Effect, METHODS};
 
 /// The limit on nesting. No message of the API is nested more deeply.
 const DEPTH_MAX: usize = 16;
@@ -46,39 +42,41 @@ pub(super) fn count_items(name: &str, bytes: &[u8]) -> Result<usize, Failure> {
     SCHEMA.count(SCHEMA.positions[name], bytes, false, 0)
 }
 
-fn without_package(name: &str) -> &str {
-    name.strip_prefix(".ratoon.v1.").unwrap_or(name)
+/// The number of messages at all depths of a valid message, including itself.
+pub(crate) fn count_messages(name: &str, bytes: &[u8]) -> usize {
+    SCHEMA.count_messages(SCHEMA.positions[name], bytes)
 }
 
 impl Schema {
     fn of_api() -> Schema {
-        let descriptors =
-            FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("the build has encoded them");
-        let described = || descriptors.file.iter().flat_map(|file| &file.message_type);
+        let file_of_api = |file: &prost_reflect::FileDescriptor| file.package_name() == "ratoon.v1";
+        let files = rpc::SCHEMA.files().filter(file_of_api);
+        let described: Vec<_> = files.flat_map(|file| Vec::from_iter(file.messages())).collect();
         let positions: BTreeMap<String, usize> =
-            described().map(|message| message.name().to_owned()).zip(0..).collect();
-        let position = |type_name: &str| positions.get(without_package(type_name)).copied();
-        let known = described().map(|message| KnownMessage {
-            name: message.name().to_owned(),
-            fields: (message.field.iter())
-                .map(|field| (field.number().cast_unsigned(), position(field.type_name())))
-                .collect(),
-            lists: (message.field.iter())
-                .filter(|field| field.label() == Label::Repeated)
-                .map(|field| field.number().cast_unsigned())
-                .collect(),
-            is_write: false,
-        });
-        let mut messages: Vec<KnownMessage> = known.collect();
+            described.iter().map(|message| message.name().to_owned()).zip(0..).collect();
 
-        for service in descriptors.file.iter().flat_map(|file| &file.service) {
-            for method in &service.method {
-                let path = format!("/ratoon.v1.{}/{}", service.name(), method.name());
-                let request = position(method.input_type()).expect("it is a message of the API");
-                messages[request].is_write |= METHODS[&path].effect != Effect::Nothing;
-            }
-        }
-        Schema { positions, messages }
+        let writes = rpc::METHODS.iter().filter(|method| method.effect != Effect::Read);
+        let writes: Vec<_> = writes.map(|method| method.descriptor().input()).collect();
+        let position_of = |field: &prost_reflect::FieldDescriptor| {
+            field.kind().as_message().and_then(|message| positions.get(message.name()).copied())
+        };
+        let known = described.iter().map(|message| KnownMessage {
+            name: message.name().to_owned(),
+            fields: message.fields().map(|field| (field.number(), position_of(&field))).collect(),
+            lists: (message.fields().filter(|field| field.is_list() || field.is_map()))
+                .map(|field| field.number())
+                .collect(),
+            is_write: writes.contains(message),
+        });
+        Schema { messages: known.collect(), positions }
+    }
+
+    fn count_messages(&self, position: usize, bytes: &[u8]) -> usize {
+        let fields = &self.messages[position].fields;
+        let nested = Fields::of(bytes).flatten().filter_map(|(number, content)| {
+            Some(self.count_messages((*fields.get(&number)?)?, content))
+        });
+        1 + nested.sum::<usize>()
     }
 
     fn count(
@@ -121,6 +119,7 @@ fn unknown(message: &str, number: u32) -> Failure {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use prost::Message;
     use prost::encoding::bytes::encode;
 
     use super::*;

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName};
 use hyper::{HeaderMap, Request};
+use ratoon_api::rpc::FILE_DESCRIPTOR_SET;
 use ratoon_client::status::{
     DATA_AGE_HEADER, ENDPOINTS_HEADER, HIGHEST_LEVEL_HEADER, RENEW_HEADER, SESSION_HEADER,
     failure_to_status,
@@ -22,12 +23,12 @@ use tower::ServiceExt;
 
 use super::endpoints::EndpointsHeader;
 use super::framing::{self, ResponseBody};
-use super::{Call, FILE_DESCRIPTOR_SET, Service, no_such_method};
+use super::{Call, Dispatch, no_such_method};
 use crate::methods::{Access, METHODS, Method};
 use crate::pipeline::{Admission, Caller, Exchange, Protocol, RequestBody};
 
 pub(crate) struct Grpc {
-    pub services: Vec<Box<dyn Service>>,
+    pub services: Box<dyn Dispatch>,
     /// Serves health and reflection; see `standard_services`.
     pub standard: Router,
     pub endpoints: EndpointsHeader,
@@ -83,19 +84,20 @@ impl Grpc {
         request: Request<RequestBody>,
     ) -> Result<Response, Failure> {
         let budget = exchange.budget().cloned();
-        let Some(service) = self.services.iter().find(|service| service.name() == method.service)
-        else {
+        if method.service.starts_with("grpc.") {
             if let Some(budget) = budget {
                 budget.keep(ENROLLMENT_MESSAGE_BYTES_MAX)?;
             }
             let request = request.map(|body| Body::from_stream(body.into_pieces()));
             let Ok(response) = Box::pin(self.standard.clone().oneshot(request)).await;
             return Ok(response);
-        };
+        }
+
         let pieces = request.into_body().into_pieces();
         let messages = framing::split(pieces, method.message_bytes_max, budget.clone());
         let connection = exchange.connection.clone();
-        let responses = service
+        let responses = self
+            .services
             .call(Call { method: method.name, caller, connection, budget, messages })
             .await?;
         let body = Body::new(ResponseBody::Messages(responses));

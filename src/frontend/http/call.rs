@@ -7,10 +7,9 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use ratoon_core::files::FILE_TYPE;
 use ratoon_core::proto::v1::{self, condition};
-use ratoon_core::types::{CollectionName, Consistency, Name, Revision, Scope, SessionSequence};
+use ratoon_core::types::{CollectionName, Consistency, Index, Name, Scope, SessionSequence};
 
 use super::Api;
-use super::json::parse_revision;
 use super::problem::Problem;
 use super::route::{Handled, Parameters};
 use crate::pipeline::Caller;
@@ -59,7 +58,7 @@ impl Header {
             Header::IfRange => "Ignore `Range` unless the record has this ETag.",
             Header::Range => "One range of bytes, like `bytes=0-1023`.",
             Header::IdempotencyKey => {
-                "A unique text. A repeated request gets the first answer, at any node."
+                "A unique text. A repeated request is applied only once, at any node."
             }
             Header::LastEventId => "Continue after the event with this id.",
         }
@@ -76,9 +75,13 @@ impl Call {
     }
 
     /// Returns a parameter of the path; empty if the route does not have this parameter.
-    pub fn parameter(&self, name: &str) -> Bytes {
+    fn parameter(&self, name: &str) -> Bytes {
         let found = self.parameters.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| value.clone()).unwrap_or_default()
+    }
+
+    pub fn key(&self) -> Bytes {
+        self.parameter("key")
     }
 
     pub fn name(&self, parameter: &str) -> Handled<Name> {
@@ -97,6 +100,12 @@ impl Call {
         let has_collection = self.parameters.iter().any(|(known, _)| *known == "collection");
         let name = has_collection.then(|| self.name("collection")).transpose()?;
         Ok(Scope { namespace: self.name("namespace")?, name })
+    }
+
+    /// Returns a parameter of the query that is not a field of the request.
+    pub fn query(&self, name: &str) -> Option<String> {
+        let mut pairs = url::form_urlencoded::parse(self.head.uri.query()?.as_bytes());
+        pairs.find(|(known, _)| known == name).map(|(_, value)| value.into_owned())
     }
 
     pub fn header(&self, header: Header) -> Handled<Option<&str>> {
@@ -123,7 +132,7 @@ impl Call {
         }
     }
 
-    pub fn session(&self) -> Handled<Option<SessionSequence>> {
+    pub fn idempotency_key(&self) -> Handled<Option<SessionSequence>> {
         match self.header(Header::IdempotencyKey)? {
             Some("") => Err(Problem::invalid(
                 "the Idempotency-Key is empty",
@@ -140,32 +149,24 @@ impl Call {
         Ok(kind.map(|kind| v1::Condition { kind: Some(kind) }))
     }
 
-    /// Parses a revision, and refuses an index that the cluster has not reached. The services would
-    /// report that index as unavailable, as they do on a node that lags, and the caller would retry
-    /// forever.
-    pub async fn revision(&self, text: Option<&str>) -> Handled<Option<v1::Revision>> {
-        let Some(revision) = text.map(parse_revision).transpose()? else { return Ok(None) };
+    /// Refuses a log index that the cluster has not reached. The services would report it as
+    /// unavailable, as they do on a node that lags, and a browser or a proxy would retry forever.
+    pub async fn require_reached(&self, index: Index) -> Handled<()> {
         let handle = &self.api.handle;
-        let applied =
-            || handle.current_view(Consistency::Stale { min_index: 0 }).map(|view| view.index);
-        if let Revision::Index(index) = revision
-            && index > applied()?
+        if index > handle.current_view(Consistency::Stale { min_index: 0 })?.index
             && index > handle.view(Consistency::Linearizable).await?.index
         {
-            let message = format!("index {index} is in the future");
-            return Err(Problem::invalid(
-                message,
-                "use the version of a record, or the index of a page",
-            ));
+            let hint = "use the version of a record, or the index of a page";
+            return Err(Problem::invalid(format!("index {index} is in the future"), hint));
         }
-        Ok((&revision).into())
+        Ok(())
     }
 
-    /// Refuses a request with a precondition, idempotency or encoding header that the route does
-    /// not honour. A write must not be executed without a precondition or an encoding that its
+    /// Refuses a request with a precondition or encoding header that the route does not
+    /// honour. A write must not be executed without a precondition or an encoding that its
     /// sender relies on.
     pub fn refuse_other_headers(&self, honoured: &[Header]) -> Handled<()> {
-        let optional = [Header::IfMatch, Header::IfNoneMatch, Header::IdempotencyKey];
+        let optional = [Header::IfMatch, Header::IfNoneMatch];
         let unknown =
             optional.into_iter().filter(|header| !honoured.contains(header)).map(Header::name);
         let mut unsupported = unknown.chain(["If-Unmodified-Since", "Content-Range"]);

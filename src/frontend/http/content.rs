@@ -11,27 +11,15 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ratoon_core::proto::v1;
 use ratoon_core::types::{Code, Failure};
-use schemars::{JsonSchema, SchemaGenerator};
-use serde::Deserialize;
+use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 
 use super::call::{Call, Header, entity_tag};
-use super::json::consistency;
 use super::output::Output;
 use super::problem::Problem;
 use super::route::Handled;
 use crate::grpc::Records;
 use crate::pipeline::Budget;
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReadQuery {
-    /// An earlier revision: a log index, a time like `2026-01-31T12:00:00Z`, `-10m`, or a tag.
-    at: Option<String>,
-    /// Stale read: use this node's own state, which needs no quorum but may be out of date.
-    #[serde(default)]
-    stale: bool,
-}
 
 pub(super) struct Content {
     version: u64,
@@ -48,14 +36,9 @@ enum Source {
     File(BoxStream<'static, Result<Bytes, Failure>>),
 }
 
-pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content> {
-    let request = v1::GetRequest {
-        collection: call.collection()?,
-        key: call.parameter("key"),
-        consistency: consistency(query.stale),
-        revision: call.revision(query.at.as_deref()).await?,
-    };
-    let record = call.services().records.get(call.caller(), request).await?.record;
+pub(super) async fn get(call: Call, options: v1::GetRequest, (): ()) -> Handled<Content> {
+    let request = v1::GetRequest { collection: call.collection()?, key: call.key(), ..options };
+    let record = call.services().get(call.caller(), request).await?.record;
     let record = record.unwrap_or_default();
     let version = record.version;
     let file = record.file();
@@ -87,15 +70,12 @@ pub(super) async fn get(call: Call, query: ReadQuery, (): ()) -> Handled<Content
     };
     let wanted = range.clone().unwrap_or(0..size);
     let bytes = match file {
-        Some(file) => {
-            let files = &call.services().files;
-            Source::File(files.read_content(
-                &call.caller,
-                &call.name("namespace")?,
-                file,
-                wanted,
-            )?)
-        }
+        Some(file) => Source::File(call.services().read_content(
+            &call.caller,
+            &call.name("namespace")?,
+            file,
+            wanted,
+        )?),
         None if range.is_none() => Source::Value(record.value),
         // A slice would keep the whole value in memory.
         None => Source::Value(Bytes::copy_from_slice(

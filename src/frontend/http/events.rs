@@ -16,7 +16,7 @@ use hyper::header::ACCEPT;
 use ratoon_core::proto::v1::{self, event::Kind};
 use ratoon_core::types::{Name, Retry, parse_watch_cursor, watch_cursor_text};
 use schemars::{JsonSchema, SchemaGenerator};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, Header};
@@ -24,6 +24,7 @@ use super::json::{Key, Stored, text_or_base64};
 use super::output::{Output, write_json};
 use super::problem::Problem;
 use super::route::Handled;
+use crate::grpc::Changes;
 use crate::pipeline::Budget;
 
 const EVENT_STREAM: &str = "text/event-stream";
@@ -32,24 +33,6 @@ const HEADERS: [(&str, &str); 3] =
     [("content-type", EVENT_STREAM), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
 /// Tells a browser to reconnect after this many milliseconds.
 const RETRY_LINE: &str = "retry: 1000\n";
-
-#[derive(Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct WatchQuery {
-    /// Only keys that begin with this.
-    prefix: String,
-    /// Begin after this revision instead of now: a log index, a time, `-10m`, or a tag.
-    from: Option<String>,
-    /// Begin with all records, as puts. The event `ready` follows them.
-    content: bool,
-    /// Add to each put, deletion and expiry the record that it replaces.
-    previous: bool,
-    /// Like the header `Last-Event-ID`, which takes precedence.
-    after: Option<String>,
-    /// For an `EventSource`, which cannot send the header `Authorization`.
-    #[allow(dead_code, reason = "the authentication has read it")]
-    access_token: Option<String>,
-}
 
 /// The `data` of an event.
 #[derive(Serialize, JsonSchema)]
@@ -83,7 +66,7 @@ impl Event {
         let (end, end_base64) =
             if kind == Kind::DeleteRange { text_or_base64(&event.end) } else { (None, None) };
         Event {
-            op: kind.as_str_name().trim_start_matches("KIND_").to_lowercase(),
+            op: kind.name(),
             index: event.index,
             collection: format!("{namespace}/{}", event.collection),
             key: event.record.as_ref().map(|record| Key::of(&record.key)),
@@ -108,31 +91,19 @@ fn render(response: v1::WatchResponse, namespace: &Name, budget: &Budget) -> Han
         let head = format!("id: {}\ndata: ", watch_cursor_text(&event.cursor));
         write_json(&mut text, &head, &Event::of(event, namespace), "\n\n")?;
     }
-    Ok(text.finish())
+    Ok(text.finish().into())
 }
 
 pub(super) struct Events(BoxStream<'static, Bytes>);
 
-pub(super) async fn watch(call: Call, query: WatchQuery, (): ()) -> Handled<Events> {
+pub(super) async fn watch(call: Call, options: v1::WatchRequest, (): ()) -> Handled<Events> {
     let namespace = call.name("namespace")?;
-    let is_collection = call.parameters.len() > 1;
-    let scope = if is_collection {
-        format!("{namespace}/{}", call.name("collection")?)
-    } else {
-        namespace.to_string()
-    };
-    let last_id =
-        call.header(Header::LastEventId)?.filter(|id| !id.is_empty()).or(query.after.as_deref());
-    let request = v1::WatchRequest {
-        scope,
-        from: call.revision(query.from.as_deref()).await?,
-        cursor: last_id.map(parse_watch_cursor).transpose()?.unwrap_or_default(),
-        with_content: query.content,
-        prefix: query.prefix.into(),
-        with_previous: query.previous,
-        ..v1::WatchRequest::default()
-    };
-    let responses = call.services().changes.open_watch(call.caller.clone(), request).await?;
+    let mut request = v1::WatchRequest { scope: call.scope()?.to_string(), ..options };
+    // A browser reconnects with the URL of its first request.
+    if let Some(last_id) = call.header(Header::LastEventId)?.filter(|id| !id.is_empty()) {
+        request.cursor = parse_watch_cursor(last_id)?;
+    }
+    let responses = call.services().watch(call.caller(), request).await?;
 
     let budget = call.caller.budget;
     let rendered = responses.map(move |response| render(response?, &namespace, &budget));

@@ -1,10 +1,7 @@
-//! Parses the query and the body of a request. Anything that a route does not understand is
-//! refused.
+//! Reads the body of a request. Anything that a route does not understand is refused.
 
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt;
-use percent_encoding::percent_decode_str;
-
 use ratoon_core::limits::{BATCH_WRITES_MAX, HTTP_DOCUMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_core::types::{Code, Failure};
 use schemars::{JsonSchema, SchemaGenerator};
@@ -19,7 +16,7 @@ use crate::pipeline::{Budget, RequestBody};
 use ratoon_net::shortened;
 
 const PARSED_LISTS_BYTES_MAX: usize = 512 * BATCH_WRITES_MAX;
-const SEE_DOCUMENT: &str = "/openapi.json describes the request";
+pub(super) const SEE_DOCUMENT: &str = "/openapi.json describes the request";
 
 pub(super) trait Input: Sized + Send {
     /// The `requestBody` of an OpenAPI operation.
@@ -28,35 +25,14 @@ pub(super) trait Input: Sized + Send {
     fn read(body: RequestBody, budget: &Budget) -> impl Future<Output = Handled<Self>> + Send;
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NoQuery {}
-
 /// A document, as the body of a request or of a response.
 pub(super) struct Json<T>(pub T);
-
-/// A JSON document. An empty body stands for the default.
-pub(super) struct Optional<T>(pub T);
 
 /// The body is the value of a record.
 pub(super) struct RawValue(pub Bytes);
 
 /// The body is the content of a file, and is not read yet.
 pub(super) struct Upload(pub RequestBody);
-
-pub(super) fn parse_query<T: DeserializeOwned>(query: Option<&str>) -> Handled<T> {
-    let query = query.unwrap_or_default();
-    // The parser would replace such bytes, and so name other keys.
-    if percent_decode_str(query).decode_utf8().is_err() {
-        return Err(Problem::invalid(
-            "the query is not UTF-8",
-            "only paths and JSON can name binary keys",
-        ));
-    }
-    serde_urlencoded::from_str(query).map_err(|error| {
-        Problem::invalid(format!("the query is invalid: {}", shortened(&error)), SEE_DOCUMENT)
-    })
-}
 
 impl Input for () {
     fn describe(_: &mut SchemaGenerator) -> Option<Value> {
@@ -78,19 +54,6 @@ impl<T: DeserializeOwned + JsonSchema + Send> Input for Json<T> {
 
     async fn read(body: RequestBody, budget: &Budget) -> Handled<Self> {
         parse_document(&collect_document(body, budget).await?).map(Json)
-    }
-}
-
-impl<T: DeserializeOwned + JsonSchema + Default + Send> Input for Optional<T> {
-    fn describe(generator: &mut SchemaGenerator) -> Option<Value> {
-        let mut body = Json::<T>::describe(generator)?;
-        body["required"] = false.into();
-        Some(body)
-    }
-
-    async fn read(body: RequestBody, budget: &Budget) -> Handled<Self> {
-        let bytes = collect_document(body, budget).await?;
-        if bytes.is_empty() { Ok(T::default()) } else { parse_document(&bytes) }.map(Optional)
     }
 }
 
@@ -177,7 +140,7 @@ pub(super) fn bounded_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer.deserialize_seq(Items(Vec::new()))
 }
 
-async fn collect(
+pub(super) async fn collect(
     body: RequestBody,
     budget: &Budget,
     bytes_max: usize,
@@ -198,24 +161,4 @@ async fn collect(
         all.extend_from_slice(&piece);
     }
     Ok(all.freeze())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Query {
-        prefix: String,
-    }
-
-    #[test]
-    fn a_query_is_refused_rather_than_read_as_another() {
-        let prefix = |query| parse_query::<Query>(Some(query)).ok().map(|query| query.prefix);
-        assert_eq!(prefix("prefix=gr%C3%BCn%2B").as_deref(), Some("grün+"));
-        for query in ["prefix=%ff", "prefix=a&prefix=b", "prefix=a&perfix=b"] {
-            assert_eq!(prefix(query), None, "{query}");
-        }
-    }
 }

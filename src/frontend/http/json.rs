@@ -5,7 +5,7 @@ use bytes::Bytes;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use ratoon_api::parse;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Consistency, Failure, Revision};
+use ratoon_core::types::{Code, Failure, Revision};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -98,18 +98,14 @@ impl Stored {
     }
 }
 
-pub(super) fn full_name(name: &v1::CollectionName) -> String {
-    format!("{}/{}", name.namespace, name.name)
-}
-
 /// Encodes a cursor as text; `None` if the cursor is empty, which means that there is no further
 /// page.
 pub(super) fn cursor_text(cursor: &[u8]) -> Option<String> {
     (!cursor.is_empty()).then(|| BASE64URL_NOPAD.encode(cursor))
 }
 
-pub(super) fn parse_cursor(text: Option<&str>) -> Handled<Bytes> {
-    let decoded = BASE64URL_NOPAD.decode(text.unwrap_or_default().as_bytes());
+pub(super) fn parse_cursor(text: &str) -> Handled<Bytes> {
+    let decoded = BASE64URL_NOPAD.decode(text.as_bytes());
     Ok(decoded.map_err(|_| Failure::new(Code::CursorInvalid, "the cursor is malformed"))?.into())
 }
 
@@ -120,18 +116,10 @@ pub(super) fn parse_revision(text: &str) -> Handled<Revision> {
         .map_err(|_| Problem::invalid(format!("{:?} is not a revision", shortened(&text)), hint))
 }
 
-pub(super) fn parse_expiry(ttl: Option<&str>) -> Handled<Option<v1::Expiry>> {
-    let Some(ttl) = ttl else { return Ok(None) };
-    let ttl = parse::duration(ttl).map_err(invalid_duration)?;
-    Ok(Some(v1::Expiry { kind: Some(v1::expiry::Kind::AfterMs(parse::milliseconds(ttl))) }))
-}
-
-pub(super) fn invalid_duration(problem: String) -> Problem {
-    Problem::invalid(shortened(&problem), "write a duration like 30s or 2h")
-}
-
-pub(super) fn consistency(is_stale: bool) -> Option<v1::Consistency> {
-    is_stale.then(|| Consistency::Stale { min_index: 0 }.into())
+pub(super) fn parse_milliseconds(text: &str) -> Handled<u64> {
+    let invalid =
+        |problem| Problem::invalid(shortened(&problem), "write a duration like 30s or 2h");
+    Ok(parse::milliseconds(parse::duration(text).map_err(invalid)?))
 }
 
 #[cfg(test)]

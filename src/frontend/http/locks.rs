@@ -1,54 +1,17 @@
 //! The routes for locks. The caller must wait for a lock and renew it by itself.
 
-use std::num::NonZeroU64;
-
-use ratoon_api::parse;
 use ratoon_core::proto::v1;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::call::Call;
 use super::input::Json;
-use super::json::{Changed, Key, cursor_text, invalid_duration, parse_cursor};
+use super::json::{Changed, Key, cursor_text};
 use super::problem::Problem;
 use super::route::Handled;
 use crate::grpc::Records;
 
-const TTL_DEFAULT: &str = "10s";
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AcquireQuery {
-    /// From `1s` to `24h`; by default `10s`. Consider the lock lost after this time plus 5 s, counted from when
-    /// you first sent this request or your last successful renewal.
-    ttl: Option<String>,
-    /// Tells an operator which process holds the lock, like `host:pid`.
-    holder: Option<String>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct HolderQuery {
-    /// The fencing token with which the lock was acquired.
-    fence: NonZeroU64,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReleaseQuery {
-    /// The fencing token with which the lock was acquired.
-    fence: Option<u64>,
-    /// Instead of `fence`: break the lock, whoever holds it. This needs the permission `own`.
-    #[serde(default)]
-    force: bool,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ListQuery {
-    /// The `cursor` of the previous page.
-    cursor: Option<String>,
-}
+const TTL_MS_DEFAULT: u64 = 10_000;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Locks {
@@ -62,6 +25,8 @@ pub(super) struct Locks {
 /// held at its former source.
 #[derive(Serialize, JsonSchema)]
 struct Lock {
+    /// `NAMESPACE/NAME`.
+    collection: String,
     #[serde(flatten)]
     key: Key,
     /// The client of the holder.
@@ -82,57 +47,61 @@ pub(super) struct Acquired {
     fence: u64,
 }
 
-pub(super) async fn acquire(call: Call, query: AcquireQuery, (): ()) -> Handled<Json<Acquired>> {
-    let ttl =
-        parse::duration(query.ttl.as_deref().unwrap_or(TTL_DEFAULT)).map_err(invalid_duration)?;
+pub(super) async fn acquire(
+    call: Call,
+    options: v1::AcquireLockRequest,
+    (): (),
+) -> Handled<Json<Acquired>> {
+    let ttl_ms = if options.ttl_ms == 0 { TTL_MS_DEFAULT } else { options.ttl_ms };
     let request = v1::AcquireLockRequest {
         collection: call.collection()?,
-        key: call.parameter("key"),
-        ttl_ms: parse::milliseconds(ttl),
-        session: call.session()?,
-        fence: 0,
-        holder: query.holder.unwrap_or_default(),
+        key: call.key(),
+        ttl_ms,
+        ..options
     };
-    let acquired = call.services().records.acquire_lock(call.caller(), request).await?;
+    let acquired = call.services().acquire_lock(call.caller(), request).await?;
     Ok(Json(Acquired { fence: acquired.fence }))
 }
 
-pub(super) async fn renew(call: Call, query: HolderQuery, (): ()) -> Handled<Json<Changed>> {
-    let request = v1::AcquireLockRequest {
-        collection: call.collection()?,
-        key: call.parameter("key"),
-        fence: query.fence.get(),
-        ..Default::default()
-    };
-    let renewed = call.services().records.acquire_lock(call.caller(), request).await?;
+pub(super) async fn renew(
+    call: Call,
+    options: v1::AcquireLockRequest,
+    (): (),
+) -> Handled<Json<Changed>> {
+    if options.fence == 0 {
+        return Err(Problem::invalid("a renewal needs the `fence`", "POST acquires a lock"));
+    }
+    let request =
+        v1::AcquireLockRequest { collection: call.collection()?, key: call.key(), ..options };
+    let renewed = call.services().acquire_lock(call.caller(), request).await?;
     Ok(Json(Changed { index: renewed.index }))
 }
 
-pub(super) async fn release(call: Call, query: ReleaseQuery, (): ()) -> Handled<Json<Changed>> {
-    if query.force == query.fence.is_some() {
+pub(super) async fn release(
+    call: Call,
+    options: v1::ReleaseLockRequest,
+    (): (),
+) -> Handled<Json<Changed>> {
+    if options.force == (options.fence != 0) {
         let hint = "a holder passes its `fence`, and an owner may pass `force=true`";
         return Err(Problem::invalid("a release needs either `fence` or `force`", hint));
     }
-    let request = v1::ReleaseLockRequest {
-        collection: call.collection()?,
-        key: call.parameter("key"),
-        fence: query.fence.unwrap_or(0),
-        force: query.force,
-        session: call.session()?,
-    };
-    let released = call.services().records.release_lock(call.caller(), request).await?;
+    let request =
+        v1::ReleaseLockRequest { collection: call.collection()?, key: call.key(), ..options };
+    let released = call.services().release_lock(call.caller(), request).await?;
     Ok(Json(Changed { index: released.index }))
 }
 
-pub(super) async fn list(call: Call, query: ListQuery, (): ()) -> Handled<Json<Locks>> {
-    let request = v1::ListLocksRequest {
-        scope: call.scope()?.to_string(),
-        cursor: parse_cursor(query.cursor.as_deref())?,
-        consistency: None,
-    };
-    let page = call.services().records.list_locks(call.caller(), request).await?;
+pub(super) async fn list(
+    call: Call,
+    options: v1::ListLocksRequest,
+    (): (),
+) -> Handled<Json<Locks>> {
+    let request = v1::ListLocksRequest { scope: call.scope()?.to_string(), ..options };
+    let page = call.services().list_locks(call.caller(), request).await?;
 
     let locks = page.locks.into_iter().map(|lock| Lock {
+        collection: lock.collection.unwrap_or_default().to_string(),
         key: Key::of(&lock.key),
         client: lock.client,
         holder: lock.holder,

@@ -1,35 +1,34 @@
-//! The HTTP API with JSON, and the metrics and probes on the same port.
+//! The HTTP API, and the console, the metrics and the probes on the same port.
 //!
-//! A route has no logic of its own: it converts the request, and calls the gRPC services in this
-//! process, on the same pipeline. So both protocols have the same permissions, limits and failures.
+//! Every method of the API is served by one handler, with the Connect protocol. Records, files,
+//! watches and locks also have routes that suit curl and browsers. Both only convert a request, and
+//! call the services of gRPC on the same pipeline, so they have the same permissions and limits.
 //!
-//! | to | see |
+//! | for | see |
 //! |---|---|
-//! | add a route, which also adds it to `/openapi.json` | `routes.rs` |
-//! | serve the files of the console | `console.rs` |
-//! | read paths, headers and bodies | `call.rs`, `input.rs` |
-//! | write responses and failures | `output.rs`, `problem.rs` |
+//! | every method | `connect.rs` |
+//! | the routes, and `/openapi.json` | `routes.rs` |
+//! | their paths, headers, queries and bodies | `call.rs`, `query.rs`, `input.rs` |
+//! | responses and failures | `output.rs`, `problem.rs` |
 
 mod call;
-mod changes;
-mod collections;
+mod connect;
 mod console;
 mod content;
-mod diff;
 mod events;
 #[cfg(test)]
 mod fuzz;
 mod input;
 mod json;
 mod locks;
-mod monitoring;
 mod openapi;
 mod output;
+mod patch;
 mod problem;
+mod query;
 mod records;
 mod route;
 mod routes;
-mod token;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -50,9 +49,9 @@ pub use self::console::page as console_page;
 pub use self::openapi::openapi;
 use self::problem::Problem;
 use self::route::{Matched, Route};
-use crate::Options;
 use crate::pipeline::{Admission, Connection, Exchange, Protocol, RequestBody, exhausted, holding};
 use crate::services::Services;
+use crate::{Options, methods};
 
 /// The headers that pages of other origins may read.
 pub(crate) const EXPOSED_HEADERS: [HeaderName; 4] =
@@ -61,7 +60,7 @@ pub(crate) const EXPOSED_HEADERS: [HeaderName; 4] =
 /// and so have no budget.
 const METRICS_BYTES_MAX: usize = 16 * MIB;
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const INDEX: &str = "ratoon: /console/, /openapi.json, /v1/..., /metrics, /healthz, /readyz\n";
+const INDEX: &str = "ratoon: /console/, /openapi.json, /v1/..., /ratoon.v1.SERVICE/METHOD, /metrics, /healthz, /readyz\n";
 
 pub(crate) struct Http(Arc<Api>);
 
@@ -97,15 +96,27 @@ impl Protocol for Http {
         if let Some(page) = api.page(connection, &head).await {
             return page.unwrap_or_else(Problem::into_response);
         }
+
+        if connect::has(head.uri.path()) {
+            let encoding = connect::Encoding::of(&head);
+            let serve = async |admission: Admission| {
+                let method = connect::find(&head)?;
+                admission.set_method(methods::Method::of(method));
+                let call = api.admit(&admission, connection, head, false).await?;
+                connect::serve(method, call, body).await
+            };
+            let serving = Box::pin(exchange.run(serve));
+            return serving.await.unwrap_or_else(|problem| encoding.refusal(problem));
+        }
+
         let matched = route::find(&api.routes, &head.method, head.uri.path());
         let is_event_stream = matched.as_ref().is_ok_and(|matched| matched.route.is_event_stream);
         let expects_events = is_event_stream && events::are_accepted(&head.headers);
         let serve = async |admission: Admission| {
             let Matched { route, parameters } = matched?;
             admission.set_method(route.rule);
-            let client = api.authenticate(connection, &head, is_event_stream).await?;
-            let caller = admission.admit(Arc::new(client)).await?;
-            route.run(Call { api: api.clone(), caller, head, parameters }, body).await
+            let call = api.admit(&admission, connection, head, is_event_stream).await?;
+            route.run(Call { parameters, ..call }, body).await
         };
         match exchange.run(serve).await {
             Ok(response) => response,
@@ -116,6 +127,21 @@ impl Protocol for Http {
 }
 
 impl Api {
+    /// Admits the client of a request. An `Idempotency-Key` applies to whatever the request writes.
+    async fn admit(
+        self: &Arc<Self>,
+        admission: &Admission,
+        connection: &Connection,
+        head: Parts,
+        may_have_token_in_query: bool,
+    ) -> Result<Call, Problem> {
+        let client = self.authenticate(connection, &head, may_have_token_in_query).await?;
+        let caller = admission.admit(Arc::new(client)).await?;
+        let mut call = Call { api: self.clone(), caller, head, parameters: Vec::new() };
+        call.caller.session = call.idempotency_key()?;
+        Ok(call)
+    }
+
     /// Serves the paths outside the API. Returns `None` if the request is for none of them.
     async fn page(
         &self,

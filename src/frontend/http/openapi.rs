@@ -2,11 +2,15 @@
 
 use std::sync::LazyLock;
 
+use hyper::Method;
+use ratoon_api::rpc;
+use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
-use schemars::{Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
+use super::call::Header;
 use super::problem::{PROBLEM_TYPE, ProblemDocument};
+use super::query::{Form, Parameter};
 use super::route::{Description, Route};
 use super::routes;
 
@@ -33,7 +37,7 @@ fn document() -> Value {
         "info": {
             "title": "ratoon",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "A Raft-replicated key-value and file store. Every node answers every request.",
+            "description": "A Raft-replicated key-value and file store. These routes suit curl and browsers; POST /ratoon.v1.SERVICE/METHOD serves the whole API.",
         },
         "security": [{"accessToken": []}],
         "paths": paths,
@@ -46,20 +50,21 @@ fn document() -> Value {
 }
 
 fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
-    let Description { query, request_body, mut responses } = (route.describe)(generator);
+    let Description { request_body, mut responses } = (route.describe)(generator);
     for class in ["4XX", "5XX"] {
         responses[class] = json!({"$ref": "#/components/responses/Problem"});
     }
-    let headers = route.headers.iter().map(|header| {
+    let once = (route.method != Method::GET).then_some(&Header::IdempotencyKey);
+    let headers = route.headers.iter().chain(once).map(|header| {
         json!({"in": "header", "name": header.name(), "description": header.meaning(), "schema": {"type": "string"}})
     });
     let parameters: Vec<Value> = route
         .parameter_names()
         .map(path_parameter)
-        .chain(query_parameters(&query))
+        .chain(route.query.iter().map(query_parameter))
         .chain(headers)
         .collect();
-    let mut operation = json!({"operationId": route.name, "summary": route.summary, "parameters": parameters, "responses": responses});
+    let mut operation = json!({"operationId": route.name, "summary": route.summary, "x-rpc": route.rule.name, "parameters": parameters, "responses": responses});
     if let Some(body) = request_body {
         operation["requestBody"] = body;
     }
@@ -76,32 +81,21 @@ fn path_parameter(name: &str) -> Value {
     json!({"in": "path", "name": name, "required": true, "schema": schema})
 }
 
-/// Returns one OpenAPI parameter for each field of a query struct.
-fn query_parameters(query: &Schema) -> impl Iterator<Item = Value> {
-    let required = query.get("required").and_then(Value::as_array);
-    let fields = query.get("properties").and_then(Value::as_object).into_iter().flatten();
-    fields.map(move |(name, field)| {
-        let is_required = required.is_some_and(|names| names.iter().any(|required| required == name));
-        let description = &field["description"];
-        let schema = without_null(field);
-        json!({"in": "query", "name": name, "required": is_required, "description": description, "schema": schema})
-    })
-}
-
-/// Removes null from the schema of a field. The schema of an `Option` permits null, but a query can
-/// only omit a parameter.
-fn without_null(field: &Value) -> Value {
-    if let Some(inner) = field["anyOf"].get(0) {
-        return inner.clone();
-    }
-    let mut schema = field.clone();
-    if let Some(kind) = field["type"].get(0) {
-        schema["type"] = kind.clone();
-    }
-    if let Some(keywords) = schema.as_object_mut() {
-        keywords.retain(|keyword, value| keyword != "description" && !value.is_null());
-    }
-    schema
+fn query_parameter(parameter: &Parameter) -> Value {
+    let Parameter { name, form, field, meaning } = parameter;
+    let field = field.as_ref().map(|field| field.full_name());
+    let description = meaning.map(str::to_owned).or_else(|| rpc::comment(field?));
+    let (name, kind) = match form {
+        Form::Flag | Form::Stale => (name.clone(), "boolean"),
+        Form::Unsigned { .. } | Form::Signed | Form::MinIndex | Form::Deadline => {
+            (name.clone(), "integer")
+        }
+        Form::Entry => (format!("{name}.NAME"), "string"),
+        _ => (name.clone(), "string"),
+    };
+    let description = description.unwrap_or_default();
+    let field = field.unwrap_or_default();
+    json!({"in": "query", "name": name, "description": description, "schema": {"type": kind}, "x-field": field})
 }
 
 #[cfg(test)]
@@ -114,7 +108,7 @@ mod tests {
         let text = openapi();
         let references: Vec<&str> =
             text.split("\"$ref\": \"#").skip(1).filter_map(|rest| rest.split('"').next()).collect();
-        assert!(references.len() > 50);
+        assert!(references.len() > 20);
         for reference in references {
             assert!(document.pointer(reference).is_some(), "{reference}");
         }

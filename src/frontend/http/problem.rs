@@ -17,7 +17,8 @@ pub(super) struct Problem(Box<Details>);
 #[derive(Debug)]
 struct Details {
     failure: Failure,
-    status: StatusCode,
+    /// Overrides the status of the error code.
+    status: Option<StatusCode>,
     header: Option<(HeaderName, String)>,
 }
 
@@ -72,8 +73,17 @@ impl Problem {
 
     /// Overrides the HTTP status, for failures that HTTP distinguishes but our error codes do not.
     pub fn with_status(mut self, status: StatusCode) -> Problem {
-        self.0.status = status;
+        self.0.status = Some(status);
         self
+    }
+
+    pub fn own_status(&self) -> Option<StatusCode> {
+        self.0.status
+    }
+
+    fn status(&self) -> StatusCode {
+        let usual = StatusCode::from_u16(http_status(self.code()));
+        self.0.status.unwrap_or(usual.expect("the table has valid numbers"))
     }
 
     pub fn with_header(mut self, name: HeaderName, value: String) -> Problem {
@@ -90,7 +100,7 @@ impl Problem {
         let document = ProblemDocument {
             r#type: format!("urn:ratoon:error:{}", code.as_str()),
             title: code.as_str().replace('_', " "),
-            status: self.0.status.as_u16(),
+            status: self.status().as_u16(),
             detail: message.clone(),
             code: code.as_str(),
             hint: if hint.is_empty() { code.usual_hint().to_owned() } else { hint.clone() },
@@ -104,10 +114,14 @@ impl Problem {
     }
 
     pub fn into_response(self) -> Response {
-        let mut response =
-            (self.0.status, [(CONTENT_TYPE, PROBLEM_TYPE)], self.to_json()).into_response();
+        let document = self.to_json();
+        self.respond_with(PROBLEM_TYPE, document)
+    }
+
+    pub fn respond_with(self, content_type: &'static str, body: String) -> Response {
+        let mut response = (self.status(), [(CONTENT_TYPE, content_type)], body).into_response();
         let headers = response.headers_mut();
-        if self.0.status == StatusCode::UNAUTHORIZED {
+        if self.status() == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if self.failure().retry == Retry::Later {
@@ -131,9 +145,7 @@ impl std::borrow::Borrow<Failure> for Problem {
 
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Problem {
-        let status =
-            StatusCode::from_u16(http_status(failure.code)).expect("the table has valid numbers");
-        Problem(Box::new(Details { failure, status, header: None }))
+        Problem(Box::new(Details { failure, status: None, header: None }))
     }
 }
 

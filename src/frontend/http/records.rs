@@ -14,29 +14,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::call::{Call, entity_tag};
-use super::input::{Json, NoQuery, RawValue, Upload};
-use super::json::{Key, Stored, consistency, cursor_text, parse_cursor, parse_expiry};
+use super::input::{Json, RawValue, Upload};
+use super::json::{Key, Stored, cursor_text, parse_milliseconds};
 use super::output::Output;
 use super::problem::Problem;
 use super::route::Handled;
 use crate::grpc::Records;
 use crate::pipeline::{Budget, spawn};
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct PutQuery {
-    /// The record expires after this time, like `30s` or `2h`.
-    ttl: Option<String>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct IncrementQuery {
-    /// What to add; by default 1.
-    by: Option<i64>,
-    /// If the increment creates the record, that expires after this time, like `30s` or `2h`.
-    ttl: Option<String>,
-}
 
 /// The result of a write. The header `ETag` has the version, too.
 #[derive(Serialize, JsonSchema)]
@@ -66,15 +50,18 @@ impl Output for Written {
 
 pub(super) async fn put(
     call: Call,
-    query: PutQuery,
+    options: v1::PutRequest,
     RawValue(value): RawValue,
 ) -> Handled<Written> {
     let content_type = call.content_type()?;
-    let expiry = parse_expiry(query.ttl.as_deref())?;
-    write(&call, Action::Put(v1::PutAction { value, content_type, expiry })).await
+    write(&call, Action::Put(v1::PutAction { value, content_type, expiry: options.expiry })).await
 }
 
-pub(super) async fn patch(call: Call, _: NoQuery, RawValue(patch): RawValue) -> Handled<Written> {
+pub(super) async fn patch(
+    call: Call,
+    _: v1::PatchRequest,
+    RawValue(patch): RawValue,
+) -> Handled<Written> {
     // A JSON Patch (RFC 6902) is an array, which as a merge patch would replace the whole value.
     if call.content_type()?.starts_with("application/json-patch") {
         return Err(Problem::invalid(
@@ -85,19 +72,24 @@ pub(super) async fn patch(call: Call, _: NoQuery, RawValue(patch): RawValue) -> 
     write(&call, Action::Patch(v1::PatchAction { patch })).await
 }
 
-pub(super) async fn increment(call: Call, query: IncrementQuery, (): ()) -> Handled<Written> {
-    let by = query.by.unwrap_or(1);
-    let expiry = parse_expiry(query.ttl.as_deref())?;
-    write(&call, Action::Increment(v1::IncrementAction { by, expiry })).await
+pub(super) async fn increment(
+    call: Call,
+    mut increment: v1::IncrementAction,
+    (): (),
+) -> Handled<Written> {
+    if call.query("by").is_none() {
+        increment.by = 1;
+    }
+    write(&call, Action::Increment(increment)).await
 }
 
-pub(super) async fn delete(call: Call, _: NoQuery, (): ()) -> Handled<Written> {
+pub(super) async fn delete(call: Call, _: v1::DeleteRequest, (): ()) -> Handled<Written> {
     write(&call, Action::Delete(v1::DeleteAction {})).await
 }
 
 async fn write(call: &Call, action: Action) -> Handled<Written> {
     let collection = call.collection()?;
-    let key = call.parameter("key");
+    let key = call.key();
     let condition = call.condition()?;
     let batch =
         execute(call, vec![v1::Write { collection, key, condition, action: Some(action) }]).await?;
@@ -109,27 +101,26 @@ async fn write(call: &Call, action: Action) -> Handled<Written> {
 }
 
 async fn execute(call: &Call, writes: Vec<v1::Write>) -> Handled<v1::BatchResponse> {
-    let request = v1::BatchRequest { writes, session: call.session()? };
-    Ok(call.services().records.batch(call.caller(), request).await?)
+    let request = v1::BatchRequest { writes, session: None };
+    Ok(call.services().batch(call.caller(), request).await?)
 }
 
 pub(super) async fn put_file(
     call: Call,
-    query: PutQuery,
+    options: v1::PutFileRequest,
     Upload(body): Upload,
 ) -> Handled<Written> {
     let put = v1::PutRequest {
         collection: call.collection()?,
-        key: call.parameter("key"),
+        key: call.key(),
         condition: call.condition()?,
-        expiry: parse_expiry(query.ttl.as_deref())?,
+        expiry: options.expiry,
         ..v1::PutRequest::default()
     };
-    let attributes = File { content_type: call.content_type()?, ..File::default() };
+    let attributes =
+        File { content_type: call.content_type()?, metadata: options.metadata, ..File::default() };
     let storing = async move {
-        let files = &call.services().files;
-
-        files.store_file(&call.caller, put, attributes, body.into_pieces()).await
+        call.services().store_file(&call.caller, put, attributes, body.into_pieces()).await
     };
     Ok(Written { version: spawn(storing).await?.version, existed: None, value: None })
 }
@@ -177,6 +168,8 @@ struct BatchWrite {
     content_type: Option<String>,
     /// For a put, or an increment that creates the record: it expires after this time, like `30s`.
     ttl: Option<String>,
+    /// Instead of `ttl`: it expires at this time, ms since 1970.
+    expires_unix_ms: Option<u64>,
     /// For an increment; by default 1.
     by: Option<i64>,
     /// The record must have this version.
@@ -245,23 +238,27 @@ impl BatchWrite {
         let json = self.json.map(|json| json.get().to_owned());
         let value = one_of("value", [self.value, json], self.value_base64)
             .map_err(|problem| invalid(&problem))?;
-        let has_put_fields = self.content_type.is_some() || self.ttl.is_some();
+
+        let expiry = match (self.ttl, self.expires_unix_ms) {
+            (None, None) => None,
+            (Some(ttl), None) => Some(v1::expiry::Kind::AfterMs(parse_milliseconds(&ttl)?)),
+            (None, Some(unix_ms)) => Some(v1::expiry::Kind::AtUnixMs(unix_ms)),
+            (Some(_), Some(_)) => return Err(invalid("it has two expiries")),
+        };
+        let expiry = expiry.map(|kind| v1::Expiry { kind: Some(kind) });
+
+        let has_put_fields = self.content_type.is_some() || expiry.is_some();
         let action = match (self.op, value, self.by) {
             (Operation::Put, Some(value), None)
                 if self.content_type.as_deref() != Some(FILE_TYPE) =>
             {
                 let content_type = self.content_type.or(json_type).unwrap_or_default();
-                Action::Put(v1::PutAction {
-                    value,
-                    content_type,
-                    expiry: parse_expiry(self.ttl.as_deref())?,
-                })
+                Action::Put(v1::PutAction { value, content_type, expiry })
             }
             (Operation::Patch, Some(patch), None) if !has_put_fields => {
                 Action::Patch(v1::PatchAction { patch })
             }
             (Operation::Increment, None, by) if self.content_type.is_none() => {
-                let expiry = parse_expiry(self.ttl.as_deref())?;
                 Action::Increment(v1::IncrementAction { by: by.unwrap_or(1), expiry })
             }
             (Operation::Delete, None, None) if !has_put_fields => {
@@ -292,34 +289,11 @@ impl BatchWrite {
 
 pub(super) async fn batch(
     call: Call,
-    _: NoQuery,
+    _: v1::BatchRequest,
     Json(batch): Json<Batch>,
 ) -> Handled<Json<BatchResult>> {
     let v1::BatchResponse { version, existed, sums } = execute(&call, batch.into_writes()?).await?;
     Ok(Json(BatchResult { version, existed, sums }))
-}
-
-#[derive(Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct ScanQuery {
-    /// Only keys that begin with this.
-    prefix: String,
-    /// The first key.
-    start: String,
-    /// The key after the last.
-    end: String,
-    /// The largest number of records in this page; 0: as many as fit.
-    limit: u32,
-    /// From the last key to the first.
-    reverse: bool,
-    /// Omit the values.
-    keys_only: bool,
-    /// From the previous page. Repeat the other parameters with it.
-    cursor: Option<String>,
-    /// An earlier revision: a log index, a time, `-10m`, or a tag.
-    at: Option<String>,
-    /// Stale read: use this node's own state, which may be out of date.
-    stale: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -337,24 +311,21 @@ pub(super) struct RecordPage {
     cursor: Option<String>,
     /// The log index at which all pages are read. A watch `from` it misses no change.
     index: u64,
+    /// With `count_only`: the number of records in this page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<u64>,
 }
 
-pub(super) async fn scan(call: Call, query: ScanQuery, (): ()) -> Handled<Json<RecordPage>> {
-    let request = v1::ScanRequest {
-        collection: call.collection()?,
-        prefix: query.prefix.into(),
-        start: query.start.into(),
-        end: query.end.into(),
-        limit: query.limit,
-        cursor: parse_cursor(query.cursor.as_deref())?,
-        keys_only: query.keys_only,
-        consistency: consistency(query.stale),
-        reverse: query.reverse,
-        count_only: false,
-        revision: call.revision(query.at.as_deref()).await?,
-    };
-    let page = call.services().records.scan(call.caller(), request).await?;
-    let stored = Stored::converter(query.keys_only);
+pub(super) async fn scan(
+    call: Call,
+    options: v1::ScanRequest,
+    (): (),
+) -> Handled<Json<RecordPage>> {
+    let stored = Stored::converter(options.keys_only);
+    let is_count = options.count_only;
+    let request = v1::ScanRequest { collection: call.collection()?, ..options };
+    let page = call.services().scan(call.caller(), request).await?;
+
     let records = page
         .records
         .into_iter()
@@ -363,16 +334,8 @@ pub(super) async fn scan(call: Call, query: ScanQuery, (): ()) -> Handled<Json<R
         records: records.collect(),
         cursor: cursor_text(&page.cursor),
         index: page.index,
+        count: is_count.then_some(page.count),
     }))
-}
-
-#[derive(Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default)]
-pub(super) struct HistoryQuery {
-    /// The largest number of versions in this page; 0: as many as fit.
-    limit: u32,
-    /// From the previous page.
-    cursor: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -393,19 +356,18 @@ pub(super) struct VersionPage {
     cursor: Option<String>,
 }
 
-pub(super) async fn history(call: Call, query: HistoryQuery, (): ()) -> Handled<Json<VersionPage>> {
-    let request = v1::HistoryRequest {
-        collection: call.collection()?,
-        key: call.parameter("key"),
-        limit: query.limit,
-        cursor: parse_cursor(query.cursor.as_deref())?,
-        ..v1::HistoryRequest::default()
-    };
-    let page = call.services().records.history(call.caller(), request).await?;
+pub(super) async fn history(
+    call: Call,
+    options: v1::HistoryRequest,
+    (): (),
+) -> Handled<Json<VersionPage>> {
+    let stored = Stored::converter(options.keys_only);
+    let request = v1::HistoryRequest { collection: call.collection()?, key: call.key(), ..options };
+    let page = call.services().history(call.caller(), request).await?;
     let convert = |v1::Version { version, unix_ms, record }| Version {
         version,
         unix_ms,
-        record: record.map(Stored::of),
+        record: record.map(stored),
     };
     Ok(Json(VersionPage {
         versions: page.versions.into_iter().map(convert).collect(),

@@ -8,21 +8,23 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
+use prost::{Message, Name};
+use ratoon_api::rpc;
 use ratoon_core::types::{Code, Failure};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::de::DeserializeOwned;
+use schemars::SchemaGenerator;
 use serde_json::Value;
 
 use super::call::{Call, Header};
-use super::input::{Input, parse_query};
+use super::input::Input;
 use super::output::Output;
 use super::problem::Problem;
+use super::query::{Form, Parameter, Query, parameters_of};
 use crate::methods;
 use crate::pipeline::RequestBody;
 
 pub(super) type Handled<T> = Result<T, Problem>;
 type Handler =
-    Box<dyn Fn(Call, RequestBody) -> BoxFuture<'static, Handled<Response>> + Send + Sync>;
+    Box<dyn Fn(Call, Query, RequestBody) -> BoxFuture<'static, Handled<Response>> + Send + Sync>;
 
 pub(super) struct Route {
     pub method: Method,
@@ -35,16 +37,14 @@ pub(super) struct Route {
     pub rule: methods::Method,
     /// The headers that the route honours.
     pub headers: &'static [Header],
+    pub query: Vec<Parameter>,
     pub is_event_stream: bool,
     pub describe: fn(&mut SchemaGenerator) -> Description,
-    #[cfg(test)]
-    pub check_query: fn(Option<&str>) -> Handled<()>,
     handler: Handler,
 }
 
 /// Parts of an OpenAPI operation.
 pub(super) struct Description {
-    pub query: Schema,
     pub request_body: Option<Value>,
     pub responses: Value,
 }
@@ -58,44 +58,45 @@ pub(super) struct Matched<'a> {
 }
 
 impl Route {
-    /// Creates a route. `line` is like `GET /v1/status`, and `rule` like `Cluster/Status`.
-    pub fn new<Query, In, Out, Handling>(
+    /// Creates a route. `line` is like `GET /v1/locks/{namespace}`. The handler gets the query as a
+    /// message, which is usually the request of `rule`.
+    pub fn new<Options, In, Out, Handling>(
         line: &'static str,
-        rule: &str,
-        handler: fn(Call, Query, In) -> Handling,
+        rule: &rpc::Method,
+        handler: fn(Call, Options, In) -> Handling,
     ) -> Route
     where
-        Query: DeserializeOwned + JsonSchema + Send + 'static,
+        Options: Message + Name + Default + 'static,
         In: Input + 'static,
         Out: Output,
         Handling: Future<Output = Handled<Out>> + Send + 'static,
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
-        let handler = move |call: Call, body| -> BoxFuture<'static, Handled<Response>> {
-            Box::pin(async move {
-                let query = parse_query(call.head.uri.query())?;
-                let budget = call.caller.budget.clone();
-                let input = In::read(body, &budget).await?;
-                let is_read = call.head.method.is_safe();
-                let response = handler(call, query, input).await?.respond(&budget);
-                response.map_err(|problem| if is_read { problem } else { lost_answer() })
-            })
-        };
+        let options = rpc::SCHEMA.get_message_by_name(&Options::full_name());
+        let handler =
+            move |call: Call, query: Query, body| -> BoxFuture<'static, Handled<Response>> {
+                Box::pin(async move {
+                    let options = Options::decode(&query.encoded[..]).expect("it was just encoded");
+                    let budget = call.caller.budget.clone();
+                    let input = In::read(body, &budget).await?;
+                    let is_read = call.head.method.is_safe();
+                    let response = handler(call, options, input).await?.respond(&budget);
+                    response.map_err(|problem| if is_read { problem } else { lost_answer() })
+                })
+            };
         Route {
             method: method.parse().expect("a route has a valid method"),
             path,
             name: "",
             summary: "",
-            rule: methods::Method::named(rule),
+            rule: methods::Method::of(rule),
+            query: parameters_of(&options.expect("it is a message of the API")),
             headers: &[],
             is_event_stream: Out::IS_EVENT_STREAM,
             describe: |generator| Description {
-                query: Query::json_schema(generator),
                 request_body: In::describe(generator),
                 responses: Out::describe(generator),
             },
-            #[cfg(test)]
-            check_query: |query| parse_query::<Query>(query).map(drop),
             handler: Box::new(handler),
         }
     }
@@ -113,11 +114,22 @@ impl Route {
         Route { headers, ..self }
     }
 
+    /// Accepts a parameter that is not a field of the request. The handler reads it by itself.
+    pub fn parameter(mut self, name: &str, meaning: &'static str) -> Route {
+        let name = name.to_owned();
+        self.query.push(Parameter { name, form: Form::Text, field: None, meaning: Some(meaning) });
+        self
+    }
+
     pub async fn run(&self, call: Call, body: RequestBody) -> Handled<Response> {
         if self.method != Method::GET {
             call.refuse_other_headers(self.headers)?;
         }
-        (self.handler)(call, body).await
+        let query = Query::parse(&self.query, call.head.uri.query().unwrap_or_default())?;
+        if query.highest_index > 0 {
+            call.require_reached(query.highest_index).await?;
+        }
+        (self.handler)(call, query, body).await
     }
 
     pub fn parameter_names(&self) -> impl Iterator<Item = &'static str> {
@@ -166,7 +178,7 @@ pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Hand
 
 /// The failure for a request that was executed, but whose response does not fit in memory. It is
 /// not `overloaded`, which would tell the caller to retry a change that was already made.
-fn lost_answer() -> Problem {
+pub(super) fn lost_answer() -> Problem {
     Failure::new(
         Code::OutcomeUnknown,
         "the request was executed, but there is no memory for its answer",

@@ -14,7 +14,6 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use ratoon_core::limits::{API_READ_BYTES, API_SMALL_ANSWER_BYTES_MAX};
 use ratoon_core::types::{Code, Failure};
@@ -190,8 +189,8 @@ impl Budget {
 }
 
 impl AnswerBuffer<'_> {
-    pub fn finish(self) -> Bytes {
-        self.bytes.into()
+    pub fn finish(self) -> Vec<u8> {
+        self.bytes
     }
 }
 

@@ -14,9 +14,7 @@ use ratoon_core::files::User;
 use ratoon_core::kv::View;
 use ratoon_core::limits::ANONYMOUS_REQUEST_MS_MAX;
 use ratoon_core::state::read;
-use ratoon_core::types::{
-    Code, Command, Failure, Name, RegisteredClient, Request, SessionSequence,
-};
+use ratoon_core::types::{Code, Failure, Name, RegisteredClient, SessionSequence};
 use ratoon_net::Validity;
 use ratoon_node::meters::trace;
 use tokio::time::{Instant, timeout_at};
@@ -56,7 +54,7 @@ pub(crate) struct Caller {
     client: Arc<RegisteredClient>,
     pub budget: Arc<Budget>,
     pub connection: Arc<Connection>,
-    /// The session from a header, for a write whose message has none.
+    /// The session or the idempotency key from a header, for a write whose message has none.
     pub session: Option<SessionSequence>,
 }
 
@@ -265,8 +263,9 @@ impl Admission {
         let budget = exchange.count_against(&client.name)?;
         match method.access {
             Access::Anyone | Access::RegisteredKey | Access::Client => {}
+            Access::Reader | Access::Writer | Access::Owner => {}
             Access::Operator => client.require_operate()?,
-            Access::Administrator => client.require_admin()?,
+            Access::Administrator | Access::Unspecified => client.require_admin()?,
         }
         if method.working_bytes > 0 {
             budget.reserve_working(method.working_bytes).await;
@@ -280,11 +279,6 @@ impl Caller {
     /// a restricted view.
     pub fn restrict(&self, view: Arc<dyn View>) -> Arc<dyn View> {
         read::view_for(self.client.clone(), view)
-    }
-
-    /// Builds the request for a command whose message has no session.
-    pub fn request(&self, command: Command) -> Request {
-        Request { session: self.session, client: Some(self.principal()), command }
     }
 
     pub fn user(&self, namespace: Name) -> User {
@@ -303,10 +297,8 @@ impl Deref for Caller {
 fn out_of_time(effect: Effect, limit_ms: u64) -> Failure {
     let message = format!("the request took longer than {} s", limit_ms / 1000);
     match effect {
-        Effect::Nothing => {
-            Failure::new(Code::Unavailable, message).hint("retry, or use another node")
-        }
-        Effect::Data | Effect::Administration => Failure::new(Code::OutcomeUnknown, message)
+        Effect::Read => Failure::new(Code::Unavailable, message).hint("retry, or use another node"),
+        _ => Failure::new(Code::OutcomeUnknown, message)
             .hint("retry in the same session, or read the affected keys first"),
     }
 }
@@ -317,9 +309,9 @@ mod tests {
 
     #[test]
     fn after_a_timeout_a_write_is_unknown_and_a_read_may_be_retried() {
-        let code = |method: &str| out_of_time(Method::named(method).effect, 1).code;
-        assert_eq!(code("Records/Put"), Code::OutcomeUnknown);
-        assert_eq!(code("Collections/DropCollection"), Code::OutcomeUnknown);
-        assert_eq!(code("Records/Get"), Code::Unavailable);
+        let code = |effect| out_of_time(effect, 1).code;
+        assert_eq!(code(Effect::Write), Code::OutcomeUnknown);
+        assert_eq!(code(Effect::Administration), Code::OutcomeUnknown);
+        assert_eq!(code(Effect::Read), Code::Unavailable);
     }
 }

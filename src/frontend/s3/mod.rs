@@ -82,12 +82,12 @@ impl Kind {
     fn method(self, name: &'static str) -> Method {
         let method = |effect| Method::of_clients("s3", name, effect);
         match self {
-            Kind::Lookup => method(Effect::Nothing),
-            Kind::Listing => Method { working_bytes: 12 * MIB, ..method(Effect::Nothing) },
-            Kind::Change => method(Effect::Data),
-            Kind::Copy => method(Effect::Data).without_deadline(),
+            Kind::Lookup => method(Effect::Read),
+            Kind::Listing => Method { working_bytes: 12 * MIB, ..method(Effect::Read) },
+            Kind::Change => method(Effect::Write),
+            Kind::Copy => method(Effect::Write).without_deadline(),
             Kind::Upload => {
-                Method { streams_requests: true, ..method(Effect::Data).without_deadline() }
+                Method { streams_requests: true, ..method(Effect::Write).without_deadline() }
             }
             Kind::Administration => {
                 Method { working_bytes: 12 * MIB, ..method(Effect::Administration) }

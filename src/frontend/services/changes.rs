@@ -4,81 +4,17 @@ use futures::StreamExt;
 use futures::stream;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{
-    WriteRequest, bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
+    bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
 };
 use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
-use ratoon_core::types::{
-    self, Command, Failure, Index, Permission, RegisteredClient, Reply, Scope,
-};
+use ratoon_core::types::{self, Failure, Index, Permission, RegisteredClient, Scope};
 
+use super::Services;
 use super::collections::may_read;
-use super::reads::Reads;
-use super::watch::{SharedFeeds, Watcher};
-use super::{commands, execute, unexpected};
+use super::watch::Watcher;
 use crate::grpc::{Changes, Messages};
 use crate::pipeline::Caller;
-use ratoon_node::{Handle, StateView};
-
-pub(crate) struct ChangesService {
-    pub(super) handle: Handle,
-    pub(super) reads: Reads,
-    pub(super) feeds: SharedFeeds,
-}
-
-impl ChangesService {
-    pub async fn open_watch(
-        &self,
-        client: Caller,
-        request: WatchRequest,
-    ) -> Result<Messages<WatchResponse>, Failure> {
-        let mut watcher =
-            Watcher::start(self.reads.clone(), self.feeds.clone(), client, request).await?;
-
-        // A client tries another node if the first response fails.
-        let first = watcher.next().await?;
-        let rest = stream::try_unfold(watcher, async |mut watcher| {
-            Ok(Some((watcher.next().await?, watcher)))
-        });
-        Ok(self.reads.until_shutdown(stream::iter([Ok(first)]).chain(rest)))
-    }
-}
-
-impl ChangesService {
-    /// Executes a merge, a restore or a revert. Its target is the scope that it names, or the source of that
-    /// scope.
-    async fn begin_merge<Message: WriteRequest + Into<Command>>(
-        &self,
-        client: Caller,
-        request: Message,
-        named: Scope,
-        direction: Direction,
-    ) -> Result<MergeResponse, Failure> {
-        let (began_index, reply) = execute(&self.handle, &client, request).await?;
-        let mut response = match reply {
-            Reply::Started => MergeResponse { began_index, ..MergeResponse::default() },
-            Reply::Collections { count: changed, index: from_index } => MergeResponse {
-                began_index,
-                index: began_index,
-                changed,
-                from_index,
-                ..Default::default()
-            },
-            other => return Err(unexpected(&other)),
-        };
-        let target = match direction {
-            Direction::Update => Ok(named),
-            Direction::Merge => {
-                let applied = types::Consistency::Stale { min_index: response.began_index };
-                let reading =
-                    move |state: &StateView, _: &_| Ok(read::source_of(&*state.view, &named)?);
-                self.reads.read(client, applied, reading).await.map(|(source, _)| source)
-            }
-        };
-        // The merge has happened, even if another client has dropped the clone since.
-        response.target = target.map(|target| target.to_string()).unwrap_or_default();
-        Ok(response)
-    }
-}
+use ratoon_node::StateView;
 
 /// What a diff compares, if the client may read it.
 fn diff_options(
@@ -131,40 +67,21 @@ fn diff_options(
 }
 
 #[tonic::async_trait]
-impl Changes for ChangesService {
-    commands! {
-        end_load: EndLoadRequest => EndLoadResponse;
-    }
-
+impl Changes for Services {
     async fn watch(
         &self,
         client: Caller,
         request: WatchRequest,
     ) -> Result<Messages<WatchResponse>, Failure> {
-        self.open_watch(client, request).await
-    }
+        let mut watcher =
+            Watcher::start(self.reads.clone(), self.feeds.clone(), client, request).await?;
 
-    async fn begin_load(
-        &self,
-        client: Caller,
-        request: BeginLoadRequest,
-    ) -> Result<BeginLoadResponse, Failure> {
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(BeginLoadResponse { index })
-    }
-
-    async fn load(&self, client: Caller, request: LoadRequest) -> Result<LoadResponse, Failure> {
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(LoadResponse { index })
-    }
-
-    async fn cancel_merge(
-        &self,
-        client: Caller,
-        request: CancelMergeRequest,
-    ) -> Result<CancelMergeResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        Ok(CancelMergeResponse { index, cancelled: reply == Reply::Started })
+        // A client tries another node if the first response fails.
+        let first = watcher.next().await?;
+        let rest = stream::try_unfold(watcher, async |mut watcher| {
+            Ok(Some((watcher.next().await?, watcher)))
+        });
+        Ok(self.reads.until_shutdown(stream::iter([Ok(first)]).chain(rest)))
     }
 
     async fn set_watch(
@@ -172,12 +89,7 @@ impl Changes for ChangesService {
         client: Caller,
         request: SetWatchRequest,
     ) -> Result<SetWatchResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::WatchIndex(watch_index) => Ok(SetWatchResponse { watch_index, index }),
-            Reply::Done => Ok(SetWatchResponse { watch_index: 0, index }),
-            other => Err(unexpected(&other)),
-        }
+        self.execute(&client, request).await
     }
 
     async fn diff(&self, client: Caller, request: DiffRequest) -> Result<DiffResponse, Failure> {
@@ -209,31 +121,6 @@ impl Changes for ChangesService {
                 Ok(LogResponse { index: state.index, ..page })
             })
             .await
-    }
-
-    async fn merge(&self, client: Caller, request: MergeRequest) -> Result<MergeResponse, Failure> {
-        let MergeRequest { clone, update, .. } = &request;
-        let clone = clone.parse::<Scope>()?;
-        let direction = if *update { Direction::Update } else { Direction::Merge };
-        self.begin_merge(client, request, clone, direction).await
-    }
-
-    async fn restore(
-        &self,
-        client: Caller,
-        request: RestoreRequest,
-    ) -> Result<MergeResponse, Failure> {
-        let scope = request.scope.parse()?;
-        self.begin_merge(client, request, scope, Direction::Update).await
-    }
-
-    async fn revert(
-        &self,
-        client: Caller,
-        request: RevertRequest,
-    ) -> Result<MergeResponse, Failure> {
-        let scope = request.scope.parse()?;
-        self.begin_merge(client, request, scope, Direction::Update).await
     }
 
     async fn describe_merge(

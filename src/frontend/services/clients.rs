@@ -2,31 +2,18 @@
 
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{client_from, consistency_from};
-use ratoon_core::state::{admit, read};
-use ratoon_core::types::{self, BearerToken, Command, Failure, Grants, Index, Reply, TokenId};
+use ratoon_core::state::read;
+use ratoon_core::types::{self, BearerToken, Command, Failure, Grants, TokenId};
 
-use super::reads::Reads;
-use super::unexpected;
+use super::Services;
 use crate::grpc::Clients;
 use crate::pipeline::Caller;
 
 use ratoon_net::PublicKey;
-use ratoon_node::{Handle, StateView};
-
-pub(crate) struct ClientsService {
-    pub(super) handle: Handle,
-    pub(super) reads: Reads,
-}
-
-impl ClientsService {
-    /// Executes a command about a client, in the name of the caller.
-    async fn change(&self, caller: &Caller, command: Command) -> Result<Index, Failure> {
-        Ok(self.handle.execute(caller.request(command)).await?.0)
-    }
-}
+use ratoon_node::StateView;
 
 #[tonic::async_trait]
-impl Clients for ClientsService {
+impl Clients for Services {
     async fn create_client(
         &self,
         caller: Caller,
@@ -38,7 +25,7 @@ impl Clients for ClientsService {
         let key = PublicKey::of_request(&certificate_request)?;
         let certificates = Some(self.handle.issue_client(&name, &key)?);
         let key = key.hash();
-        let index = self.change(&caller, Command::create_client(name, key, grants)).await?;
+        let index = self.commit(&caller, Command::create_client(name, key, grants)).await?;
         Ok(CreateClientResponse { certificates, index })
     }
 
@@ -61,7 +48,7 @@ impl Clients for ClientsService {
             }
         };
         let command = Command::update_client(name, key, grants, disabled);
-        let index = self.change(&caller, command).await?;
+        let index = self.commit(&caller, command).await?;
         Ok(UpdateClientResponse { certificates, index })
     }
 
@@ -75,16 +62,6 @@ impl Clients for ClientsService {
         Ok(RenewCertificateResponse { certificates })
     }
 
-    async fn drop_client(
-        &self,
-        caller: Caller,
-        request: DropClientRequest,
-    ) -> Result<DropClientResponse, Failure> {
-        let name = client_from(&request.name)?;
-        let index = self.change(&caller, Command::drop_client(name)).await?;
-        Ok(DropClientResponse { index })
-    }
-
     async fn create_access_token(
         &self,
         caller: Caller,
@@ -96,26 +73,20 @@ impl Clients for ClientsService {
         };
         let token = BearerToken { client, secret: rand::random() };
         let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
-        let command = admit(command, &caller)?;
-        let (_, reply) = self.handle.execute(caller.request(command)).await?;
-        match reply {
-            Reply::Revision { time_unix_ms: expires_unix_ms, .. } => {
-                let id = token.id().to_string();
-                let token = token.to_string();
-                Ok(CreateAccessTokenResponse { token, id, expires_unix_ms })
-            }
-            other => Err(unexpected(&other)),
-        }
+        let (_, response) = self.propose(&caller, caller.session, command).await?;
+        Ok(CreateAccessTokenResponse { token: token.to_string(), ..response.decode()? })
     }
 
     async fn revoke_access_token(
         &self,
         caller: Caller,
-        request: RevokeAccessTokenRequest,
+        mut request: RevokeAccessTokenRequest,
     ) -> Result<RevokeAccessTokenResponse, Failure> {
-        let command = admit(request.into(), &caller)?;
-        let index = self.change(&caller, command).await?;
-        Ok(RevokeAccessTokenResponse { index })
+        if let ("", "", Some(own)) = (&*request.client, &*request.id, caller.token_id()) {
+            request.client = caller.name.to_string();
+            request.id = own.to_string();
+        }
+        self.execute(&caller, request).await
     }
 
     async fn list_access_tokens(

@@ -2,19 +2,14 @@
 
 use data_encoding::HEXLOWER;
 
-use super::unexpected;
+use super::Services;
 use crate::grpc::Cluster;
 use crate::pipeline::Caller;
 use ratoon_core::proto::invalid;
 use ratoon_core::proto::v1::*;
 use ratoon_core::state::admit;
-use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId, Reply};
+use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId};
 use ratoon_core::{admin, limits};
-use ratoon_node::Handle;
-
-pub(crate) struct ClusterService {
-    pub(super) handle: Handle,
-}
 
 /// Validates a node id; 0 means that the caller set none.
 pub(super) fn node(id: u64) -> Result<NodeId, Failure> {
@@ -39,7 +34,7 @@ pub(super) fn token_ttl(ttl_ms: u64) -> Result<u64, Failure> {
 }
 
 #[tonic::async_trait]
-impl Cluster for ClusterService {
+impl Cluster for Services {
     async fn status(&self, _: Caller, request: StatusRequest) -> Result<StatusResponse, Failure> {
         self.handle.status(request).await
     }
@@ -89,8 +84,7 @@ impl Cluster for ClusterService {
             index = Some(self.handle.change_membership(&client, change).await?);
         }
         if let Some(command) = priority {
-            let (set_at, _) = self.handle.execute(client.request(command)).await?;
-            index = Some(set_at);
+            index = Some(self.commit(&client, command).await?);
         }
 
         let index = index.ok_or_else(|| invalid("the request has no settings to change"))?;
@@ -116,7 +110,7 @@ impl Cluster for ClusterService {
             invalid("this is not the id of a join token")
                 .hint("`ratoon node list` shows the ids: 16 hexadecimal digits")
         })?;
-        let (index, _) = self.handle.execute(client.request(Command::revoke_token(token))).await?;
+        let index = self.commit(&client, Command::revoke_token(token)).await?;
         Ok(RemoveNodeResponse { index })
     }
 
@@ -139,14 +133,10 @@ impl Cluster for ClusterService {
         client: Caller,
         request: ScrubRequest,
     ) -> Result<ScrubResponse, Failure> {
-        let client = Some(client.principal());
-        let scrub = request;
-        if !scrub.collection.is_empty() {
-            scrub.collection.parse::<types::CollectionName>()?;
+        if !request.collection.is_empty() {
+            request.collection.parse::<types::CollectionName>()?;
         }
-        let command = Command::from(types::ScrubCommand::Start(scrub));
-        let request = types::Request { session: None, client, command };
-        let (index, _) = self.handle.execute(request).await?;
+        let index = self.commit(&client, types::ScrubCommand::Start(request).into()).await?;
         Ok(ScrubResponse { index })
     }
 
@@ -186,11 +176,8 @@ impl Cluster for ClusterService {
         _: ConfirmClockRequest,
     ) -> Result<ConfirmClockResponse, Failure> {
         let command = Command::step_clock(0, true);
-        let (index, reply) = self.handle.execute(client.request(command)).await?;
-        match reply {
-            Reply::ClockConfirmed(confirmed_ms) => Ok(ConfirmClockResponse { confirmed_ms, index }),
-            other => Err(unexpected(&other)),
-        }
+        let (_, response) = self.propose(&client, client.session, command).await?;
+        response.decode()
     }
 }
 

@@ -9,22 +9,16 @@ use ratoon_core::proto::{
 };
 use ratoon_core::state::{RequestError, files, read};
 use ratoon_core::types::{
-    Failure, Index, Name, Permission, RegisteredClient, Reply, Retry, validate_store_url,
+    Failure, Index, Name, Permission, RegisteredClient, Retry, validate_store_url,
 };
 use ratoon_storage::objects::Store;
 
-use super::reads::Reads;
-use super::{commands, execute, unexpected};
+use super::Services;
 use crate::grpc::Collections;
 use crate::pipeline::{Caller, spawn};
-use ratoon_node::{Handle, StateView};
+use ratoon_node::StateView;
 
-pub(crate) struct CollectionsService {
-    pub(super) handle: Handle,
-    pub(super) reads: Reads,
-}
-
-impl CollectionsService {
+impl Services {
     async fn read<T: Send + 'static>(
         &self,
         client: Caller,
@@ -94,15 +88,7 @@ async fn probe_store(url: String) -> Result<(), Failure> {
 }
 
 #[tonic::async_trait]
-impl Collections for CollectionsService {
-    commands! {
-        create_namespace: CreateNamespaceRequest => CreateNamespaceResponse;
-        drop_namespace: DropNamespaceRequest => DropNamespaceResponse;
-        configure_collection: ConfigureCollectionRequest => ConfigureCollectionResponse;
-        rename_collection: RenameCollectionRequest => RenameCollectionResponse;
-        drop_tag: DropTagRequest => DropTagResponse;
-    }
-
+impl Collections for Services {
     async fn configure_namespace(
         &self,
         client: Caller,
@@ -115,8 +101,7 @@ impl Collections for CollectionsService {
             spawn(probe_store(files::packs_url(url, self.handle.cluster()))).await?;
         }
 
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(ConfigureNamespaceResponse { index })
+        self.execute(&client, request).await
     }
 
     async fn list_namespaces(
@@ -147,74 +132,6 @@ impl Collections for CollectionsService {
         };
         let ((namespaces, quotas), index) = self.read(client, request.consistency, reading).await?;
         Ok(ListNamespacesResponse { namespaces, quotas, index })
-    }
-
-    async fn create_collection(
-        &self,
-        client: Caller,
-        request: CreateCollectionRequest,
-    ) -> Result<CreateCollectionResponse, Failure> {
-        let name = request.collection.clone();
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::CollectionCreated { collection_id, created_unix_ms } => {
-                let collection = Collection {
-                    name,
-                    collection_id,
-                    created_index: index,
-                    created_unix_ms,
-                    ..Collection::default()
-                };
-                Ok(CreateCollectionResponse { collection: Some(collection), index })
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn drop_collection(
-        &self,
-        client: Caller,
-        request: DropCollectionRequest,
-    ) -> Result<DropCollectionResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Collections { count, .. } => {
-                Ok(DropCollectionResponse { index, dropped: count })
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn create_clone(
-        &self,
-        client: Caller,
-        request: CreateCloneRequest,
-    ) -> Result<CreateCloneResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        let response = CreateCloneResponse { index, ..Default::default() };
-        match reply {
-            Reply::CollectionCreated { collection_id, created_unix_ms } => {
-                Ok(CreateCloneResponse { collection_id, created_unix_ms, ..response })
-            }
-            Reply::Collections { count: collections, index: source_index } => {
-                Ok(CreateCloneResponse { collections, source_index, ..response })
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn materialize_collection(
-        &self,
-        client: Caller,
-        request: MaterializeCollectionRequest,
-    ) -> Result<MaterializeCollectionResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Collections { count, .. } => {
-                Ok(MaterializeCollectionResponse { under_way: count > 0, index })
-            }
-            other => Err(unexpected(&other)),
-        }
     }
 
     async fn list_collections(
@@ -284,27 +201,6 @@ impl Collections for CollectionsService {
             Ok(usage)
         };
         Ok(self.read(client, request.consistency, reading).await?.0)
-    }
-
-    async fn create_tag(
-        &self,
-        client: Caller,
-        request: CreateTagRequest,
-    ) -> Result<CreateTagResponse, Failure> {
-        let CreateTagRequest { tag: name, note, ttl_ms, .. } = request.clone();
-        let Note { author, message } = note.unwrap_or_default();
-
-        let (at, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Revision { index, time_unix_ms: unix_ms } => {
-                let client = client.name.to_string();
-                let now_unix_ms = self.handle.host().now().unix_ms;
-                let expires_unix_ms = (ttl_ms > 0).then(|| now_unix_ms + ttl_ms);
-                let tag = Tag { name, index, unix_ms, client, author, message, expires_unix_ms };
-                Ok(CreateTagResponse { tag: Some(tag), index: at })
-            }
-            other => Err(unexpected(&other)),
-        }
     }
 
     async fn list_tags(

@@ -4,17 +4,14 @@
 
 use std::sync::Arc;
 
+use super::Services;
 use crate::grpc::Enrollment;
 use crate::pipeline::Connection;
 use ratoon_core::proto::addresses_from;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{ClusterId, Code, Failure};
 use ratoon_core::{limits, recovery};
-use ratoon_node::{Handle, Joining};
-
-pub(super) struct EnrollmentService {
-    pub(super) handle: Handle,
-}
+use ratoon_node::Joining;
 
 pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joining, Failure> {
     let invalid = |message: &str| {
@@ -48,7 +45,7 @@ pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joinin
 }
 
 #[tonic::async_trait]
-impl Enrollment for EnrollmentService {
+impl Enrollment for Services {
     async fn join(
         &self,
         connection: Arc<Connection>,

@@ -14,7 +14,7 @@ use ratoon_core::limits::{
 use ratoon_core::proto::internal::v1::S3Key;
 use ratoon_core::proto::v1::*;
 use ratoon_core::proto::{collection_from, consistency_from, revision_from};
-use ratoon_core::state::{Plan, backups, files, read};
+use ratoon_core::state::{backups, files, read};
 use ratoon_core::types::{
     self, BackupCommand, Code, Command, Failure, FileCommand, Index, Name, Permission,
     RegisteredClient,
@@ -22,21 +22,14 @@ use ratoon_core::types::{
 use ratoon_core::types::{validate_key, validate_store_url};
 use tokio::time::{Instant, timeout_at};
 
-use super::pieces::{Incoming, NodePartials, Purpose, next, too_many};
-use super::reads::Reads;
+use super::Services;
+use super::pieces::{Incoming, Purpose, next, too_many};
 use crate::content::{download, upload};
 use crate::grpc::{Backups, Files, Messages};
 use crate::pipeline::{Caller, spawn};
-use ratoon_node::{Chunks, Handle, StateView};
+use ratoon_node::{Chunks, StateView};
 
-#[derive(Clone)]
-pub(crate) struct FilesService {
-    pub(super) handle: Handle,
-    pub(super) reads: Reads,
-    pub(super) partials: NodePartials,
-}
-
-impl FilesService {
+impl Services {
     fn chunks(
         &self,
         client: &Caller,
@@ -51,17 +44,14 @@ impl FilesService {
     fn requested(
         &self,
         client: &Caller,
-        request: &ChunksRequest,
+        namespace: &str,
+        wanted: &[ChunkRef],
         permission: Permission,
     ) -> Result<Chunks, Failure> {
-        let chunks = self.chunks(client, &request.namespace, permission)?;
-        let is_small = request.chunks.len() <= CHUNKS_PER_CALL_MAX
-            && request.chunks.iter().all(|it| it.digest.len() <= 32);
+        let chunks = self.chunks(client, namespace, permission)?;
+        let is_small =
+            wanted.len() <= CHUNKS_PER_CALL_MAX && wanted.iter().all(|it| it.digest.len() <= 32);
         is_small.then_some(chunks).ok_or_else(too_many)
-    }
-
-    async fn execute(&self, client: &Caller, command: Command) -> Result<Index, Failure> {
-        Ok(self.handle.execute(client.request(command)).await?.0)
     }
 
     async fn record(
@@ -142,14 +132,17 @@ impl FilesService {
         validate_key(&put.key)?;
         self.handle.host().catch_up().await?;
         read::describe(&*self.handle.state()?, &name)?;
-        let file = upload(&chunks, &client.budget, attributes, content).await?;
+        let mut file = upload(&chunks, &client.budget, attributes, content).await?;
+        // A retry is recognized only if its command equals the first.
+        if client.session.is_some() {
+            file.modified_unix_ms = 0;
+        }
+
         let value = file.encode_to_vec().into();
         let content_type = FILE_TYPE.to_owned();
         let put = PutRequest { value, content_type, ..put };
-        let command = Command::Write(put.into());
-        // An invalid precondition or expiry must not reach the Raft log.
-        Plan::of(command.clone())?;
-        let version = self.execute(client, command).await?;
+        let command = Command::Batch(put.into());
+        let version = self.commit(client, command).await?;
         Ok(PutFileResponse { version, file: Some(file.without_content()) })
     }
 
@@ -215,7 +208,7 @@ fn reserve_read(client: &Caller, chunks: &[ChunkRef]) -> Result<(), Failure> {
 }
 
 #[tonic::async_trait]
-impl Files for FilesService {
+impl Files for Services {
     async fn put_file(
         &self,
         client: Caller,
@@ -248,9 +241,10 @@ impl Files for FilesService {
     async fn share_file(
         &self,
         client: Caller,
-        request: GetRequest,
+        request: ShareFileRequest,
     ) -> Result<GetResponse, Failure> {
-        let (chunks, record, index) = self.record(&client, request).await?;
+        let (chunks, record, index) =
+            self.record(&client, request.record.unwrap_or_default()).await?;
         let shared = chunks.local().reuse(chunks_of(&record.content_type, &record.value)?).await;
         shared.map(|()| GetResponse { record: Some(record), index })
     }
@@ -258,9 +252,10 @@ impl Files for FilesService {
     async fn find_chunks(
         &self,
         client: Caller,
-        request: ChunksRequest,
+        request: FindChunksRequest,
     ) -> Result<FindChunksResponse, Failure> {
-        let chunks = self.requested(&client, &request, Permission::Write)?;
+        let chunks =
+            self.requested(&client, &request.namespace, &request.chunks, Permission::Write)?;
         self.handle.host().catch_up().await?;
         if request.is_renewal {
             chunks.local().renew(&request.chunks).await?;
@@ -290,9 +285,10 @@ impl Files for FilesService {
     async fn read_chunks(
         &self,
         client: Caller,
-        request: ChunksRequest,
+        request: ReadChunksRequest,
     ) -> Result<Messages<Piece>, Failure> {
-        let source = self.requested(&client, &request, Permission::Read)?;
+        let source =
+            self.requested(&client, &request.namespace, &request.chunks, Permission::Read)?;
         reserve_read(&client, &request.chunks)?;
         // The next chunks are read while these are sent.
         let mut wanted = &request.chunks[..];
@@ -377,12 +373,12 @@ impl Files for FilesService {
             secret_access_key: secret.clone(),
         };
         let command = FileCommand::SetS3Key(S3Key { client, secret, ..S3Key::default() });
-        self.execute(&caller, Command::from(command)).await.map(|_| response)
+        self.commit(&caller, Command::from(command)).await.map(|_| response)
     }
 }
 
 #[tonic::async_trait]
-impl Backups for FilesService {
+impl Backups for Services {
     async fn set_backup(
         &self,
         client: Caller,
@@ -407,7 +403,7 @@ impl Backups for FilesService {
         }
 
         let command = BackupCommand::Set(request);
-        self.execute(&client, Command::from(command)).await.map(|index| SetBackupResponse { index })
+        self.commit(&client, Command::from(command)).await.map(|index| SetBackupResponse { index })
     }
 
     async fn list_backups(

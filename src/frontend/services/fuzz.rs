@@ -7,6 +7,7 @@ use super::cluster::{node, token_ttl};
 use super::enrollment::joining;
 use super::snapshots::snapshot_id;
 use crate::grpc::decoding;
+use ratoon_api::rpc;
 use ratoon_client::status::{failure_in_status, failure_to_status};
 use ratoon_core::codec::{decode_request, encode_request};
 use ratoon_core::proto::v1::*;
@@ -229,6 +230,27 @@ fn requests_of_callers() {
                 Verdict::Accepted
             }
         }
+    });
+}
+
+/// An input is the name of a method, a newline, and its request. It passes the checks that precede
+/// every service.
+#[test]
+fn requests_of_every_method() {
+    let example = |method: &&rpc::Method| {
+        let request = ratoon_api::testing::example(&method.descriptor().input(), "a");
+        (method.name, [method.name.as_bytes(), b"\n", &request.encode_to_vec()].concat())
+    };
+    // The first request builds the schema, which must not count as that request's memory.
+    decode::<PutRequest>(&[]).unwrap();
+    Target::new("method-request", rpc::METHODS.iter().map(example).collect()).run(|input| {
+        let mut lines = input.splitn(2, |byte| *byte == b'\n');
+        let name = lines.next().unwrap_or_default();
+        let Some(method) = rpc::METHODS.iter().find(|method| method.name.as_bytes() == name) else {
+            return Verdict::Refused;
+        };
+        let (request, message) = (method.descriptor().input(), lines.next().unwrap_or_default());
+        Verdict::of(&bounded(input, || decoding::check(request.name(), message, None)))
     });
 }
 

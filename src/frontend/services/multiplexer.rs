@@ -7,32 +7,24 @@ use std::sync::Arc;
 
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
+use ratoon_api::rpc::Rpc;
 use ratoon_client::status::with_usual_hint;
 use ratoon_core::limits::KIB;
 use ratoon_core::proto::failure_to_proto;
 use ratoon_core::proto::v1::{
-    MultiplexRequest, MultiplexResponse, multiplex_request, multiplex_response,
+    BatchRequest, GetRequest, MultiplexRequest, MultiplexResponse, multiplex_request,
+    multiplex_response,
 };
 use ratoon_core::types::{Code, Failure};
-use ratoon_node::Handle;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
+use super::Services;
 use crate::grpc::{Messages, Multiplexer, Records};
 use crate::methods::Method;
 use crate::pipeline::{Admission, Caller, Exchange, Units};
 
 /// The memory of a refusal that waits for the transport.
 const REFUSAL_BYTES: usize = KIB;
-
-#[derive(Clone)]
-pub(crate) struct MultiplexerService {
-    records: Arc<dyn Records>,
-    handle: Handle,
-    get: Method,
-    batch: Method,
-    shutdown: CancellationToken,
-}
 
 /// A response that waits for the transport. Until then, it counts against its client.
 struct Answered {
@@ -45,7 +37,7 @@ struct Answered {
 type Responses = mpsc::UnboundedSender<Result<Answered, Failure>>;
 
 #[tonic::async_trait]
-impl Multiplexer for MultiplexerService {
+impl Multiplexer for Services {
     async fn multiplex(
         &self,
         client: Caller,
@@ -53,20 +45,14 @@ impl Multiplexer for MultiplexerService {
     ) -> Result<Messages<MultiplexResponse>, Failure> {
         let (responses, mut queue) = mpsc::unbounded_channel();
         let connection = client.connection.clone();
-        connection.spawn(Box::pin(self.clone().serve(client, requests, responses)));
+        connection.spawn(Box::pin(self.clone().serve_stream(client, requests, responses)));
         let queue = stream::poll_fn(move |context| queue.poll_recv(context));
         Ok(queue.map(|answered| Ok(answered?.response)).boxed())
     }
 }
 
-impl MultiplexerService {
-    pub fn new(records: Arc<dyn Records>, handle: Handle, shutdown: CancellationToken) -> Self {
-        let get = Method::named("Records/Get");
-        let batch = Method::named("Records/Batch");
-        MultiplexerService { records, handle, get, batch, shutdown }
-    }
-
-    async fn serve(
+impl Services {
+    async fn serve_stream(
         self,
         client: Caller,
         mut requests: Messages<MultiplexRequest>,
@@ -114,14 +100,15 @@ impl MultiplexerService {
 
         let work = async |admission: Admission| {
             let is_get = matches!(request.request, Some(Get(_)));
-            admission.set_method(if is_get { self.get } else { self.batch });
+            let method = if is_get { GetRequest::METHOD } else { BatchRequest::METHOD };
+            admission.set_method(Method::of(method));
             let (caller, _) = admission.admit_by_certificate().await?;
             if self.shutdown.is_cancelled() {
                 return Err(Failure::new(Code::ShuttingDown, "the node is shutting down"));
             }
             match request.request {
-                Some(Get(get)) => self.records.get(caller, get).await.map(Outcome::Get),
-                Some(Batch(batch)) => self.records.batch(caller, batch).await.map(Outcome::Batch),
+                Some(Get(get)) => self.get(caller, get).await.map(Outcome::Get),
+                Some(Batch(batch)) => self.batch(caller, batch).await.map(Outcome::Batch),
                 None => {
                     let message = "the request is empty, or of a kind that this node does not know";
                     Err(Failure::new(Code::InvalidArgument, message))

@@ -20,9 +20,9 @@ use ratoon_core::replication::{
 use ratoon_core::state::replication;
 use ratoon_core::types::{Consistency, Digest, Failure, Permission, RegisteredClient, Scope};
 
+use super::Services;
 use super::pieces::{ClientPartials, Incoming, Purpose, interrupted, next};
 use super::reads::Poll;
-use super::replication::ReplicationService;
 use crate::grpc::Messages;
 use crate::pipeline::{Caller, Resource, Units, spawn};
 use ratoon_node::StateView;
@@ -30,7 +30,7 @@ use ratoon_node::StateView;
 /// One call of `ReadPages`.
 #[derive(Clone)]
 struct Source {
-    service: ReplicationService,
+    service: Services,
     client: Caller,
     scope: Scope,
     /// Unfinished responses, kept for resumption. Pages contain the time at which they were read,
@@ -55,7 +55,7 @@ struct Asked {
     answers_ahead: u32,
 }
 
-impl ReplicationService {
+impl Services {
     pub(super) async fn send_pages(
         &self,
         client: Caller,
@@ -177,7 +177,7 @@ impl Source {
 
     /// Waits for a change if the response would only be a heartbeat.
     async fn read(&self, asked: Asked, mut consistency: Consistency) -> Result<Packed, Failure> {
-        let ReplicationService { handle, reads, .. } = &self.service;
+        let Services { handle, reads, .. } = &self.service;
         let mut poll = Poll::new(Duration::from_millis(REPLICATION_HEARTBEAT_MS));
         let mut is_due = false;
         loop {

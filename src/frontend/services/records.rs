@@ -5,21 +5,15 @@ use ratoon_core::proto::{collection_from, consistency_from, keys_from, revision_
 use ratoon_core::state::{admit, read};
 use ratoon_core::types::{
     self, Code, Consistency, DeleteRange, Failure, HistoryOptions, Index, Permission,
-    RegisteredClient, Reply, ScanOptions,
+    RegisteredClient, ScanOptions,
 };
 
-use super::reads::Reads;
-use super::{execute, unexpected};
+use super::Services;
 use crate::grpc::Records;
 use crate::pipeline::Caller;
-use ratoon_node::{Handle, StateView};
+use ratoon_node::StateView;
 
-pub(crate) struct RecordsService {
-    pub(super) handle: Handle,
-    pub(super) reads: Reads,
-}
-
-impl RecordsService {
+impl Services {
     /// Returns the current log index if the range contains no records. Returns `None` if it has
     /// records, or too many rows to tell.
     async fn is_empty_since(
@@ -42,19 +36,7 @@ impl RecordsService {
 }
 
 #[tonic::async_trait]
-impl Records for RecordsService {
-    async fn open_session(
-        &self,
-        client: Caller,
-        request: OpenSessionRequest,
-    ) -> Result<OpenSessionResponse, Failure> {
-        let (_, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Session(session) => Ok(OpenSessionResponse { session }),
-            other => Err(unexpected(&other)),
-        }
-    }
-
+impl Records for Services {
     async fn put(&self, client: Caller, request: PutRequest) -> Result<PutResponse, Failure> {
         let batch = self.batch(client, request.into()).await?;
         Ok(PutResponse { version: batch.version })
@@ -62,7 +44,7 @@ impl Records for RecordsService {
 
     async fn patch(&self, client: Caller, request: PatchRequest) -> Result<PatchResponse, Failure> {
         let batch = self.batch(client, request.into()).await?;
-        Ok(PatchResponse { version: batch.version, existed: batch.existed[0] })
+        Ok(PatchResponse { version: batch.version, existed: batch.existed == [true] })
     }
 
     async fn delete(
@@ -71,7 +53,7 @@ impl Records for RecordsService {
         request: DeleteRequest,
     ) -> Result<DeleteResponse, Failure> {
         let batch = self.batch(client, request.into()).await?;
-        Ok(DeleteResponse { existed: batch.existed[0], index: batch.version })
+        Ok(DeleteResponse { existed: batch.existed == [true], index: batch.version })
     }
 
     async fn delete_range(
@@ -87,44 +69,28 @@ impl Records for RecordsService {
         {
             return Ok(DeleteRangeResponse { index, was_empty: true });
         }
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(DeleteRangeResponse { index, was_empty: false })
+        self.execute(&client, request).await
     }
 
     async fn batch(&self, client: Caller, request: BatchRequest) -> Result<BatchResponse, Failure> {
-        let writes = request.writes.len();
-        if writes == 0 {
+        if request.writes.is_empty() {
             let failure = Failure::new(Code::InvalidArgument, "the batch is empty");
             return Err(failure.hint("send at least one write"));
         }
-        let (version, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Written { existed, sums } if existed.len() == writes => {
-                Ok(BatchResponse { version, existed, sums })
-            }
-            other => Err(unexpected(&other)),
-        }
+        self.execute(&client, request).await
     }
 
     async fn acquire_lock(
         &self,
-        client: Caller,
-        request: AcquireLockRequest,
+        mut client: Caller,
+        mut request: AcquireLockRequest,
     ) -> Result<AcquireLockResponse, Failure> {
-        let (index, reply) = execute(&self.handle, &client, request).await?;
-        match reply {
-            Reply::Fence(fence) => Ok(AcquireLockResponse { fence, index }),
-            other => Err(unexpected(&other)),
+        // A cached response would confirm a renewal that has not extended the lock.
+        if request.fence != 0 {
+            request.session = None;
+            client.session = None;
         }
-    }
-
-    async fn release_lock(
-        &self,
-        client: Caller,
-        request: ReleaseLockRequest,
-    ) -> Result<ReleaseLockResponse, Failure> {
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(ReleaseLockResponse { index })
+        self.execute(&client, request).await
     }
 
     async fn list_locks(

@@ -20,9 +20,8 @@ use ratoon_core::types::{
     self, Code, Command, Consistency, Failure, Index, Permission, RegisteredClient, Scope,
 };
 
-use super::pieces::{NodePartials, too_many};
-use super::reads::Reads;
-use super::{commands, execute, pull};
+use super::pieces::too_many;
+use super::{Services, pull};
 use crate::grpc::{Messages, Replications};
 use crate::pipeline::{Caller, spawn};
 use ratoon_node::Handle;
@@ -30,14 +29,7 @@ use ratoon_node::Handle;
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
 const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);
 
-#[derive(Clone)]
-pub(crate) struct ReplicationService {
-    pub(super) handle: Handle,
-    pub(super) reads: Reads,
-    pub(super) partials: NodePartials,
-}
-
-impl ReplicationService {
+impl Services {
     async fn upload(
         &self,
         client: Caller,
@@ -142,22 +134,17 @@ impl Drop for Upload {
 }
 
 #[tonic::async_trait]
-impl Replications for ReplicationService {
-    commands! {
-        set_remote: SetRemoteRequest => SetRemoteResponse;
-    }
-
+impl Replications for Services {
     async fn start_replication(
         &self,
         client: Caller,
         request: StartReplicationRequest,
     ) -> Result<StartReplicationResponse, Failure> {
-        let started = execute(&self.handle, &client, request.clone()).await;
+        let started = self.execute(&client, request.clone()).await;
         if let Err(failure) = &started {
             note_refused_start(&self.handle.host(), &request, failure).await;
         }
-        let (index, _) = started?;
-        Ok(StartReplicationResponse { index })
+        started
     }
 
     async fn start_push(
@@ -166,17 +153,7 @@ impl Replications for ReplicationService {
         mut request: StartPushRequest,
     ) -> Result<StartPushResponse, Failure> {
         request.replication.get_or_insert_default().mirror = true;
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(StartPushResponse { index })
-    }
-
-    async fn drop_push(
-        &self,
-        client: Caller,
-        request: DropPushRequest,
-    ) -> Result<DropPushResponse, Failure> {
-        let (index, _) = execute(&self.handle, &client, request).await?;
-        Ok(DropPushResponse { index })
+        self.execute(&client, request).await
     }
 
     async fn change_replication(
@@ -193,12 +170,12 @@ impl Replications for ReplicationService {
             }
             _ => None,
         };
-        let (index, _) = execute(&self.handle, &client, request).await?;
+        let response = self.execute(&client, request).await?;
         if let Some((replication, _)) = dropped {
             // The source may be gone permanently, which is why the replication is dropped.
             let _removed = drop_remote_slot(&self.handle.host(), &replication).await;
         }
-        Ok(ChangeReplicationResponse { index })
+        Ok(response)
     }
 
     async fn list_remotes(

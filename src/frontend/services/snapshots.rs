@@ -1,15 +1,11 @@
 //! Stored snapshots of the called node, and transfers between nodes.
 
+use super::Services;
 use super::cluster::node;
 use crate::grpc::Snapshots;
 use crate::pipeline::Caller;
 use ratoon_core::proto::v1::*;
 use ratoon_core::types::{Code, Failure, SnapshotId};
-use ratoon_node::Handle;
-
-pub(super) struct SnapshotsService {
-    pub(super) handle: Handle,
-}
 
 /// Validates a snapshot id and returns it in lower case.
 pub(super) fn snapshot_id(text: &str) -> Result<String, Failure> {
@@ -21,7 +17,7 @@ pub(super) fn snapshot_id(text: &str) -> Result<String, Failure> {
 }
 
 #[tonic::async_trait]
-impl Snapshots for SnapshotsService {
+impl Snapshots for Services {
     async fn list_snapshots(
         &self,
         _: Caller,

@@ -1,18 +1,22 @@
 //! The calls of a client.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::stream;
 use parking_lot::Mutex;
+use prost::Message;
+use prost_reflect::DynamicMessage;
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use ratoon_api::diff::CollectionChanges;
-use ratoon_api::proto::scope_fields;
+use ratoon_api::rpc::METHODS;
 use ratoon_api::types::{Code, parse_watch_cursor};
 use ratoon_client::import::Options;
 use ratoon_client::{
-    Client, CollectionName, Consistency, Dependants, Failure, File, HistoryOptions, KeyBounds,
-    Name, Profile, RestoreOptions, ScanOptions, ScanShow, Scope, SettingsChange, WatchOptions, v1,
+    Client, CollectionName, Consistency, Failure, File, HistoryOptions, KeyBounds, Name, Profile,
+    RestoreOptions, ScanOptions, ScanShow, Scope, WatchOptions, v1,
 };
 
 use crate::call::Call;
@@ -21,6 +25,7 @@ use crate::data::{
 };
 use crate::handles::{Items, Lock, Reader, Writer};
 use crate::load::{self, Input, ReplacementArgument};
+use crate::messages::{dictionary_of, message_from};
 use crate::process::{ProcessLocal, runtime};
 use crate::watch;
 
@@ -67,11 +72,6 @@ fn connect(
     Ok(ProcessLocal::new(client.with_consistency(consistency)))
 }
 
-/// A TTL for a request, in which 0 means that it never expires.
-fn ttl_field(ttl_ms: Option<u64>) -> u64 {
-    ttl_ms.map_or(0, |ms| ms.max(1))
-}
-
 fn namespace(text: &str) -> Result<Name, Failure> {
     Name::parse("namespace", text)
 }
@@ -87,7 +87,7 @@ impl Connection {
         client.get().cloned()
     }
 
-    fn call<Done: Into<Data>, Work>(
+    fn work<Done: Into<Data>, Work>(
         &self,
         work: impl FnOnce(Client) -> Work + Send + 'static,
     ) -> Call
@@ -107,7 +107,7 @@ impl Connection {
         Work: Future<Output = Result<Done, Failure>> + Send,
     {
         let name = collection.parse::<CollectionName>();
-        self.call(move |client| async move { work(client, name?).await })
+        self.work(move |client| async move { work(client, name?).await })
     }
 
     fn call_in<Done: Into<Data>, Work>(
@@ -119,7 +119,7 @@ impl Connection {
         Work: Future<Output = Result<Done, Failure>> + Send,
     {
         let scope = scope.parse();
-        self.call(move |client| async move { work(client, scope?).await })
+        self.work(move |client| async move { work(client, scope?).await })
     }
 }
 
@@ -168,6 +168,19 @@ impl Connection {
         self.profile_path.clone()
     }
 
+    /// Calls the unary method with this name. The request and the response are dictionaries.
+    fn call(&self, name: &str, request: &Bound<'_, PyAny>) -> PyResult<Call> {
+        let method = METHODS.iter().find(|method| method.name == name && method.is_unary());
+        let method = method.ok_or_else(|| PyValueError::new_err("there is no such method"))?;
+        let request = message_from(method.descriptor().input(), request)?.encode_to_vec();
+        Ok(self.work(move |client| async move {
+            let response = client.call_encoded(method, request).await?;
+            let response = DynamicMessage::decode(method.descriptor().output(), response)
+                .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+            Ok(Data::Object(Box::new(move |py| dictionary_of(py, &response))))
+        }))
+    }
+
     fn get(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
             client.get_at(&name, key, &at.parse()?).await
@@ -176,7 +189,7 @@ impl Connection {
 
     fn write(&self, writes: Vec<WriteArgument>) -> Call {
         let writes: Result<Vec<_>, _> = writes.into_iter().map(WriteArgument::parse).collect();
-        self.call(move |client| async move { client.write(writes?).await })
+        self.work(move |client| async move { client.write(writes?).await })
     }
 
     fn load(
@@ -192,13 +205,6 @@ impl Connection {
             let options = Options { replace, note: note.into(), ..Options::default() };
             load::import(client, name, options, sorter).await
         })
-    }
-
-    fn cancel_merge(&self, collection: &str) -> Call {
-        self.call_on(
-            collection,
-            move |client, name| async move { client.cancel_merge(&name).await },
-        )
     }
 
     fn scan(
@@ -249,6 +255,7 @@ impl Connection {
         prefix: Vec<u8>,
         with_content: bool,
         with_previous: bool,
+        latest: bool,
     ) -> Call {
         self.call_on(collection, move |client, name| async move {
             let (from, last_index, cursor) = start;
@@ -258,6 +265,7 @@ impl Connection {
                 prefix: prefix.into(),
                 with_content,
                 with_previous,
+                latest,
                 ..WatchOptions::default()
             };
             if let Some(cursor) = cursor {
@@ -284,13 +292,6 @@ impl Connection {
         self.call_in(scope, move |client, scope| async move { client.list_locks(&scope).await })
     }
 
-    fn break_lock(&self, collection: &str, key: Vec<u8>) -> Call {
-        self.call_on(
-            collection,
-            move |client, name| async move { client.break_lock(&name, key).await },
-        )
-    }
-
     fn open_reader(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
         self.call_on(collection, move |client, name| async move {
             let revision = at.parse()?;
@@ -301,129 +302,26 @@ impl Connection {
         })
     }
 
-    fn open_writer(&self, collection: &str, content_type: String) -> Call {
+    fn open_writer(
+        &self,
+        collection: &str,
+        content_type: String,
+        metadata: BTreeMap<String, String>,
+    ) -> Call {
         self.call_on(collection, move |client, name| async move {
             // A wrong name must fail before the upload.
             let now_unix_ms = client.describe_collection(&name).await?.now_unix_ms;
             let attributes =
-                File { content_type, modified_unix_ms: now_unix_ms, ..File::default() };
+                File { content_type, metadata, modified_unix_ms: now_unix_ms, ..File::default() };
             Ok(Writer::start(client, name.namespace, attributes))
         })
     }
 
-    fn create_namespace(&self, name: String) -> Call {
-        self.call(move |client| async move { client.create_namespace(&namespace(&name)?).await })
-    }
-
-    fn drop_namespace(&self, name: String, purges: bool) -> Call {
-        self.call(move |client| async move {
-            client.drop_namespace_recursively(&namespace(&name)?, purges).await
-        })
-    }
-
-    fn clone_namespace(
-        &self,
-        source: String,
-        target: String,
-        at: RevisionArgument,
-        ttl_ms: Option<u64>,
-        grants: Vec<String>,
-    ) -> Call {
-        self.call(move |client| async move {
-            let request = v1::CreateCloneRequest {
-                source: namespace(&source)?.to_string(),
-                target,
-                revision: (&at.parse()?).into(),
-                ttl_ms: ttl_field(ttl_ms),
-                grants,
-                ..Default::default()
-            };
-            Ok(client.create_clone(request).await?.index)
-        })
-    }
-
-    fn set_ttl(&self, scope: String, ttl_ms: Option<u64>) -> Call {
-        let ttl_ms = Some(ttl_field(ttl_ms));
-        self.call(move |client| async move {
-            let (collection, namespace) = scope_fields(&scope.parse()?);
-            if collection.is_some() {
-                let request =
-                    v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() };
-                return client.configure_collection_with(request).await;
-            }
-            let request = v1::ConfigureNamespaceRequest { namespace, ttl_ms, ..Default::default() };
-            client.configure_namespace(request).await
-        })
-    }
-
     fn collections(&self, name: String) -> Call {
-        self.call(move |client| async move {
+        self.work(move |client| async move {
             let listed = client.list_collections(Some(&namespace(&name)?)).await?;
             Ok(listed.into_iter().map(|collection| collection.name).collect::<Vec<_>>())
         })
-    }
-
-    fn create_collection(&self, collection: &str, history_ms: Option<u64>) -> Call {
-        self.call_on(collection, move |client, name| async move {
-            let settings = SettingsChange { history_ms, ..SettingsChange::default() };
-            client.create_collection_with(&name, &settings).await.map(drop)
-        })
-    }
-
-    fn drop_collection(&self, collection: &str, detaches_clones: bool, purges: bool) -> Call {
-        let dependants = if detaches_clones { Dependants::Detach } else { Dependants::Refuse };
-        self.call_on(collection, move |client, name| async move {
-            let response = if purges {
-                client.purge_collection(&name, dependants).await?
-            } else {
-                client.drop_collection_with(&name, dependants).await?
-            };
-            Ok(response.dropped)
-        })
-    }
-
-    fn clone_collection(
-        &self,
-        collection: &str,
-        target: String,
-        at: RevisionArgument,
-        ttl_ms: Option<u64>,
-    ) -> Call {
-        self.call_on(collection, move |client, source| async move {
-            let request = v1::CreateCloneRequest {
-                source: source.to_string(),
-                target,
-                revision: (&at.parse()?).into(),
-                ttl_ms: ttl_field(ttl_ms),
-                ..Default::default()
-            };
-            client.create_clone(request).await.map(drop)
-        })
-    }
-
-    fn create_tag(
-        &self,
-        scope: &str,
-        tag: String,
-        at: RevisionArgument,
-        note: NoteArgument,
-        ttl_ms: Option<u64>,
-    ) -> Call {
-        let ttl = ttl_ms.map(Duration::from_millis);
-        self.call_in(scope, move |client, scope| async move {
-            let tag = Name::parse("tag", &tag)?;
-            client.create_tag_with(scope, &tag, &at.parse()?, note.into(), ttl).await
-        })
-    }
-
-    fn drop_tag(&self, scope: &str, tag: String) -> Call {
-        self.call_in(scope, move |client, scope| async move {
-            client.drop_tag(scope, &Name::parse("tag", &tag)?).await
-        })
-    }
-
-    fn tags(&self, scope: &str) -> Call {
-        self.call_in(scope, move |client, scope| async move { client.list_tags(scope).await })
     }
 
     fn log(&self, scope: &str) -> Call {
@@ -433,7 +331,9 @@ impl Connection {
                 let scope = scope.clone();
                 async move {
                     let Some(before) = before else { return Ok(None) };
-                    let page = client.log(Some(&scope), before).await?;
+                    let scope = scope.to_string();
+                    let page =
+                        client.call(v1::LogRequest { scope, before, consistency: None }).await?;
                     Ok(Some((page.entries, (page.next > 0).then_some(page.next))))
                 }
             })))

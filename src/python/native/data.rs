@@ -72,8 +72,7 @@ conversions! {
     i64: |value| Data::Integer(value.into());
     Bytes: |bytes| Data::Bytes(bytes);
     String: |text| Data::Text(text);
-    v1::CollectionName: |name| format!("{}/{}", name.namespace, name.name).into();
-    v1::Tag: |tag| tuple![tag.name, tag.index, tag.unix_ms, tag.expires_unix_ms];
+    v1::CollectionName: |name| name.to_string().into();
     v1::Lock: |lock| tuple![lock.key, lock.client, lock.holder, lock.fence, lock.acquired_unix_ms, lock.expires_unix_ms];
     v1::Version: |version| tuple![version.version, version.unix_ms, version.record];
     v1::LogEntry: |entry| tuple![
@@ -86,10 +85,7 @@ conversions! {
         Some(file) => tuple![record.key, Bytes::new(), record.version, file.content_type, record.expires_unix_ms, file.size],
         None => tuple![record.key, record.value, record.version, record.content_type, record.expires_unix_ms, ()],
     };
-    v1::Event: |event| {
-        let kind = event.kind().as_str_name().trim_start_matches("KIND_").to_lowercase();
-        tuple![kind, event.index, event.record, event.previous, event.end]
-    };
+    v1::Event: |event| tuple![event.kind().name(), event.index, event.record, event.previous, event.end];
 }
 
 impl<T: Into<Data>> From<Option<T>> for Data {

@@ -8,6 +8,7 @@ mod connection;
 mod data;
 mod handles;
 mod load;
+mod messages;
 mod process;
 mod watch;
 
@@ -21,4 +22,13 @@ mod _native {
     use super::handles::{Items, Lock, Reader, Writer};
     #[pymodule_export]
     use super::load::Input;
+
+    /// The modules that `build.rs` has generated, for `build-wheel`.
+    #[pyo3::pyfunction]
+    fn generated_modules() -> [(&'static str, &'static str); 2] {
+        [
+            ("v1.py", include_str!(concat!(env!("OUT_DIR"), "/v1.py"))),
+            ("_rpc_async.py", include_str!(concat!(env!("OUT_DIR"), "/_rpc_async.py"))),
+        ]
+    }
 }

@@ -8,6 +8,7 @@ It fails over between nodes, executes a retried write once, and renews its certi
 API for asyncio.
 """
 
+from . import v1
 from ._api_blocking import Batch, Client, Clone, Collection, Lock, NamespaceClone, Watch, connect
 from ._errors import (
     AlreadyExists,
@@ -22,12 +23,14 @@ from ._errors import (
     RecordNotFound,
     Unavailable,
 )
+from ._rpc_blocking import Api
 from ._types import BYTES, JSON, Codec, Difference, Event, HeldLock, Loaded, LogEntry, Record, Tag, Version
 
 __all__ = [
     "BYTES",
     "JSON",
     "AlreadyExists",
+    "Api",
     "Batch",
     "Client",
     "Clone",
@@ -55,4 +58,5 @@ __all__ = [
     "Version",
     "Watch",
     "connect",
+    "v1",
 ]

@@ -14,11 +14,12 @@ from itertools import islice
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
-from . import _types
+from . import _types, v1
 from ._errors import AlreadyExists, ConditionFailed, NotFound, PermissionDenied, invalid
 from ._io_async import AsyncCollectionBase, run, sleep
 from ._location import Connection, Location
 from ._native import Input
+from ._rpc_async import AsyncApi
 from ._types import (
     JSON,
     NOW,
@@ -43,6 +44,8 @@ from ._types import (
     milliseconds,
     native_revision,
     optional_milliseconds,
+    revision_message,
+    ttl_field,
 )
 
 if TYPE_CHECKING:
@@ -133,6 +136,15 @@ class AsyncScope(Generic[V]):
     @property
     def _scope(self) -> str:
         raise NotImplementedError
+
+    @property
+    def _target(self) -> dict[str, Any]:
+        return {"collection" if "/" in self._scope else "namespace": self._scope}
+
+    @property
+    def api(self) -> AsyncApi:
+        """Every unary method of the cluster's API, with all its options, like ``api.list_nodes()``."""
+        return AsyncApi(self._connection)
 
     def diff(
         self,
@@ -249,17 +261,18 @@ class AsyncScope(Generic[V]):
         The tag of a collection may have a `ttl`, which ``at(name).tag(name, ttl=...)`` renews. A name that begins
         with ``tmp-`` must have one, and needs only the grant ``read``.
         """
-        note, ttl_ms = (message, author), optional_milliseconds(ttl)
-        creating = self._connection.native.create_tag(self._scope, name, self._revision, note, ttl_ms)
-        return _types.tag_of(await run(creating))
+        at = revision_message(self._revision)
+        note: v1.Note = {"message": message, "author": author}
+        created = await self.api.create_tag(**self._target, tag=name, revision=at, note=note, ttl_ms=ttl_field(ttl))
+        return _types.tag_of(created["tag"] or {})
 
     async def tags(self) -> list[Tag]:
         """The tags, by name."""
-        return [_types.tag_of(fields) for fields in await run(self._connection.native.tags(self._scope))]
+        return [_types.tag_of(tag) for tag in (await self.api.list_tags(**self._target))["tags"]]
 
     async def drop_tag(self, name: str) -> None:
         """Removes a tag; its revision then stays readable only as long as the history keeps it."""
-        await run(self._connection.native.drop_tag(self._scope, name))
+        await self.api.drop_tag(**self._target, tag=name)
 
 
 class AsyncClient(AsyncScope[Any]):
@@ -306,7 +319,7 @@ class AsyncClient(AsyncScope[Any]):
     async def create_namespace(self, name: str) -> AsyncClient:
         """Creates a namespace unless it exists, and returns `using` it."""
         with suppress(AlreadyExists):
-            await run(self._connection.native.create_namespace(name))
+            await self.api.create_namespace(name=name)
         return self.using(name)
 
     async def drop_namespace(self, name: str, *, purge: bool = False) -> None:
@@ -314,7 +327,7 @@ class AsyncClient(AsyncScope[Any]):
 
         With `purge`, they cannot be restored, and their space is freed at once.
         """
-        await run(self._connection.native.drop_namespace(name, purge))
+        await self.api.drop_namespace(name=name, recursive=True, purge=purge)
 
     async def clone(
         self,
@@ -334,15 +347,16 @@ class AsyncClient(AsyncScope[Any]):
             grants: Permissions of other clients in the clone, by their names. They are dropped with it.
         """
         name = name or _unique(self.namespace)
-        revision = self._revision if at is None else native_revision(at)
+        revision = revision_message(self._revision if at is None else native_revision(at))
         texts = [f"{client}={right}" for client, right in (grants or {}).items()]
-        native = self._connection.native
-        await run(native.clone_namespace(self.namespace, name, revision, optional_milliseconds(ttl), texts))
+        await self.api.create_clone(
+            source=self.namespace, target=name, revision=revision, ttl_ms=ttl_field(ttl), grants=texts
+        )
         return AsyncNamespaceClone(self._connection, name)
 
     async def expire(self, ttl: Duration | None) -> None:
         """Lets this cloned namespace expire after `ttl` from now on; None: never."""
-        await run(self._connection.native.set_ttl(self.namespace, optional_milliseconds(ttl)))
+        await self.api.configure_namespace(namespace=self.namespace, ttl_ms=ttl_field(ttl))
 
     def batch(self, guard: AsyncLock | EllipsisType = ...) -> AsyncBatch:
         """Collects writes, and executes them atomically when its context ends without an exception.
@@ -380,13 +394,33 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
     def _scope(self) -> str:
         return self.name
 
-    async def create(self, *, history: Duration | None = None) -> AsyncCollection[V]:
-        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour.
+    async def create(
+        self,
+        *,
+        history: Duration | None = None,
+        undo: Duration | None = None,
+        value_bytes_max: int | None = None,
+        content_type: str | None = None,
+        schema_label: str | None = None,
+    ) -> AsyncCollection[V]:
+        """Creates the collection unless it exists. Only a collection that is missing needs the grant ``own``.
 
-        Only a collection that is missing needs the grant ``own``.
+        Args:
+            history: How long earlier versions are kept; by default an hour.
+            undo: How long the content before a merge, a restore or a replacing load is kept; by default 30 days.
+            value_bytes_max: The largest value; by default and at most 4 MiB.
+            content_type: The type of records that are written without one.
+            schema_label: The name of the schema that values follow, for readers.
         """
+        settings: v1.CollectionSettings = {
+            "history_ms": optional_milliseconds(history),
+            "undo_ms": optional_milliseconds(undo),
+            "value_bytes_max": value_bytes_max,
+            "content_type": content_type,
+            "schema_label": schema_label,
+        }
         try:
-            await run(self._native.create_collection(self._changeable_name(), optional_milliseconds(history)))
+            await self.api.create_collection(collection=self._changeable_name(), settings=settings)
         except AlreadyExists:
             pass
         except PermissionDenied as refusal:
@@ -402,7 +436,8 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
 
         With `purge`, it cannot be restored, and its space is freed at once.
         """
-        await run(self._native.drop_collection(self._changeable_name(), detach_clones, purge))
+        dependants: v1.Dependants = "DEPENDANTS_DETACH" if detach_clones else "DEPENDANTS_REFUSE"
+        await self.api.drop_collection(collection=self._changeable_name(), dependants=dependants, purge=purge)
 
     def at(self, revision: Revision) -> AsyncCollection[V]:
         """The collection as it was: for reads, clones, tags, diffs and merges. Those may raise `HistoryGone`."""
@@ -527,7 +562,8 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
 
     async def cancel(self) -> bool:
         """Cancels the merge, restore or load that is writing to this collection. Returns False if there is none."""
-        return await run(self._native.cancel_merge(self._changeable_name()))
+        namespace, _, name = self._changeable_name().partition("/")
+        return (await self.api.cancel_merge(namespace=namespace, target=name))["cancelled"]
 
     def scan(
         self, prefix: Key = "", *, start: Key = "", end: Key = "", limit: int | None = None, reverse: bool = False
@@ -573,6 +609,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         after: Revision | None = None,
         content: bool = False,
         previous: bool = False,
+        latest: bool = False,
     ) -> AsyncWatch[V]:
         """Every change from now on, once and in order, across node failures (change data capture).
 
@@ -584,11 +621,13 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
                 several events have it, they are all returned again. ``at(index).watch()`` repeats none.
             content: Begin with all records, as puts. An event of the kind ``"ready"`` follows them.
             previous: Add the replaced record to each put, deletion and expiry.
+            latest: Return each changed key at least once, with its newest value, instead of every version.
         """
         revision = self._revision if after is None else native_revision(after)
         last_index = after if isinstance(after, int) and not content else None
         start = (revision, last_index, cursor)
-        items, first_cursor = await run(self._native.watch(self.name, start, encode_key(prefix), content, previous))
+        watching = self._native.watch(self.name, start, encode_key(prefix), content, previous, latest)
+        items, first_cursor = await run(watching)
         return AsyncWatch(items, first_cursor, self._codec)
 
     async def lock(self, key: Key, *, ttl: Duration = 10) -> AsyncLock:
@@ -614,7 +653,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
 
         The holder learns it only at its next renewal. Raises `ConditionFailed` if the lock is not held.
         """
-        await run(self._native.break_lock(self._changeable_name(), encode_key(key)))
+        await self.api.release_lock(collection=self._changeable_name(), key=encode_key(key), force=True)
 
     async def _lock(self, key: Key, ttl: Duration, waits: bool) -> AsyncLock | None:
         found = await run(self._native.lock(self._changeable_name(), encode_key(key), milliseconds(ttl), waits))
@@ -631,12 +670,13 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         namespace, _, own_name = self.name.partition("/")
         name = name or _unique(own_name)
         target = name if "/" in name else f"{namespace}/{name}"
-        await run(self._native.clone_collection(self.name, target, self._revision, optional_milliseconds(ttl)))
+        revision = revision_message(self._revision)
+        await self.api.create_clone(source=self.name, target=target, revision=revision, ttl_ms=ttl_field(ttl))
         return AsyncClone(self._connection, target, self._codec)
 
     async def expire(self, ttl: Duration | None) -> None:
         """Lets this clone expire after `ttl` from now on; None: never."""
-        await run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
+        await self.api.configure_collection(collection=self._changeable_name(), ttl_ms=ttl_field(ttl))
 
 
 def _put(

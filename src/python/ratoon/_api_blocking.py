@@ -1,4 +1,4 @@
-"""The blocking API. It is generated from `_api_async.py`: do not edit it."""
+"""The blocking API. It is generated from the one for asyncio: do not edit it."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ from itertools import islice
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
-from . import _types
+from . import _types, v1
 from ._errors import AlreadyExists, ConditionFailed, NotFound, PermissionDenied, invalid
 from ._io_blocking import CollectionBase, run, sleep
 from ._location import Connection, Location
 from ._native import Input
+from ._rpc_blocking import Api
 from ._types import (
     JSON,
     NOW,
@@ -43,6 +44,8 @@ from ._types import (
     milliseconds,
     native_revision,
     optional_milliseconds,
+    revision_message,
+    ttl_field,
 )
 
 if TYPE_CHECKING:
@@ -133,6 +136,15 @@ class Scope(Generic[V]):
     @property
     def _scope(self) -> str:
         raise NotImplementedError
+
+    @property
+    def _target(self) -> dict[str, Any]:
+        return {"collection" if "/" in self._scope else "namespace": self._scope}
+
+    @property
+    def api(self) -> Api:
+        """Every unary method of the cluster's API, with all its options, like ``api.list_nodes()``."""
+        return Api(self._connection)
 
     def diff(
         self,
@@ -249,17 +261,18 @@ class Scope(Generic[V]):
         The tag of a collection may have a `ttl`, which ``at(name).tag(name, ttl=...)`` renews. A name that begins
         with ``tmp-`` must have one, and needs only the grant ``read``.
         """
-        note, ttl_ms = (message, author), optional_milliseconds(ttl)
-        creating = self._connection.native.create_tag(self._scope, name, self._revision, note, ttl_ms)
-        return _types.tag_of(run(creating))
+        at = revision_message(self._revision)
+        note: v1.Note = {"message": message, "author": author}
+        created = self.api.create_tag(**self._target, tag=name, revision=at, note=note, ttl_ms=ttl_field(ttl))
+        return _types.tag_of(created["tag"] or {})
 
     def tags(self) -> list[Tag]:
         """The tags, by name."""
-        return [_types.tag_of(fields) for fields in run(self._connection.native.tags(self._scope))]
+        return [_types.tag_of(tag) for tag in (self.api.list_tags(**self._target))["tags"]]
 
     def drop_tag(self, name: str) -> None:
         """Removes a tag; its revision then stays readable only as long as the history keeps it."""
-        run(self._connection.native.drop_tag(self._scope, name))
+        self.api.drop_tag(**self._target, tag=name)
 
 
 class Client(Scope[Any]):
@@ -306,7 +319,7 @@ class Client(Scope[Any]):
     def create_namespace(self, name: str) -> Client:
         """Creates a namespace unless it exists, and returns `using` it."""
         with suppress(AlreadyExists):
-            run(self._connection.native.create_namespace(name))
+            self.api.create_namespace(name=name)
         return self.using(name)
 
     def drop_namespace(self, name: str, *, purge: bool = False) -> None:
@@ -314,7 +327,7 @@ class Client(Scope[Any]):
 
         With `purge`, they cannot be restored, and their space is freed at once.
         """
-        run(self._connection.native.drop_namespace(name, purge))
+        self.api.drop_namespace(name=name, recursive=True, purge=purge)
 
     def clone(
         self,
@@ -334,15 +347,16 @@ class Client(Scope[Any]):
             grants: Permissions of other clients in the clone, by their names. They are dropped with it.
         """
         name = name or _unique(self.namespace)
-        revision = self._revision if at is None else native_revision(at)
+        revision = revision_message(self._revision if at is None else native_revision(at))
         texts = [f"{client}={right}" for client, right in (grants or {}).items()]
-        native = self._connection.native
-        run(native.clone_namespace(self.namespace, name, revision, optional_milliseconds(ttl), texts))
+        self.api.create_clone(
+            source=self.namespace, target=name, revision=revision, ttl_ms=ttl_field(ttl), grants=texts
+        )
         return NamespaceClone(self._connection, name)
 
     def expire(self, ttl: Duration | None) -> None:
         """Lets this cloned namespace expire after `ttl` from now on; None: never."""
-        run(self._connection.native.set_ttl(self.namespace, optional_milliseconds(ttl)))
+        self.api.configure_namespace(namespace=self.namespace, ttl_ms=ttl_field(ttl))
 
     def batch(self, guard: Lock | EllipsisType = ...) -> Batch:
         """Collects writes, and executes them atomically when its context ends without an exception.
@@ -380,13 +394,33 @@ class Collection(CollectionBase[V], Scope[V]):
     def _scope(self) -> str:
         return self.name
 
-    def create(self, *, history: Duration | None = None) -> Collection[V]:
-        """Creates the collection unless it exists. It keeps earlier versions for `history`, by default an hour.
+    def create(
+        self,
+        *,
+        history: Duration | None = None,
+        undo: Duration | None = None,
+        value_bytes_max: int | None = None,
+        content_type: str | None = None,
+        schema_label: str | None = None,
+    ) -> Collection[V]:
+        """Creates the collection unless it exists. Only a collection that is missing needs the grant ``own``.
 
-        Only a collection that is missing needs the grant ``own``.
+        Args:
+            history: How long earlier versions are kept; by default an hour.
+            undo: How long the content before a merge, a restore or a replacing load is kept; by default 30 days.
+            value_bytes_max: The largest value; by default and at most 4 MiB.
+            content_type: The type of records that are written without one.
+            schema_label: The name of the schema that values follow, for readers.
         """
+        settings: v1.CollectionSettings = {
+            "history_ms": optional_milliseconds(history),
+            "undo_ms": optional_milliseconds(undo),
+            "value_bytes_max": value_bytes_max,
+            "content_type": content_type,
+            "schema_label": schema_label,
+        }
         try:
-            run(self._native.create_collection(self._changeable_name(), optional_milliseconds(history)))
+            self.api.create_collection(collection=self._changeable_name(), settings=settings)
         except AlreadyExists:
             pass
         except PermissionDenied as refusal:
@@ -402,7 +436,8 @@ class Collection(CollectionBase[V], Scope[V]):
 
         With `purge`, it cannot be restored, and its space is freed at once.
         """
-        run(self._native.drop_collection(self._changeable_name(), detach_clones, purge))
+        dependants: v1.Dependants = "DEPENDANTS_DETACH" if detach_clones else "DEPENDANTS_REFUSE"
+        self.api.drop_collection(collection=self._changeable_name(), dependants=dependants, purge=purge)
 
     def at(self, revision: Revision) -> Collection[V]:
         """The collection as it was: for reads, clones, tags, diffs and merges. Those may raise `HistoryGone`."""
@@ -527,7 +562,8 @@ class Collection(CollectionBase[V], Scope[V]):
 
     def cancel(self) -> bool:
         """Cancels the merge, restore or load that is writing to this collection. Returns False if there is none."""
-        return run(self._native.cancel_merge(self._changeable_name()))
+        namespace, _, name = self._changeable_name().partition("/")
+        return (self.api.cancel_merge(namespace=namespace, target=name))["cancelled"]
 
     def scan(
         self, prefix: Key = "", *, start: Key = "", end: Key = "", limit: int | None = None, reverse: bool = False
@@ -573,6 +609,7 @@ class Collection(CollectionBase[V], Scope[V]):
         after: Revision | None = None,
         content: bool = False,
         previous: bool = False,
+        latest: bool = False,
     ) -> Watch[V]:
         """Every change from now on, once and in order, across node failures (change data capture).
 
@@ -584,11 +621,13 @@ class Collection(CollectionBase[V], Scope[V]):
                 several events have it, they are all returned again. ``at(index).watch()`` repeats none.
             content: Begin with all records, as puts. An event of the kind ``"ready"`` follows them.
             previous: Add the replaced record to each put, deletion and expiry.
+            latest: Return each changed key at least once, with its newest value, instead of every version.
         """
         revision = self._revision if after is None else native_revision(after)
         last_index = after if isinstance(after, int) and not content else None
         start = (revision, last_index, cursor)
-        items, first_cursor = run(self._native.watch(self.name, start, encode_key(prefix), content, previous))
+        watching = self._native.watch(self.name, start, encode_key(prefix), content, previous, latest)
+        items, first_cursor = run(watching)
         return Watch(items, first_cursor, self._codec)
 
     def lock(self, key: Key, *, ttl: Duration = 10) -> Lock:
@@ -614,7 +653,7 @@ class Collection(CollectionBase[V], Scope[V]):
 
         The holder learns it only at its next renewal. Raises `ConditionFailed` if the lock is not held.
         """
-        run(self._native.break_lock(self._changeable_name(), encode_key(key)))
+        self.api.release_lock(collection=self._changeable_name(), key=encode_key(key), force=True)
 
     def _lock(self, key: Key, ttl: Duration, waits: bool) -> Lock | None:
         found = run(self._native.lock(self._changeable_name(), encode_key(key), milliseconds(ttl), waits))
@@ -631,12 +670,13 @@ class Collection(CollectionBase[V], Scope[V]):
         namespace, _, own_name = self.name.partition("/")
         name = name or _unique(own_name)
         target = name if "/" in name else f"{namespace}/{name}"
-        run(self._native.clone_collection(self.name, target, self._revision, optional_milliseconds(ttl)))
+        revision = revision_message(self._revision)
+        self.api.create_clone(source=self.name, target=target, revision=revision, ttl_ms=ttl_field(ttl))
         return Clone(self._connection, target, self._codec)
 
     def expire(self, ttl: Duration | None) -> None:
         """Lets this clone expire after `ttl` from now on; None: never."""
-        run(self._native.set_ttl(self._changeable_name(), optional_milliseconds(ttl)))
+        self.api.configure_collection(collection=self._changeable_name(), ttl_ms=ttl_field(ttl))
 
 
 def _put(

@@ -126,15 +126,28 @@ class AsyncFileWriter:
 
 class AsyncCollectionBase(Location[V]):
     @overload
-    async def open(self, key: Key, mode: Literal["rb"] = "rb") -> AsyncFileReader: ...
+    async def open(
+        self,
+        key: Key,
+        mode: Literal["rb"] = "rb") -> AsyncFileReader: ...
 
     @overload
     async def open(
-        self, key: Key, mode: Literal["wb", "xb"], *, content_type: str = "", ttl: Duration | None = None
+        self, key: Key, mode: Literal["wb", "xb"],
+        *,
+        content_type: str = "",
+        metadata: dict[str, str] | None = None,
+        ttl: Duration | None = None,
     ) -> AsyncFileWriter: ...
 
     async def open(
-        self, key: Key, mode: str = "rb", *, content_type: str = "", ttl: Duration | None = None
+        self,
+        key: Key,
+        mode: str = "rb",
+        *,
+        content_type: str = "",
+        metadata: dict[str, str] | None = None,
+        ttl: Duration | None = None,
     ) -> AsyncFileReader | AsyncFileWriter:
         """Opens a file of any size. With ``"xb"``, closing raises `ConditionFailed` if the key exists."""
         if mode == "rb":
@@ -145,4 +158,4 @@ class AsyncCollectionBase(Location[V]):
         if mode not in ("wb", "xb"):
             raise ValueError(f"the mode is 'rb', 'wb' or 'xb', not {mode!r}")
         put = self._write("put", key, None, False if mode == "xb" else None, ttl_ms=optional_milliseconds(ttl))
-        return AsyncFileWriter(self._native, await run(self._native.open_writer(self.name, content_type)), put)
+        return AsyncFileWriter(self._native, await run(self._native.open_writer(self.name, content_type, metadata or {})), put)

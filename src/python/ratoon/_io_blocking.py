@@ -133,7 +133,14 @@ class _TextWriter(_AllOrNothing, io.TextIOWrapper):
 
 class CollectionBase(Location[V]):
     def open(
-        self, key: Key, mode: str = "rb", *, content_type: str = "", ttl: Duration | None = None, newline: str | None = None
+        self,
+        key: Key,
+        mode: str = "rb",
+        *,
+        content_type: str = "",
+        metadata: dict[str, str] | None = None,
+        ttl: Duration | None = None,
+        newline: str | None = None,
     ) -> IO[Any]:
         """Opens a file of any size, like the built-in `open`. Text is UTF-8.
 
@@ -150,7 +157,8 @@ class CollectionBase(Location[V]):
             reader = io.BufferedReader(_RawReader(*found), _BUFFER_BYTES)
             return reader if mode == "rb" else io.TextIOWrapper(reader, "utf-8", newline=newline)
         put = self._write("put", key, None, False if mode[0] == "x" else None, ttl_ms=optional_milliseconds(ttl))
-        raw = _RawWriter(self._native, run(self._native.open_writer(self.name, content_type)), put)
+        writer = run(self._native.open_writer(self.name, content_type, metadata or {}))
+        raw = _RawWriter(self._native, writer, put)
         binary = _BinaryWriter(raw, _BUFFER_BYTES)
         binary._raw_writer = raw
         if mode.endswith("b"):

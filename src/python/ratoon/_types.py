@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
+from . import v1
 from ._errors import InvalidArgument, invalid
 
 V = TypeVar("V")
@@ -281,6 +282,22 @@ def native_revision(revision: Revision) -> NativeRevision:
     raise invalid(f"{revision!r} is not a revision", "pass a version, a tag, a datetime or a timedelta")
 
 
+def revision_message(revision: NativeRevision) -> v1.Revision | None:
+    kind, number, tag = revision
+    messages: dict[str, v1.Revision] = {
+        "index": {"index": number},
+        "time": {"unix_ms": number},
+        "ago": {"ago_ms": number},
+        "tag": {"tag": tag},
+    }
+    return messages.get(kind)
+
+
+def ttl_field(ttl: Duration | None) -> int:
+    """In a request, 0 means that it never expires."""
+    return 0 if ttl is None else max(1, milliseconds(ttl))
+
+
 def time_of(unix_ms: int) -> datetime:
     return datetime.fromtimestamp(unix_ms / 1000, timezone.utc)
 
@@ -323,6 +340,6 @@ def held_lock_of(fields: tuple[Any, ...]) -> HeldLock:
     return HeldLock(decode_key(key), client, holder, fence, time_of(acquired_unix_ms), time_of(expires_unix_ms))
 
 
-def tag_of(fields: tuple[Any, ...]) -> Tag:
-    name, index, unix_ms, expires_unix_ms = fields
-    return Tag(name, index, time_of(unix_ms), None if expires_unix_ms is None else time_of(expires_unix_ms))
+def tag_of(tag: v1.Tag) -> Tag:
+    expires = tag["expires_unix_ms"]
+    return Tag(tag["name"], tag["index"], time_of(tag["unix_ms"]), None if expires is None else time_of(expires))

@@ -15,8 +15,10 @@ from ._api_async import (
     connect,
 )
 from ._io_async import AsyncFileReader, AsyncFileWriter
+from ._rpc_async import AsyncApi
 
 __all__ = [
+    "AsyncApi",
     "AsyncBatch",
     "AsyncClient",
     "AsyncClone",

@@ -137,7 +137,7 @@ pub(super) async fn with_state(
 async fn tell_cluster(context: &Context, url: &str, action: BackupAction) -> bool {
     let Ok(client) = context.default_client() else { return false };
     let client = client.on_wait(|_| {}).with_timeout(Duration::from_secs(2));
-    client.set_backup(command(url, action)).await.is_ok()
+    client.call(command(url, action)).await.is_ok()
 }
 
 pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliError> {

@@ -21,7 +21,7 @@ use ratoon_core::backup::{Restore, points_before_losses};
 use ratoon_core::files::{ChunkRef, ChunkSource, content_bytes, first_chunks};
 use ratoon_core::kv::View;
 use ratoon_core::limits::{API_REQUEST_MS_MAX, MIB};
-use ratoon_core::proto::v1::ListLossesRequest;
+use ratoon_core::proto::v1::{ListLossesRequest, RepairChunksRequest};
 use ratoon_core::state::files;
 use ratoon_core::types::{Code, Failure, Revision};
 
@@ -107,7 +107,7 @@ async fn wanted(client: &Client, backup: &dyn View) -> Result<Wanted, Failure> {
     let mut wanted = Wanted::new();
     let mut cursor = Bytes::new();
     loop {
-        let page = client.list_losses(ListLossesRequest { cursor, by_chunk: true }).await?;
+        let page = client.call(ListLossesRequest { cursor, by_chunk: true }).await?;
         for chunk in page.chunks {
             if let Some(row) = files::chunk(backup, &chunk)? {
                 wanted.entry(row.pack).or_default().insert(row.offset, chunk);
@@ -134,7 +134,8 @@ async fn send(
             read => read?,
         };
         sent += chunks.len();
-        client.repair_chunks(chunks.into_iter().map(|chunk| chunk.bytes).collect()).await?;
+        let chunks = chunks.into_iter().map(|chunk| chunk.bytes).collect();
+        client.call(RepairChunksRequest { chunks }).await?;
     }
     Ok(content_bytes(&wanted[..sent]))
 }

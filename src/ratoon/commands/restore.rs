@@ -28,7 +28,7 @@ use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::kv::View;
 use ratoon_core::proto::internal::v1::{Page, PageRequest};
-use ratoon_core::proto::v1::{ConfigureNamespaceRequest, StartReplicationRequest};
+use ratoon_core::proto::v1::{self, ConfigureNamespaceRequest, StartReplicationRequest};
 use ratoon_core::replication::{Push, PushSource};
 use ratoon_core::state::{read, replication};
 use ratoon_core::types::{
@@ -178,20 +178,23 @@ impl Staging<'_> {
         if file_store.is_some() {
             let namespace = name.to_string();
             let request = ConfigureNamespaceRequest { namespace, file_store, ..Default::default() };
-            self.client.configure_namespace(request).await?;
+            self.client.call(request).await?;
         }
         Ok(name)
     }
 
     async fn purge(&self, namespace: &Name) -> Result<(), Failure> {
         // An unfinished push would prevent the drop.
-        for push in self.client.list_replications().await? {
+        for push in self.client.call(v1::ListReplicationsRequest::default()).await?.replications {
             let scope: Scope = push.scope.parse()?;
             if scope.namespace == *namespace {
                 self.client.change_replication(&scope, ReplicationAction::Drop).await?;
             }
         }
-        self.client.drop_namespace_recursively(namespace, true).await.map(drop)
+        let name = namespace.to_string();
+        let request =
+            v1::DropNamespaceRequest { name, recursive: true, purge: true, session: None };
+        self.client.call(request).await.map(drop)
     }
 }
 
@@ -228,7 +231,13 @@ impl Sender<'_> {
             let note = Note { author: tag.author, message: tag.message };
             let tag = Name::parse("tag", &tag.name)?;
             self.push(source, copy, &Revision::Tag(tag.clone())).await?;
-            self.client.create_tag_with(copy, &tag, &Revision::Now, note, None).await?;
+            let request = v1::CreateTagRequest {
+                collection: Some(copy.into()),
+                tag: tag.to_string(),
+                note: Some(note),
+                ..Default::default()
+            };
+            self.client.call(request).await?;
         }
         self.push(source, copy, &Revision::Index(read::applied(&*self.view)?)).await?;
         self.client.change_replication(&copy.into(), ReplicationAction::Drop).await.map(drop)

@@ -146,7 +146,7 @@ async fn request_token(
     let options = ClientOptions { timeout, attempt_timeout, ..ClientOptions::default() };
     let proof = secret.prove_request(&cluster.ca_certificate_der, own);
     let request = RequestTokenRequest { api_address: own.to_owned(), proof: proof.to_bytes() };
-    let answer = Client::connect_with(&profile, options)?.request_token(request).await?;
+    let answer = Client::connect_with(&profile, options)?.call(request).await?;
     if !secret.prove_token(proof, &answer.token).matches(&answer.proof) {
         return Err(Failure::new(Code::WrongCluster, "it does not have the bootstrap secret"));
     }

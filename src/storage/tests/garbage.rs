@@ -13,8 +13,8 @@ use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, gen
 use ratoon_core::storage::StateStorage;
 use ratoon_core::types::{
     Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, CreateTag,
-    Keyring, Name, Node, NodeId, Payload, Reply, Request, Revision, SettingsChange, Write,
-    WriteBatch,
+    EncodedResponse, Keyring, Name, Node, NodeId, Payload, Request, Revision, SettingsChange,
+    Write, WriteBatch,
 };
 
 const RECORDS: u64 = 200;
@@ -60,11 +60,11 @@ impl Replica {
         replica
     }
 
-    fn run(&mut self, command: Command) -> Reply {
+    fn run(&mut self, command: Command) -> EncodedResponse {
         self.propose(&encode_request(&Request::from(command)))
     }
 
-    fn propose(&mut self, request: &[u8]) -> Reply {
+    fn propose(&mut self, request: &[u8]) -> EncodedResponse {
         let payload = Payload::Command(encode_entry(self.clock_ms, request));
         let committed = Committed { index: self.state.applied() + 1, term: 1, payload };
         let mut batch = Batch::default();

@@ -1,7 +1,9 @@
-//! A trial for each asynchronous method of the client library.
+//! A trial for each asynchronous method of the client library, and for each unary method of the API.
 
 use futures::StreamExt;
 use ratoon_api::files::{Chunk, Meter};
+use ratoon_api::rpc::Effect;
+use ratoon_api::testing::example;
 
 use super::*;
 
@@ -26,6 +28,24 @@ pub fn all() -> Vec<Method> {
         .concat()
 }
 
+/// The unary methods of the API, named by their paths.
+pub fn of_api() -> impl Iterator<Item = Method> {
+    let run: fn(&Trial) -> LocalBoxFuture<'_, ()> = |trial| {
+        let method = METHODS.iter().find(|method| method.path == trial.method).unwrap();
+        Box::pin(call_example(trial, method))
+    };
+    METHODS.iter().filter(|method| method.is_unary()).map(move |method| (method.path, run))
+}
+
+async fn call_example(trial: &Trial, method: &'static rpc::Method) {
+    let request = example(&method.descriptor().input(), trial.namespace.as_str()).encode_to_vec();
+    trial.cancel(trial.client.call_encoded(method, request)).await;
+    // All reads take the same path through the client, and `Client::call` tries each of its polls.
+    if method.effect == Effect::Read {
+        trial.has_finished.set(true);
+    }
+}
+
 fn records_and_files() -> Vec<Method> {
     calls! { trial:
         get(&trial.items, "k");
@@ -44,8 +64,6 @@ fn records_and_files() -> Vec<Method> {
         copy_of_file(&shared("files"), "file", &Revision::Now);
         file_storage();
         check_packs();
-        list_losses(Default::default());
-        repair_chunks(Vec::new());
     }
 }
 
@@ -53,41 +71,25 @@ fn collections_and_changes() -> Vec<Method> {
     calls! { trial:
         create_namespace(&name("new"));
         drop_namespace(&trial.namespace);
-        drop_namespace_recursively(&trial.namespace, true);
         list_namespaces();
-        list_quotas();
-        configure_namespace(v1::ConfigureNamespaceRequest { namespace: trial.namespace.to_string(), quota_bytes: Some(1 << 30), ..Default::default() });
-        usage(Some(&trial.namespace));
-        clone_namespace(&trial.namespace, &name("copy"), &Revision::Now);
-        configure_collection_with(v1::ConfigureCollectionRequest { collection: Some((&trial.clone).into()), ttl_ms: Some(0), ..Default::default() });
         create_collection(&trial.vacant);
-        create_collection_with(&trial.vacant, &Default::default());
         configure_collection(&trial.items, &SettingsChange { history_ms: Some(60_000), ..Default::default() });
-        rename_collection(&trial.items, &trial.vacant);
         drop_collection(&trial.clone);
-        drop_collection_with(&trial.items, Dependants::Detach);
-        purge_collection(&trial.clone, Dependants::Detach);
         list_collections(Some(&trial.namespace));
         describe_collection(&trial.items);
         clone_collection(&cloning(&trial.items, &trial.vacant));
-        create_clone((&cloning(&trial.items, &trial.vacant)).into());
-        materialize_collection(&trial.clone, false);
         create_tag(&CreateTag { collection: trial.items.clone(), tag: name("v2"), revision: Revision::Now });
-        create_tag_with(&trial.items, &name("v2"), &Revision::Now, Note::default(), None);
         drop_tag(&trial.items, &name("v1"));
         list_tags(&trial.items);
         open_watch(&(&trial.items).into(), &name("watch"), false, None);
         advance_watch(&(&trial.items).into(), &name("watch"), 1);
         drop_watch(&trial.namespace, &name("none"));
-        list_remote_mirrors();
         list_locks(&(&trial.items).into());
-        break_lock(&trial.items, "none");
         log(Some(&(&trial.items).into()), 0);
         begin_load(&trial.items, Note::default(), LOAD_IDLE);
         import(&trial.items, import::Options { idle_timeout: LOAD_IDLE, ..Default::default() }, |feed| feed.keep(b"k"));
         merge(&trial.clone, OnConflict::Theirs);
         revert(&(&trial.items).into(), 1, &Default::default(), Note::default());
-        cancel_merge(&trial.items);
         restore(&trial.items, Revision::Tag(name("v1")));
     }
 }
@@ -95,55 +97,32 @@ fn collections_and_changes() -> Vec<Method> {
 /// A request that would harm the cluster is invalid, or names what does not exist.
 fn administration() -> Vec<Method> {
     calls! { trial:
+        call(v1::ListNodesRequest {});
         status(true);
-        events(true);
         list_nodes();
         create_token(1_000, true, "");
-        list_tokens();
         revoke_token(NO_TOKEN);
         join(Default::default());
-        request_token(Default::default());
         announce_take_over(Default::default());
         create_client(&name("none"), &Grants::default(), &[]);
-        update_client(Default::default());
-        drop_client(&name("none"));
         list_clients();
         create_access_token(&name("none"), 1_000);
-        create_access_token_with(Default::default());
-        revoke_access_token(&name("none"), NO_TOKEN);
-        list_access_tokens(&name("none"));
         create_s3_key(&name("none"));
         renew_certificate();
-        rotate_authority(u64::MAX);
-        configure_node(v1::ConfigureNodeRequest { id: NO_NODE.0, promote: true, priority: None });
         remove_node(NO_NODE);
-        remove_node_by_force(NO_NODE);
         transfer_leader(NO_NODE);
-        confirm_clock();
-        finalize_upgrade();
         digest();
-        scrub(Some(&trial.vacant), true);
-        trust_node(NO_NODE);
         list_snapshots();
         create_snapshot();
         verify_snapshot(SnapshotId::of(b"none"));
         compact_log();
         list_transfers();
-        cancel_transfer(NO_NODE);
-        limit_transfers(None);
-        set_backup(Default::default());
         list_backups();
         set_remote(&name("far"), &trial.direct.profile(), true);
-        drop_remote(&name("none"));
-        resume_remote(&name("none"));
         list_remotes();
         start_replication(Default::default());
         change_replication(&(&trial.vacant).into(), ReplicationAction::Fence);
         replication(&(&trial.items).into());
-        list_replications();
-        start_push(Default::default());
-        drop_push("none", &(&trial.items).into());
-        list_pushes();
         push(Default::default(), |_replication| ());
         poll_push(&(&trial.items).into(), None);
     }
@@ -152,6 +131,7 @@ fn administration() -> Vec<Method> {
 #[rustfmt::skip]
 fn streams_and_handles() -> Vec<Method> {
     vec![
+        ("Client::call_encoded", |trial| Box::pin(call_example(trial, v1::PutRequest::METHOD))),
         ("Client::scan", |trial| Box::pin(stream(trial, trial.client.scan(&shared("large"), Default::default())))),
         ("Client::multi_get", |trial| Box::pin(stream(trial, trial.client.multi_get(&shared("large"), large_keys(), &Revision::Now)))),
         ("Client::multi_get_digests", |trial| Box::pin(stream(trial, trial.client.multi_get_digests(&trial.items, ["k".into()], &Revision::Now)))),

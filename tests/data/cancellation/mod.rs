@@ -16,7 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, Stream};
+use prost::Message;
 use ratoon_api::limits::SCAN_PAGE_RECORDS_MAX;
+use ratoon_api::rpc::{self, METHODS, Rpc};
 use ratoon_client::*;
 use ratoon_harness::TcpProxy;
 use tokio::time::{sleep, timeout};
@@ -82,10 +84,9 @@ impl Trial {
         self.client.create_namespace(&self.namespace).await.unwrap();
         self.client.create_collection(&self.items).await.unwrap();
         self.client.put(&self.items, "k", "1").await.unwrap();
-        self.client
-            .create_tag_with(&self.items, &name("v1"), &Revision::Now, Note::default(), None)
-            .await
-            .unwrap();
+        let tag =
+            CreateTag { collection: self.items.clone(), tag: name("v1"), revision: Revision::Now };
+        self.client.create_tag(&tag).await.unwrap();
         self.client.clone_collection(&cloning(&self.items, &self.clone)).await.unwrap();
         self.client.put(&self.clone, "k", "2").await.unwrap();
     }
@@ -184,7 +185,7 @@ async fn cancel_every_method(cluster: &Cluster) {
     let mut profile = cluster.launcher.profile().unwrap();
     profile.endpoints = proxy.endpoints.clone();
     let options = ClientOptions { attempt_timeout: Duration::from_secs(2), ..Default::default() };
-    for (number, (method, run)) in methods::all().into_iter().enumerate() {
+    for (number, (method, run)) in methods::all().into_iter().chain(methods::of_api()).enumerate() {
         let client = Client::connect_with(&profile, options.clone()).unwrap();
         let direct = client.pinned(&node).unwrap();
         for polls in 1.. {
@@ -199,7 +200,7 @@ async fn cancel_every_method(cluster: &Cluster) {
                 client: client.clone(),
                 direct: direct.clone(),
                 namespace: name(&namespace),
-                items: collection("items"),
+                items: collection(ratoon_api::testing::COLLECTION),
                 clone: collection("clone"),
                 vacant: collection("vacant"),
             };

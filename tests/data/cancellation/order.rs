@@ -5,14 +5,39 @@ use super::*;
 /// How long a stalled request gets to reach the proxy, and later the log.
 const STALL: Duration = Duration::from_millis(300);
 
-type Call<'a> = Box<dyn Fn() -> LocalBoxFuture<'a, Result<(), Failure>> + 'a>;
+/// A method with its encoded request.
+fn call<R: Rpc>(request: R) -> (&'static rpc::Method, Vec<u8>) {
+    (R::METHOD, request.encode_to_vec())
+}
 
-macro_rules! calls {
-    ($client:ident: $($method:ident $arguments:tt;)*) => {
-        [$((stringify!($method), Box::new(|| {
-            async { $client.$method $arguments.await.map(drop) }.boxed_local()
-        }) as Call)),*]
-    };
+/// A call of each write that the client orders by a header. In this order, all succeed.
+fn calls(cluster: &Cluster) -> Vec<(&'static rpc::Method, Vec<u8>)> {
+    let app = || "app".to_owned();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
+    let certificate_request = request.der().to_vec().into();
+    let calls = vec![
+        call(v1::CreateClientRequest { name: app(), grants: Vec::new(), certificate_request }),
+        call(v1::UpdateClientRequest { name: app(), disabled: Some(false), ..Default::default() }),
+        call(v1::CreateAccessTokenRequest { client: app(), ttl_ms: 600_000, grants: Vec::new() }),
+        call(v1::CreateS3KeyRequest { client: app() }),
+        call(v1::CreateTokenRequest::default()),
+        call(v1::SetBackupRequest {
+            url: format!("file://{}", cluster.directory().join("backup").display()),
+            key: vec![7; 32].into(),
+            ..Default::default()
+        }),
+        call(v1::ConfigureNodeRequest { id: 1, promote: false, priority: Some(1) }),
+        call(v1::ConfirmClockRequest {}),
+        call(v1::RotateAuthorityRequest { grace_ms: 0 }),
+    ];
+
+    for method in METHODS.iter().filter(|it| it.is_unary() && it.effect != rpc::Effect::Read) {
+        let needs_call = method.session_field.is_none() && !method.unordered;
+        let has_call = calls.iter().any(|(called, _)| called == method);
+        assert!(has_call || !needs_call, "add a call of {}", method.name);
+    }
+    calls
 }
 
 /// Each of these writes adds an entry to the audit.
@@ -28,39 +53,17 @@ async fn stall_every_write(cluster: &Cluster) {
     let client = Client::connect(&profile).unwrap();
     let direct = client.pinned(&node).unwrap();
 
-    let app = name("app");
-    let key = rcgen::KeyPair::generate().unwrap();
-    let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
-    let access_token = direct.create_access_token(&name("admin"), 600_000).await.unwrap().id;
-    let enable =
-        v1::UpdateClientRequest { name: "app".into(), disabled: Some(false), ..Default::default() };
-    let backup = v1::SetBackupRequest {
-        url: format!("file://{}", cluster.directory().join("backup").display()),
-        key: vec![7; 32].into(),
-        ..Default::default()
-    };
-    let calls = calls! { client:
-        create_client(&app, &Grants::default(), request.der());
-        update_client(enable.clone());
-        create_access_token(&app, 600_000);
-        revoke_access_token(&name("admin"), access_token.parse().unwrap());
-        create_s3_key(&app);
-        drop_client(&app);
-        create_token(0, false, "");
-        set_backup(backup.clone());
-        configure_node(v1::ConfigureNodeRequest { id: 1, promote: false, priority: Some(1) });
-        confirm_clock();
-        rotate_authority(0);
-    };
     let quota = v1::ConfigureNamespaceRequest {
         namespace: "other".into(),
         quota_bytes: Some(1),
         ..Default::default()
     };
     let mut late = Vec::new();
-    for (method, call) in calls {
+    for (method, request) in calls(cluster) {
+        let call = || client.call_encoded(method, request.clone());
+        let method = method.name;
         // The connection and a session are open, so the write itself is what stalls.
-        client.configure_namespace(quota.clone()).await.unwrap();
+        client.call(quota.clone()).await.unwrap();
         proxy.deliver_up_to(proxy.client_bytes());
         let mut stalled = call();
         assert!(timeout(STALL, &mut stalled).await.is_err(), "{method}");
@@ -68,7 +71,7 @@ async fn stall_every_write(cluster: &Cluster) {
         drop(stalled);
 
         // The later write has no session in its message either.
-        direct.confirm_clock().await.unwrap();
+        direct.call(v1::ConfirmClockRequest {}).await.unwrap();
         let expected = count_changes(&direct).await;
         proxy.deliver_up_to(request_end);
         sleep(STALL).await;

@@ -433,13 +433,13 @@ class CommandLine(Interface):
         return [json.loads(line)["key"] for line in self._run("--json diff").stdout.splitlines()]
 
     def merge(self):
-        return self._json("merge")[0]["changed_records"]
+        return self._json("merge")[0]["changed"]
 
     def restore(self, at):
-        return self._json("restore", at=at)[0]["changed_records"]
+        return self._json("restore", at=at)[0]["changed"]
 
     def revert(self, index):
-        return self._json("revert", at=index)[0]["changed_records"]
+        return self._json("revert", at=index)[0]["changed"]
 
     def cancel(self):
         return {0: True, 1: False}[self._run("collection cancel").returncode]

@@ -24,8 +24,20 @@ new MutationObserver(() => {
 }).observe(document, { childList: true, characterData: true, subtree: true });
 """
 
-CHANGING = ("/v1/token", "/dev/step", "/dev/check")
-"""The only requests that are not GETs."""
+POSTED = (
+    "Cluster/Status",
+    "Changes/Diff",
+    "Changes/Log",
+    "Collections/DescribeCollection",
+    "Collections/ListCollections",
+    "Collections/ListTags",
+    "Collections/MeasureUsage",
+    "Replications/ListReplications",
+    "Clients/RevokeAccessToken",
+    "/dev/step",
+    "/dev/check",
+)
+"""The only requests that are not GETs. Only the last three change anything."""
 
 expect.set_options(timeout=DEADLINE_SECONDS * 1000)
 
@@ -44,7 +56,7 @@ def page(browser):
         context.expose_function("reportViolation", incidents.append)
         context.add_init_script(REPORT_VIOLATIONS)
         context.on("request", lambda request: origins.add(urlsplit(request.url).netloc))
-        context.on("request", lambda request: request.method == "GET" or request.url.endswith(CHANGING) or incidents.append(request))
+        context.on("request", lambda request: request.method == "GET" or request.url.endswith(POSTED) or incidents.append(request))
         context.on("dialog", lambda dialog: (incidents.append(dialog.message), dialog.dismiss()))
         context.on("weberror", lambda error: incidents.append(error.error))
         page = context.new_page()
@@ -53,12 +65,9 @@ def page(browser):
 
 
 @pytest.fixture
-def collection(admin):
+def collection(items):
     """The name of a new, empty collection."""
-    namespace = unique("console")
-    admin.ok(f"PUT /v1/namespaces/{namespace}")
-    admin.ok(f"PUT /v1/collections/{namespace}/items")
-    return f"{namespace}/items"
+    return items.name
 
 
 def sign_in(page, caller):
@@ -223,7 +232,7 @@ def test_markup_in_keys_values_and_types_is_only_text(page, admin, collection):
     markup = "<img src=//example.invalid/x onerror=alert(1)><script>alert(2)</script>"
     content_type = f"text/html; x={markup}"
     clone = f"{collection}-clone"
-    admin.ok(f"POST /v1/clone/{collection}?to={clone}")
+    admin.ok("POST /ratoon.v1.Collections/CreateClone", {"source": collection, "target": clone})
     admin.ok(f"PUT /v1/records/{clone}/{quote(markup, safe='')}", markup, Content_Type=content_type)
     injected = page.locator("main img, main script")
 
@@ -265,9 +274,9 @@ def test_unusual_keys_and_values_are_shown_or_explained(page, admin, collection)
         page.go_back()
 
 
-def test_records_are_paged_searched_and_read_at_a_tag(page, admin, collection):
+def test_records_are_paged_searched_and_read_at_a_tag(page, admin, ratoon_cluster, collection):
     put_all(admin, collection, {b"key-%02d" % number: b"old" for number in range(60)})
-    admin.ok(f"PUT /v1/tags/{collection}/before")
+    command(ratoon_cluster, "tag", "create", collection, "before")
     admin.ok(f"PUT /v1/records/{collection}/key-00", "new")
     sign_in(page, admin)
     open_collection(page, collection)
@@ -284,9 +293,9 @@ def test_records_are_paged_searched_and_read_at_a_tag(page, admin, collection):
     expect(page.locator("pre")).to_have_text("old")
 
 
-def test_the_end_of_a_long_list_offers_the_other_rows(page, admin, collection):
+def test_the_end_of_a_long_list_offers_the_other_rows(page, admin, db, collection):
     for number in range(100):
-        admin.ok(f"PUT /v1/collections/{collection}-{number}")
+        db[f"items-{number}"].create()
     sign_in(page, admin)
     follow(page, "Collections")
     page.get_by_label("Filter by name").fill(collection)
@@ -314,7 +323,7 @@ def test_every_page_loads_and_fits_a_narrow_screen(page, admin):
 
 def test_a_tree_with_long_names_fits_a_narrow_screen(page, admin, collection):
     clone = f"{collection}-before-the-migration-of-the-orders"
-    admin.ok(f"POST /v1/clone/{collection}?to={clone}")
+    admin.ok("POST /ratoon.v1.Collections/CreateClone", {"source": collection, "target": clone})
     page.set_viewport_size({"width": 360, "height": 700})
     sign_in(page, admin)
     follow(page, "Collections")
@@ -335,7 +344,7 @@ def test_the_token_leaves_the_address_and_stays_in_the_tab(page, admin):
     expect(page.get_by_label("Access token")).to_be_visible()
     assert page.evaluate("sessionStorage.length + localStorage.length") == 0
     expect(page.locator("form")).to_contain_text("The token is still valid")
-    admin.ok("GET /v1/status")
+    admin.ok("POST /ratoon.v1.Cluster/Status", {})
 
 
 def test_signing_out_revokes_the_token_of_a_link(page, admin, ratoon_cluster):
@@ -375,6 +384,20 @@ def test_a_page_names_the_right_that_a_token_lacks(page, ratoon_cluster, collect
     expect(rows(page, "Nodes").first).to_be_visible()
     open_collection(page, collection, listed_in="Space")
     expect(page.locator("main")).to_contain_text(f"lacks the grant {grant}")
+
+
+def test_a_diff_is_counted_by_directory_beyond_its_first_page(page, admin, items):
+    clone = items.clone("review")
+    for number in range(4):
+        admin.ok(f"PUT /v1/records/{clone.name}/large/{number}", b"x" * MIB)
+    put_all(admin, clone.name, {b"empty/": b"", b"readme": b"", b"\xff/1": b"\xff"})
+    admin.ok(f"PUT /v1/files/{clone.name}/m%C3%A9dia/film", b"x" * 300 * 1024)
+    sign_in(page, admin)
+    page.goto(f"{admin.url}/console/#/collection?name={clone.name}&tab=diff")
+    expect(page.get_by_role("link", name="Next page")).to_be_visible()
+    expect(rows(page, "Summary")).to_have_text(["large/4000", "média/1000", "top1000", r"\xff/1000", "in all7000"])
+    follow(page, "média/")
+    expect(rows(page, "Differences").locator("td")).to_have_text(["média/film", "added", "absent", "file of 300 KiB"])
 
 
 def test_a_review_shows_a_summary_and_the_changes_within_a_record_and_the_log_shows_the_merge(page, admin, items):

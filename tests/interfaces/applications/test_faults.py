@@ -147,7 +147,7 @@ def test_every_step_works_and_the_events_outlast_a_restart_of_all_nodes(ratoon_c
     assert len(report["faults"]) == 12 and report["totals"]["acknowledged"] > 0 and report["unchecked"]
     assert "node 4" in events("voter_added") and events("started").count("node 4") >= 2
     assert ratoon.connect()["demo"]["alice"] == 1
-    assert [namespace["namespace"] for namespace in command(ratoon_chaos, "namespace", "list")["namespaces"]] == ["default"]
+    assert [namespace["name"] for namespace in command(ratoon_chaos, "namespace", "list")["namespaces"]] == ["default"]
 
 
 def test_a_fault_that_hits_nothing_is_no_pass(ratoon_chaos: DevCluster):

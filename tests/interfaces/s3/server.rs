@@ -80,7 +80,7 @@ impl Server {
             quota_bytes: Some(bytes_max as u64),
             ..Default::default()
         };
-        self.native.configure_namespace(request).await.unwrap();
+        self.native.call(request).await.unwrap();
     }
 
     pub async fn create_tag(&self, collection: &str, tag: &str) {
@@ -99,7 +99,8 @@ impl Server {
     }
 
     pub async fn drop_client(&self, name: &str) {
-        self.native.drop_client(&client_name(name)).await.unwrap();
+        let request = ratoon_client::v1::DropClientRequest { name: name.into(), session: None };
+        self.native.call(request).await.unwrap();
     }
 
     /// Writes a plain record with the native API.

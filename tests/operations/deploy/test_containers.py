@@ -48,7 +48,7 @@ class Cluster(Runtime):
         return {n: node["id"] for n, node in self.nodes().items()}
 
     def leader(self) -> int:
-        return next(n for n, node in self.nodes().items() if node["role"] == "leader")
+        return next(n for n, node in self.nodes().items() if node["role"] == "NODE_ROLE_LEADER")
 
     def check(self) -> None:
         """All containers are voters of the first cluster, accept a write, and have all data."""
@@ -56,7 +56,8 @@ class Cluster(Runtime):
         caller = self.administrator()
 
         def is_healthy() -> bool:
-            voters = {n for n, node in self.nodes().items() if node["role"] in ("leader", "follower")}
+            voting = ("NODE_ROLE_LEADER", "NODE_ROLE_FOLLOWER")
+            voters = {n for n, node in self.nodes().items() if node["role"] in voting}
             return voters == self.processes.keys() and self.json(caller, "status")["health"] == "ok"
 
         eventually(is_healthy, "all containers are voters, and the cluster is healthy")

@@ -160,7 +160,7 @@ def test_a_list_that_is_empty_for_lack_of_grants_says_so(lab):
 def counts(cluster: Cluster) -> list[int]:
     [listed] = cluster.json("collection list")["collections"]
     scanned, described = cluster.json(f"scan {COLLECTION} --count"), cluster.json(f"collection describe {COLLECTION}")
-    return [found["records"] for found in (scanned, listed, described)]
+    return [found["records"] for found in (scanned, listed, described["collection"])]
 
 
 def test_all_counts_agree_after_records_have_expired(lab):

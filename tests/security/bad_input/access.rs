@@ -1,29 +1,15 @@
-//! Tries every method of the API with every grant.
-
-use std::collections::BTreeMap;
+//! Tries every method of the API with every grant, over gRPC and Connect. The methods, their rules
+//! and their requests all come from the schema.
 
 use prost::Message;
+use ratoon_api::rpc::{Access, Json, METHODS, Method};
+use ratoon_api::testing::example;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Client, Profile, ScanOptions};
-use ratoon_core::proto::internal::v1::PageRequest;
-use ratoon_core::proto::v1::{self, *};
 use ratoon_core::types::{Code, CollectionName as Collection};
 
-use super::callers::{Api, name, runtime};
+use super::callers::{Api, runtime};
 use crate::support::Cluster;
-
-/// What a method needs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Needs {
-    /// Any client.
-    Nothing,
-    /// Permissions in the namespace that the request names.
-    Read,
-    Write,
-    Own,
-    Operate,
-    Admin,
-}
 
 /// The grants of each client.
 const CLIENTS: [(&str, &[&str]); 6] = [
@@ -35,234 +21,41 @@ const CLIENTS: [(&str, &[&str]); 6] = [
     ("admin", &["admin"]),
 ];
 
-fn may(client: &str, needs: Needs, namespace: &str) -> bool {
+/// The examples of these methods name another client.
+const FOR_ANOTHER_CLIENT: [&str; 3] =
+    ["CreateAccessToken", "RevokeAccessToken", "ListAccessTokens"];
+
+fn may(client: &str, method: &Method, namespace: &str) -> bool {
     let permissions = ["read", "write", "own"].iter().position(|right| *right == client);
-    match needs {
+    match method.access {
         _ if client == "admin" => true,
-        Needs::Nothing => true,
-        Needs::Read => namespace == "a" && permissions.is_some(),
-        Needs::Write => namespace == "a" && permissions >= Some(1),
-        Needs::Own => namespace == "a" && permissions == Some(2),
-        Needs::Operate => client == "operate",
-        Needs::Admin => false,
+        _ if FOR_ANOTHER_CLIENT.contains(&method.name) => false,
+        Access::Anyone | Access::RegisteredKey | Access::Client => true,
+        Access::Reader if method.name == "MeasureUsage" && client == "operate" => true,
+        Access::Reader => namespace == "a" && permissions.is_some(),
+        Access::Writer => namespace == "a" && permissions >= Some(1),
+        Access::Owner => namespace == "a" && permissions == Some(2),
+        Access::Operator => client == "operate",
+        Access::Administrator | Access::Unspecified => false,
     }
 }
 
-/// A request for every method that concerns `namespace`. They name collections and nodes that do not
-/// exist, so that an authorized request changes little.
-#[allow(clippy::too_many_lines)]
-fn requests(namespace: &str) -> BTreeMap<String, (Needs, Vec<u8>)> {
-    let of = |collection: &str| name(namespace, collection);
-    let text = namespace.to_owned();
-    let ttl_ms = 1_000;
-    let key = || bytes::Bytes::from_static(b"k");
-    let scope = || format!("{namespace}/none");
-    let get = || GetRequest { collection: of("records"), key: key(), ..Default::default() };
-    let mut all = BTreeMap::new();
-    macro_rules! requests {
-        ($($service:literal: { $($method:ident($needs:ident): $message:expr;)* })*) => {$($(
-            let path = format!("/ratoon.v1.{}/{}", $service, stringify!($method));
-            all.insert(path, (Needs::$needs, $message.encode_to_vec()));
-        )*)*};
+/// Calls a method with Connect and JSON. Returns the whole body, or the first frame of a stream.
+async fn connect(cluster: &Cluster, token: &str, method: &Method, namespace: &str) -> String {
+    let request = Json::canonical(example(&method.descriptor().input(), namespace));
+    let mut body = serde_json::to_vec(&request).expect("it is valid");
+    let mut content_type = "application/json";
+    if method.streams_responses {
+        body = [&[0][..], &(body.len() as u32).to_be_bytes(), &body].concat();
+        content_type = "application/connect+json";
     }
-    requests! {
-        "Changes": {
-            Watch(Read): WatchRequest { scope: scope(), ..Default::default() };
-            SetWatch(Read): SetWatchRequest { scope: scope(), name: "s".into(), ..Default::default() };
-            Diff(Read): DiffRequest { from: format!("{text}/none"), to: "a/records".into(), ..Default::default() };
-            Log(Read): LogRequest { scope: scope(), ..Default::default() };
-            BeginLoad(Write): BeginLoadRequest { collection: of("none"), idle_ms: 1, ..Default::default() };
-            Load(Write): LoadRequest { namespace: text.clone(), ..Default::default() };
-            CancelMerge(Write): CancelMergeRequest { namespace: text.clone(), which: Some(cancel_merge_request::Which::BeganIndex(1)), session: None };
-            EndLoad(Write): EndLoadRequest { namespace: text.clone(), ..Default::default() };
-            Merge(Own): MergeRequest { clone: format!("{text}/none"), ..Default::default() };
-            Restore(Own): RestoreRequest { scope: format!("{text}/none"), ..Default::default() };
-            Revert(Own): RevertRequest { scope: format!("{text}/none"), ..Default::default() };
-            DescribeMerge(Read): DescribeMergeRequest { namespace: text.clone(), ..Default::default() };
-        }
-        "Files": {
-            PutFile(Write): PutFileRequest { collection: of("none"), ..Default::default() };
-            ReadFile(Read): ReadFileRequest { record: Some(get()), ..Default::default() };
-            ShareFile(Read): get();
-            FindChunks(Write): ChunksRequest { namespace: text.clone(), ..Default::default() };
-            PutChunks(Write): PutChunksRequest { namespace: text.clone(), ..Default::default() };
-            ReadChunks(Read): ChunksRequest { namespace: text.clone(), ..Default::default() };
-            DescribeFileStorage(Operate): DescribeFileStorageRequest::default();
-            CreateS3Key(Admin): CreateS3KeyRequest::default();
-            CheckPacks(Admin): CheckPacksRequest::default();
-            ListLosses(Admin): ListLossesRequest::default();
-            RepairChunks(Admin): RepairChunksRequest::default();
-        }
-        "Backups": {
-            SetBackup(Admin): SetBackupRequest::default();
-            ListBackups(Operate): ListBackupsRequest::default();
-        }
-        "Replications": {
-            SetRemote(Admin): SetRemoteRequest::default();
-            ListRemotes(Admin): ListRemotesRequest::default();
-            StartReplication(Own): StartReplicationRequest { scope: text.clone(), source: "x".into(), ..Default::default() };
-            ChangeReplication(Own): ChangeReplicationRequest { scope: scope(), ..Default::default() };
-            ListReplications(Read): ListReplicationsRequest { scope: scope(), consistency: None };
-            Push(Admin): PushRequest::default();
-            StartPush(Admin): StartPushRequest::default();
-            DropPush(Admin): DropPushRequest::default();
-            PullCollection(Read): PullCollectionRequest { collection: of("none"), ..Default::default() };
-            PushCollection(Own): CollectionChunk {
-                collection: Some(v1::Collection { name: of("records"), ..Default::default() }),
-                ..Default::default()
-            };
-            ReadPages(Read): ReadPagesRequest {
-                request: PageRequest { scope: scope(), ..Default::default() }.encode_to_vec().into(),
-                ..Default::default()
-            };
-            PollPush(Own): PollPushRequest { scope: scope(), ..Default::default() };
-            WritePages(Own): WritePagesRequest { scope: scope(), ..Default::default() };
-        }
-        "Clients": {
-            CreateClient(Admin): CreateClientRequest::default();
-            UpdateClient(Admin): UpdateClientRequest { name: "none".into(), ..Default::default() };
-            DropClient(Admin): DropClientRequest { name: "none".into() };
-            RenewCertificate(Nothing): RenewCertificateRequest {};
-            ListClients(Nothing): ListClientsRequest::default();
-            CreateAccessToken(Admin): CreateAccessTokenRequest { client: "none".into(), ttl_ms, grants: vec![] };
-            RevokeAccessToken(Admin): RevokeAccessTokenRequest { client: "none".into(), id: "01".repeat(8) };
-            ListAccessTokens(Admin): ListAccessTokensRequest { client: "none".into(), consistency: None };
-        }
-        "Cluster": {
-            Status(Operate): StatusRequest::default();
-            ListNodes(Nothing): ListNodesRequest::default();
-            CreateToken(Admin): CreateTokenRequest::default();
-            ConfigureNode(Admin): ConfigureNodeRequest { id: 99, promote: true, priority: None };
-            RemoveNode(Admin): RemoveNodeRequest { id: 99, ..Default::default() };
-            TransferLeader(Operate): TransferLeaderRequest { to: 99 };
-            Digest(Operate): DigestRequest::default();
-            StartScrub(Operate): ScrubRequest::default();
-            TrustNode(Admin): TrustNodeRequest { id: 99 };
-            RotateAuthority(Admin): RotateAuthorityRequest { grace_ms: u64::MAX };
-            ConfirmClock(Admin): ConfirmClockRequest::default();
-            FinalizeUpgrade(Admin): FinalizeUpgradeRequest {};
-        }
-        "Collections": {
-            CreateNamespace(Own): CreateNamespaceRequest { name: text.clone(), session: None };
-            DropNamespace(Own): DropNamespaceRequest { name: text.clone(), ..Default::default() };
-            ListNamespaces(Nothing): ListNamespacesRequest::default();
-            CreateCollection(Own): CreateCollectionRequest {
-                collection: of("records"),
-                ..Default::default()
-            };
-            DropCollection(Own): DropCollectionRequest {
-                collection: of("none"),
-                ..Default::default()
-            };
-            ListCollections(Read): ListCollectionsRequest {
-                namespace: text.clone(),
-                ..Default::default()
-            };
-            DescribeCollection(Read): DescribeCollectionRequest {
-                collection: of("records"),
-                consistency: None,
-            };
-            ConfigureCollection(Own): ConfigureCollectionRequest {
-                collection: of("records"),
-                settings: Some(CollectionSettings { history_ms: Some(9), ..Default::default() }),
-                ..Default::default()
-            };
-            RenameCollection(Own): RenameCollectionRequest {
-                from: of("none"),
-                to: of("other"),
-                session: None,
-            };
-            CreateClone(Own): CreateCloneRequest {
-                source: text.clone(),
-                target: text.clone(),
-                ..Default::default()
-            };
-            MaterializeCollection(Own): MaterializeCollectionRequest {
-                collection: of("records"),
-                ..Default::default()
-            };
-            CreateTag(Own): CreateTagRequest {
-                collection: of("records"),
-                tag: "t".into(),
-                ..Default::default()
-            };
-            DropTag(Own): DropTagRequest {
-                collection: of("records"),
-                tag: "none".into(),
-                ..Default::default()
-            };
-            ListTags(Read): ListTagsRequest { collection: of("records"), ..Default::default() };
-            MeasureUsage(Nothing): MeasureUsageRequest::default();
-            ConfigureNamespace(Admin): ConfigureNamespaceRequest { namespace: "none".into(), quota_bytes: Some(0), ..Default::default() };
-        }
-        "Records": {
-            OpenSession(Nothing): OpenSessionRequest { session: None };
-            Put(Write): PutRequest { collection: of("records"), key: key(), ..Default::default() };
-            Get(Read): get();
-            MultiGet(Read): MultiGetRequest {
-                collection: of("records"),
-                keys: vec![key()],
-                ..Default::default()
-            };
-            Patch(Write): PatchRequest {
-                collection: of("records"),
-                key: key(),
-                patch: "{}".into(),
-                ..Default::default()
-            };
-            Delete(Write): DeleteRequest {
-                collection: of("records"),
-                key: key(),
-                ..Default::default()
-            };
-            DeleteRange(Own): DeleteRangeRequest { collection: of("records"), ..Default::default() };
-            AcquireLock(Write): AcquireLockRequest { collection: of("records"), key: key(), ttl_ms: 1_000, ..Default::default() };
-            ListLocks(Read): ListLocksRequest { scope: scope(), ..Default::default() };
-            ReleaseLock(Write): ReleaseLockRequest { collection: of("records"), key: key(), fence: 1, ..Default::default() };
-            History(Read): HistoryRequest {
-                collection: of("records"),
-                key: key(),
-                ..Default::default()
-            };
-            Batch(Write): BatchRequest::from(PutRequest {
-                collection: of("records"),
-                key: key(),
-                ..Default::default()
-            });
-            Scan(Read): ScanRequest { collection: of("records"), ..Default::default() };
-        }
-        "Snapshots": {
-            ListSnapshots(Operate): ListSnapshotsRequest::default();
-            CreateSnapshot(Operate): CreateSnapshotRequest::default();
-            VerifySnapshot(Operate): VerifySnapshotRequest { id: "ab".repeat(32) };
-            CompactLog(Operate): CompactLogRequest::default();
-            CancelTransfer(Operate): CancelTransferRequest { receiver: 99 };
-            LimitTransfers(Operate): LimitTransfersRequest::default();
-        }
-        // The requests on the stream need grants of their own: see tests/cluster/multiplexing.rs.
-        "Multiplexer": { Multiplex(Nothing): MultiplexRequest::default(); }
-        "Enrollment": {
-            Join(Nothing): JoinRequest::default();
-            RequestToken(Nothing): RequestTokenRequest::default();
-            AnnounceTakeOver(Nothing): AnnounceTakeOverRequest::default();
-        }
-    }
-    all
-}
 
-/// All methods, as the services describe them.
-fn paths() -> Vec<&'static str> {
-    let files = prost_types::FileDescriptorSet::decode(ratoon_frontend::grpc::FILE_DESCRIPTOR_SET);
-    let mut paths = Vec::new();
-    for file in files.expect("the descriptors are complete").file {
-        for service in &file.service {
-            for method in &service.method {
-                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                paths.push(&*path.leak());
-            }
-        }
-    }
-    paths
+    let url = format!("http://{}{}", cluster.node(1).addresses.http, method.path);
+    let client = reqwest::Client::builder().no_proxy().build().expect("it needs no TLS");
+    let request = client.post(url).bearer_auth(token).header("content-type", content_type);
+    let mut response = request.body(body).send().await.expect("the node responds");
+    let first = response.chunk().await.expect("the body is complete").unwrap_or_default();
+    String::from_utf8_lossy(&first).into_owned()
 }
 
 fn create_client(cluster: &Cluster, name: &str, grants: &[&str]) -> Profile {
@@ -289,20 +82,30 @@ fn every_method_needs_exactly_the_grants_of_its_rule() {
             (name, (profile.certificate_pem, profile.key_pem))
         }
     });
+    let tokens =
+        CLIENTS.map(|(name, _)| cluster.ok(&["client", "token", "create", name])["token"].clone());
+
     let mut wrong = Vec::new();
     runtime().block_on(async {
-        for namespace in ["a", "b"] {
-            let requests = requests(namespace);
-            for (client, key_pair) in &clients {
-                let api = Api::with(&cluster, 1, Some(key_pair.clone()));
-                for path in paths() {
-                    let (needs, message) =
-                        requests.get(path).unwrap_or_else(|| panic!("no request for {path}"));
-                    let answer = api.raw(path, message.clone()).await;
-                    let code = answer.err().and_then(|it| failure_in_status(&it)).map(|it| it.code);
-                    let is_denied = code == Some(Code::PermissionDenied);
-                    if is_denied == may(client, *needs, namespace) {
-                        wrong.push(format!("{client} {path} in {namespace}: {code:?}"));
+        for ((client, key_pair), token) in clients.iter().zip(&tokens) {
+            let api = Api::with(&cluster, 1, Some(key_pair.clone()));
+            let token = token.as_str().expect("it is text");
+            for (method, namespace) in METHODS.iter().flat_map(|it| [(it, "a"), (it, "b")]) {
+                let is_permitted = may(client, method, namespace);
+                let request = example(&method.descriptor().input(), namespace).encode_to_vec();
+                let answer = api.raw(method.path, request).await;
+                let code = answer.err().and_then(|it| failure_in_status(&it)).map(|it| it.code);
+                if (code == Some(Code::PermissionDenied)) == is_permitted {
+                    wrong.push(format!("{client} {} in {namespace}: {code:?}", method.name));
+                }
+
+                if !method.streams_requests {
+                    let body = connect(&cluster, token, method, namespace).await;
+                    let is_unserved =
+                        body.contains("unimplemented") || body.contains("the body is not");
+                    if is_unserved || body.contains(r#""code":"permission_denied""#) == is_permitted
+                    {
+                        wrong.push(format!("{client} {} in {namespace}: {body}", method.name));
                     }
                 }
             }

@@ -54,7 +54,9 @@ pub fn read_content(cluster: &Cluster) -> Content {
     let collections = cluster.ok(&["collection", "list"]);
     let mut records = BTreeMap::new();
     for collection in collections["collections"].as_array().expect("a list of collections") {
-        let name = collection["collection"].as_str().expect("a collection has a name").to_owned();
+        let part =
+            |field: &str| collection["name"][field].as_str().expect("a collection has a name");
+        let name = format!("{}/{}", part("namespace"), part("name"));
         let exported = cluster.run(&["export", &name, "-", "--format", "jsonl"]);
         assert_eq!(exported.code, Some(0), "{exported:?}");
         records.insert(name, exported.stdout);
@@ -64,7 +66,9 @@ pub fn read_content(cluster: &Cluster) -> Content {
     for node in nodes.as_array_mut().expect("a list of nodes") {
         node["reachable"].take();
     }
-    Content { namespaces: cluster.ok(&["namespace", "list"]), records, collections, nodes }
+    let mut namespaces = cluster.ok(&["namespace", "list"]);
+    namespaces["index"].take();
+    Content { namespaces, records, collections, nodes }
 }
 
 /// Checks that all nodes run, that the content has not changed, and that writes succeed.

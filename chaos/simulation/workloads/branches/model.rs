@@ -9,13 +9,14 @@ use bytes::Bytes;
 use ratoon_core::kv::View;
 use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{Code, CollectionName, Command, Index, Reply, Revision, ScanOptions};
+use ratoon_core::types::{Code, CollectionName, Command, Index, Revision, ScanOptions};
 
 use super::replacement::Replacement;
 use super::{CLONE, SOURCE, collection, exists, name};
 use crate::cluster::Entry;
 use crate::figures::Figures;
 use crate::model::fields::{collection_in, revision_in};
+use crate::responses::is_running;
 use crate::workloads::three_way::three_way;
 
 type Records = BTreeMap<Bytes, Bytes>;
@@ -210,7 +211,7 @@ impl Model {
                     _ => (record.key, None),
                 }));
             }
-            Command::Write(batch) => batch.writes.iter().for_each(|write| self.write(write)),
+            Command::Batch(batch) => batch.writes.iter().for_each(|write| self.write(write)),
             _ => {}
         }
     }
@@ -275,7 +276,7 @@ impl Model {
             Merge { began_index: entry.index, request, base, theirs, has_seen_conflict: false };
         merge.has_seen_conflict = merge.result(&self.at(entry.index, merge.target())).is_none();
         match &entry.reply {
-            Ok(Reply::Started) => {
+            reply if is_running(reply) => {
                 self.running.push(merge);
                 Ok(())
             }

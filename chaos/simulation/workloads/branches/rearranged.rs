@@ -15,13 +15,14 @@ use ratoon_core::kv::View;
 use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
 use ratoon_core::types::{
-    Code, Command, Dependants, Index, MergeOptions, OnConflict, Reply, Revision, ScanOptions, Write,
+    Code, Command, Dependants, Index, MergeOptions, OnConflict, Revision, ScanOptions, Write,
 };
 use ratoon_history::random::Random;
 
 use super::{collection, create, exists, name};
 use crate::cluster::Entry;
 use crate::model::fields::collection_in;
+use crate::responses::is_running;
 use crate::workloads::{Stage, Workload};
 use crate::world::{Site, World};
 
@@ -92,7 +93,7 @@ fn protection(is_protected: bool) -> Command {
 /// The side that a command changes without a merge.
 fn changed_side(command: &Command) -> Option<usize> {
     let named = match command {
-        Command::Write(batch) => &batch.writes.first()?.collection,
+        Command::Batch(batch) => &batch.writes.first()?.collection,
         Command::CreateCollection(create) => &create.collection,
         Command::DropCollection(drop) => &drop.collection,
         Command::RenameCollection(rename) => &rename.from,
@@ -199,7 +200,7 @@ impl Rearranged {
         side.changed_index = index;
         side.undo = None;
         match command {
-            Command::Write(batch) => {
+            Command::Batch(batch) => {
                 side.written
                     .insert(index, batch.writes.iter().map(|write| write.key.clone()).collect());
             }
@@ -264,7 +265,7 @@ impl Workload for Rearranged {
         let view = &*entry.state.view();
         let mut ended = Vec::new();
         match (self.merge_in(entry), &entry.reply, &entry.command) {
-            (Some(merge), Ok(Reply::Started), _) => self.running.push(merge),
+            (Some(merge), reply, _) if is_running(reply) => self.running.push(merge),
             (Some(merge), reply, _) => {
                 ended.push((merge, reply.as_ref().err().map(|failure| failure.code)))
             }

@@ -17,7 +17,7 @@ use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::state::replication;
 use ratoon_core::types::{
-    Code, CollectionName, Command, Failure, Index, Record, ReplicationAction, Reply, Revision,
+    Code, CollectionName, Command, Failure, Index, Record, ReplicationAction, Revision,
     ScanOptions, Scope,
 };
 
@@ -28,6 +28,7 @@ use crate::cluster::Entry;
 use crate::figures::Figures;
 use crate::model::draw::is_about_collection;
 use crate::model::fields::{collection_in, revision_in, scope_of};
+use crate::responses::is_running;
 use ratoon_history::random::Random;
 
 /// Values by key, each with whether it expires.
@@ -230,7 +231,7 @@ impl Oracle {
         };
         let merged = self.check_merges(at, entry, &before, view, figures)?;
         let is_trusted = done.is_some_and(|command| {
-            matches!(command, Command::Write(_) | Command::DeleteRange(_))
+            matches!(command, Command::Batch(_) | Command::DeleteRange(_))
                 || is_about_collection(command)
         }) || has_replaced_collection(entry, view);
         for name in before.keys().chain(now.keys()) {
@@ -468,7 +469,7 @@ impl Oracle {
         {
             let Some(Shown { records: ours, .. }) = before.get(&target) else { continue };
             merge.observe(ours);
-            let failure = if merge.began_index == entry.index && entry.reply != Ok(Reply::Started) {
+            let failure = if merge.began_index == entry.index && !is_running(&entry.reply) {
                 entry.reply.as_ref().err().map(|failure| failure.code)
             } else {
                 let status = read::describe_merge(view, &name(NAMESPACE), merge.began_index)?;
@@ -594,7 +595,7 @@ fn has_replaced_collection(entry: &Entry, view: &dyn View) -> bool {
 
 /// The keys that a command has written in a collection of the namespace.
 fn written_keys(done: Option<&Command>, target: &str) -> BTreeSet<Bytes> {
-    let Some(Command::Write(batch)) = done else { return BTreeSet::new() };
+    let Some(Command::Batch(batch)) = done else { return BTreeSet::new() };
     let writes =
         batch.writes.iter().filter(|write| collection_in(&write.collection) == collection(target));
     writes.map(|write| write.key.clone()).collect()

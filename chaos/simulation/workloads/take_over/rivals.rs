@@ -121,7 +121,7 @@ impl Side {
                 (Some(Command::RecordRival(_)), Ok(_)) => self.has_met = true,
                 (
                     Some(
-                        Command::Write(_)
+                        Command::Batch(_)
                         | Command::CreateCollection(_)
                         | Command::DropCollection(_)
                         | Command::ReceivePage(_),

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ratoon_client::v1;
 use ratoon_harness::files::{files_ending, flip_bit};
 
 use super::rig::{Rig, start_with_failpoint, wait_for_crash};
@@ -87,7 +88,10 @@ pub async fn adopt(rig: &mut Rig, failpoint: &str) -> Result<String> {
     let number = rig.invite_learner().await?;
     // The limit is set at the source: the limit of a receiver does not stop data that is already
     // sent.
-    rig.cluster.client_of(leader).limit_transfers(Some(SLOW)).await?;
+    rig.cluster
+        .client_of(leader)
+        .call(v1::LimitTransfersRequest { bytes_per_second: Some(SLOW) })
+        .await?;
     start_with_failpoint(rig.node(number), failpoint)?;
     let client = rig.cluster.client_of(number).with_timeout(Duration::from_secs(2));
     let begun = rig.cluster.wait_for("a partially pulled part", async |_| {

@@ -74,9 +74,8 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         ("node", encode(&Node { raft, bulk, api, version: 5, learner: true, lacks_packs: false })),
         ("pin", encode(&Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_ms: 7 })),
         ("token", encode(&token)),
-        ("session", session(Outcome::CollectionCreated { collection_id: 7, created_unix_ms: 8 })),
+        ("session", session(Outcome::Succeeded(vec![8, 7]))),
         ("session-failed", session(failed)),
-        ("session-written", session(Outcome::Written { count: 9, existed: vec![0x81, 1] })),
         ("tombstone", stored::encode_record(Record::Tombstone, stamp)),
         ("record", stored::encode_record(value, stamp)),
         (

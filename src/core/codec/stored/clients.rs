@@ -97,20 +97,8 @@ pub struct Answer {
 /// The result of a command.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub enum Outcome {
-    Done,
-    Written {
-        /// Number of writes.
-        count: u32,
-        /// One bit per write, lowest first.
-        existed: Vec<u8>,
-    },
-    Session(u64),
-    Node(u64),
-    CollectionCreated {
-        collection_id: u64,
-        /// Commit time.
-        created_unix_ms: u64,
-    },
+    /// The encoded response.
+    Succeeded(Vec<u8>),
     Failed {
         /// The name of the error code.
         code: String,
@@ -119,30 +107,6 @@ pub enum Outcome {
         message: String,
         hint: String,
     },
-    Collections {
-        count: u64,
-        index: u64,
-    },
-    Revision {
-        index: u64,
-        time_unix_ms: u64,
-    },
-    Purged {
-        rows: u64,
-        bytes: u64,
-        /// Whether the garbage collection pass has finished.
-        done: bool,
-    },
-    ClockConfirmed(u64),
-    Started,
-    /// Like `Written`, but for a batch with increments.
-    Incremented {
-        count: u32,
-        existed: Vec<u8>,
-        sums: Vec<i64>,
-    },
-    WatchIndex(u64),
-    Fence(u64),
 }
 
 /// The last holder of a lock; its name is the key. The lock expires at its deadline.

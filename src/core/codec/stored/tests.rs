@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use data_encoding::HEXLOWER;
 
 use super::*;
-use crate::types::{Code, Failure, NodeId, Reply};
+use crate::types::{Code, EncodedResponse, Failure};
 
 fn golden<'a, T>(row: &T, hex: &str, bytes: &'a mut Vec<u8>)
 where
@@ -359,23 +359,8 @@ fn the_encoding_of_session_rows_is_stable() {
     let unused = Session { client: String::new(), last_use: 9, sequence: 0, outcome: None };
     golden(&unused, "0200090000", &mut Vec::new());
     golden(
-        &session(Outcome::Done),
-        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd00",
-        &mut Vec::new(),
-    );
-    golden(
-        &session(Outcome::Session(5)),
-        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0205",
-        &mut Vec::new(),
-    );
-    golden(
-        &session(Outcome::Node(6)),
-        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0306",
-        &mut Vec::new(),
-    );
-    golden(
-        &session(Outcome::CollectionCreated { collection_id: 7, created_unix_ms: 8 }),
-        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd040708",
+        &session(Outcome::Succeeded(vec![8, 5])),
+        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd00020805",
         &mut Vec::new(),
     );
     golden(
@@ -385,26 +370,16 @@ fn the_encoding_of_session_rows_is_stable() {
             message: "m".into(),
             hint: String::new(),
         }),
-        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd05017801016d00",
-        &mut Vec::new(),
-    );
-    golden(
-        &session(Outcome::Written { count: 9, existed: vec![0x81, 1] }),
-        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd0109028101",
+        "02016109040108cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd01017801016d00",
         &mut Vec::new(),
     );
 }
 
 #[test]
 fn outcomes_round_trip() {
-    let existed: Vec<bool> = (0..19).map(|at| at % 3 == 0).collect();
     let results = [
-        Ok(Reply::Done),
-        Ok(Reply::Written { existed, sums: vec![i64::MIN, 7] }),
-        Ok(Reply::written(vec![])),
-        Ok(Reply::Session(7)),
-        Ok(Reply::Node(NodeId(3))),
-        Ok(Reply::CollectionCreated { collection_id: 4, created_unix_ms: 5 }),
+        Ok(EncodedResponse::default()),
+        Ok(EncodedResponse("response".into())),
         Err(Failure::new(Code::ConditionFailed, "no").hint("read first")),
     ];
     for result in results {

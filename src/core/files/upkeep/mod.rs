@@ -46,7 +46,7 @@ use crate::host::{Host, Job, JobStep, Place};
 use crate::kv::View;
 use crate::proto::internal::v1::{PackRow, SweepChunks};
 use crate::state::files::{self, PackWalk};
-use crate::types::{Command, Failure, FileCommand, Reply};
+use crate::types::{Command, EncodedResponse, Failure, FileCommand, Purged};
 
 const PAUSE_MS: u64 = 1_000;
 /// Listings of an object store cost money, so they begin once in this many grace periods.
@@ -124,7 +124,7 @@ impl Job for Upkeep {
 }
 
 impl Packs {
-    pub(super) async fn commit(&self, command: FileCommand) -> Result<Reply, Failure> {
+    pub(super) async fn commit(&self, command: FileCommand) -> Result<EncodedResponse, Failure> {
         Ok(self.host.commit(Command::from(command)).await?.1)
     }
 
@@ -137,8 +137,8 @@ impl Packs {
             || !files::expired_uploads(&*host.state()?, sweep, host.now(), 1)?.is_empty()
         {
             let began_ms = host.elapsed_ms();
-            let reply = self.commit(FileCommand::Sweep(sweep)).await?;
-            if let Reply::Purged { done: true, .. } = reply {
+            let purged: Purged = self.commit(FileCommand::Sweep(sweep)).await?.decode()?;
+            if purged.done {
                 break;
             }
             // Pause as long as the entry took, which leaves half of the time to clients.

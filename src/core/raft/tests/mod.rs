@@ -36,8 +36,8 @@ use crate::codec::stored::{Applied, ClockSteps};
 use crate::storage::LogStorage as _;
 use crate::storage::memory::MemoryLog;
 use crate::types::{
-    Addresses, ClusterId, Code, Command, CommitTime, Committed, ConfState, Failure, Index,
-    MembershipChange, Node, NodeId, Now, Payload, Pin, Reply, Role, Term,
+    Addresses, ClusterId, Code, Command, CommitTime, Committed, ConfState, EncodedResponse,
+    Failure, Index, MembershipChange, Node, NodeId, Now, Payload, Pin, Role, Term,
 };
 
 const TICK_MS: u64 = 100;
@@ -223,7 +223,7 @@ impl Tester {
                 let replies = entries.iter().map(|entry| AppliedReply {
                     index: entry.index,
                     executed_at: entry.index,
-                    reply: Ok(Reply::Done),
+                    reply: Ok(EncodedResponse::default()),
                 });
                 let replies = replies.collect();
                 let nodes = None;

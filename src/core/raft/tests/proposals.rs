@@ -7,8 +7,8 @@ use crate::codec;
 use crate::limits::KIB;
 use crate::raft::{Answer, AttemptId, ClientRequest, Input, Output, RequestId, Route};
 use crate::types::{
-    Action, Code, CollectionName, Command, Condition, Failure, Index, Name, NodeId, Principal,
-    Reply, Request, SessionSequence, Term, Write, WriteBatch,
+    Action, Code, CollectionName, Command, Condition, EncodedResponse, Failure, Index, Name,
+    NodeId, Principal, Request, SessionSequence, Term, Write, WriteBatch,
 };
 
 /// A put of a client, in a session.
@@ -27,7 +27,7 @@ fn put(client: &str, sequence: u64, bytes: usize) -> ClientRequest {
 }
 
 fn applied(index: Index) -> Option<Result<Answer, Failure>> {
-    Some(Ok(Answer::Applied(index, Reply::Done)))
+    Some(Ok(Answer::Applied(index, EncodedResponse::default())))
 }
 
 impl Tester {

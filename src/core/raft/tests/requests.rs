@@ -11,7 +11,7 @@ use crate::raft::{
     Answer, ClientRequest, Core, HardState, Input, LogWrite, Output, RequestId, Route,
 };
 use crate::storage::LogStorage as _;
-use crate::types::{Code, NodeId, Reply};
+use crate::types::{Code, EncodedResponse, NodeId};
 
 impl Tester {
     /// A follower that has just asked whether it is up to date.
@@ -212,7 +212,7 @@ fn commands_that_wait_together_share_an_append_but_not_their_fate() {
     let requests =
         node.together([command(10), command(REQUEST_BYTES_MAX + 1), command(10), command(10)]);
     assert_eq!(node.take_appends(), [3]);
-    let applied = |index| Some(Ok(Answer::Applied(index, Reply::Done)));
+    let applied = |index| Some(Ok(Answer::Applied(index, EncodedResponse::default())));
     assert_eq!(node.answer(requests[0]), applied(last + 1));
     assert_eq!(node.refusal(requests[1]), Some(Code::BatchTooLarge));
     assert_eq!(node.answer(requests[2]), applied(last + 2));

@@ -11,9 +11,10 @@ use crate::codec::stored::{
     CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
 };
 use crate::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
+use crate::proto::v1;
 use crate::types::{
     CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Name,
-    Permission, RegisteredClient, Reply, Revision, Scope, SettingsChange,
+    Permission, RegisteredClient, Revision, Scope, SettingsChange,
 };
 
 use super::{Disposal, updated_settings};
@@ -44,7 +45,10 @@ impl Source {
 }
 
 impl Execution<'_> {
-    pub fn clone_collection(&mut self, clone: &CloneCollection) -> Result<Reply, RequestError> {
+    pub fn clone_collection(
+        &mut self,
+        clone: &CloneCollection,
+    ) -> Result<v1::CreateCloneResponse, RequestError> {
         self.require_free(&clone.target)?;
         self.require_room_in(&clone.target.namespace)?;
         self.require_capacity(1)?;
@@ -56,7 +60,13 @@ impl Execution<'_> {
         let source = self.source(collection_id, clone.source.clone(), read_view)?;
         let collection_id = self.make_clone(&source, &clone.target, &clone.settings)?;
         self.require_one_place(&Scope::from(&clone.target))?;
-        Ok(Reply::CollectionCreated { collection_id, created_unix_ms: self.time().unix_ms })
+        let created_unix_ms = self.time().unix_ms;
+        Ok(v1::CreateCloneResponse {
+            index: self.index(),
+            collection_id,
+            created_unix_ms,
+            ..Default::default()
+        })
     }
 
     pub fn clone_namespace(
@@ -64,7 +74,7 @@ impl Execution<'_> {
         source: &Name,
         target: &Name,
         revision: &Revision,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::CreateCloneResponse, RequestError> {
         let created_index = catalog::require_namespace(&self.transaction, source)?.created_index;
         let index = self.revision_index(&source.into(), revision)?;
         if !self.reaches(source, index)? {
@@ -82,7 +92,12 @@ impl Execution<'_> {
         }
         self.begin_branch(target, index)?;
         let index = if sources.is_empty() { self.index() } else { index };
-        Ok(Reply::Collections { count: sources.len() as u64, index })
+        Ok(v1::CreateCloneResponse {
+            index: self.index(),
+            collections: sources.len() as u64,
+            source_index: index,
+            ..Default::default()
+        })
     }
 
     /// Resolves a revision to an index. `Now` resolves to the index of this entry.
@@ -271,11 +286,11 @@ impl Execution<'_> {
         name: &CollectionName,
         dependants: Dependants,
         disposal: Disposal,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::DropCollectionResponse, RequestError> {
         let dropped = self.drop_with_dependants(name, dependants)?;
         let count = dropped.len() as u64;
         self.dispose_of(dropped, disposal)?;
-        Ok(Reply::Collections { count, index: self.index() })
+        Ok(v1::DropCollectionResponse { index: self.index(), dropped: count })
     }
 
     /// Drops a collection, and treats its clones as `dependants` says. Returns the ids of all

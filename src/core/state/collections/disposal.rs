@@ -6,7 +6,7 @@
 
 use crate::codec::stored::{CollectionEvent, Layer};
 use crate::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
-use crate::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Reply, Scope};
+use crate::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Scope};
 
 use crate::state::apply::Execution;
 use crate::state::deadlines::deadline_of;
@@ -42,7 +42,7 @@ impl Execution<'_> {
         &mut self,
         name: &Name,
         disposal: Disposal,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let listed = rows::collections(Some(name)).rows(&self.transaction);
         let listed: Vec<_> = listed.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
         if listed.len() > CLONES_PER_COMMAND_MAX {
@@ -148,13 +148,13 @@ impl Execution<'_> {
     }
 
     /// Sets the TTL of a clone. None: it never expires.
-    pub fn set_ttl(&mut self, scope: &Scope, ttl_ms: Option<u64>) -> Result<Reply, RequestError> {
+    pub fn set_ttl(&mut self, scope: &Scope, ttl_ms: Option<u64>) -> Result<(), RequestError> {
         let clone = self.as_clone(scope)?.ok_or_else(|| {
             Failure::new(Code::InvalidArgument, format!("{scope} is not a clone"))
                 .hint("only clones expire")
         })?;
         self.set_deadline(clone.owner, ttl_ms)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     fn as_clone(&self, scope: &Scope) -> Result<Option<Cloned>, RequestError> {

@@ -18,8 +18,9 @@ use crate::codec::stored::{
     self, CollectionEntry, Copies, Layer, LayerRef, Record as Row, RunningTime,
 };
 use crate::kv::{Family, View};
+use crate::proto::v1;
 use crate::state::visibility::adoption;
-use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission, Reply};
+use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission};
 
 use crate::state::apply::Execution;
 use crate::state::catalog;
@@ -33,20 +34,19 @@ use crate::state::rows;
 use crate::state::write::earliest;
 
 impl Execution<'_> {
-    /// Starts or cancels a materialization. Its reply says whether there is anything to copy or to
-    /// cancel.
+    /// Starts or cancels a materialization.
     pub fn materialize(
         &mut self,
         name: &CollectionName,
         wanted: bool,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::MaterializeCollectionResponse, RequestError> {
         let layer = self.collection(name)?.layer;
-        let count = u64::from(self.want_copies(layer, wanted)?);
-        if wanted && count > 0 {
+        let under_way = self.want_copies(layer, wanted)?;
+        if wanted && under_way {
             let bytes = self.estimate_copies(&self.layer(layer)?)?;
             self.require_quota(&name.namespace, bytes)?;
         }
-        Ok(Reply::Collections { count, index: self.index() })
+        Ok(v1::MaterializeCollectionResponse { under_way, index: self.index() })
     }
 
     /// The bytes that are left to copy.
@@ -96,14 +96,14 @@ impl Execution<'_> {
     /// Copies one range. A step that does not start where the last one ended copies nothing: the
     /// leader that proposed it had not applied an earlier step yet. A step that exceeds a quota
     /// cancels the materialization, and the clone keeps reading its source.
-    pub fn copy_below(&mut self, step: &CopyBelow) -> Result<Reply, RequestError> {
+    pub fn copy_below(&mut self, step: &CopyBelow) -> Result<(), RequestError> {
         if !step.to.is_empty() && step.to <= step.from {
             let message = "the step ends before it begins";
             return Err(Failure::new(Code::InvalidArgument, message).into());
         }
-        let Some(layer) = self.copying_layer(step.layer)? else { return Ok(Reply::Done) };
+        let Some(layer) = self.copying_layer(step.layer)? else { return Ok(()) };
         if layer.copies.next_key.as_deref() != Some(&step.from[..]) {
-            return Ok(Reply::Done);
+            return Ok(());
         }
         let copied = self.attempt(|execution| {
             execution.copy_range(step, layer)?;
@@ -112,7 +112,7 @@ impl Execution<'_> {
         if copied.is_err() {
             self.want_copies(step.layer, false)?;
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     fn copy_range(&mut self, step: &CopyBelow, mut layer: Layer) -> Result<(), StateError> {
@@ -178,15 +178,15 @@ impl Execution<'_> {
 
     /// Ends a materialization. If `proved`, the leader found all copies equal to their originals.
     /// Otherwise it found a copy that differs, and the materialization is cancelled.
-    pub fn end_copy(&mut self, id: LayerId, proved: bool) -> Result<Reply, RequestError> {
-        let Some(mut layer) = self.copying_layer(id)? else { return Ok(Reply::Done) };
+    pub fn end_copy(&mut self, id: LayerId, proved: bool) -> Result<(), RequestError> {
+        let Some(mut layer) = self.copying_layer(id)? else { return Ok(()) };
         if !proved {
             layer.copies.wanted = false;
             self.transaction.put(&Key::Layer(id), &layer);
-            return Ok(Reply::Done);
+            return Ok(());
         }
         if layer.copies.next_key.is_some() {
-            return Ok(Reply::Done);
+            return Ok(());
         }
         self.shorten_clones(id)?;
         let below = std::mem::take(&mut layer.below);
@@ -198,7 +198,7 @@ impl Execution<'_> {
         stored.superseded += stored.versions.saturating_sub(copies.records);
         layer.copies.complete = true;
         self.put_layer(id, &layer)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Removes the layers below a materialized layer from the clones of that layer, which read its

@@ -22,10 +22,10 @@ use crate::limits::{
     COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
     RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
+use crate::proto::v1;
 use crate::proto::v1::log_entry::Kind;
 use crate::types::{
-    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, Reply,
-    SettingsChange,
+    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, SettingsChange,
 };
 
 use super::apply::Execution;
@@ -42,7 +42,7 @@ pub use log::count_all;
 pub use materialize::next_step;
 
 impl Execution<'_> {
-    pub fn create_namespace(&mut self, name: &Name) -> Result<Reply, RequestError> {
+    pub fn create_namespace(&mut self, name: &Name) -> Result<(), RequestError> {
         self.add_namespace(name, None)
     }
 
@@ -50,7 +50,7 @@ impl Execution<'_> {
         &mut self,
         name: &Name,
         source: Option<SourceNamespace>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let key = Key::Namespace(name.clone());
         if self.find::<Namespace>(&key)?.is_some() {
             let message = format!("namespace {name} exists already");
@@ -64,10 +64,10 @@ impl Execution<'_> {
         let row = Namespace { created_index, created_unix_ms, source, ..Namespace::default() };
         self.transaction.put(&key, &row);
         self.state.counters.namespaces += 1;
-        Ok(Reply::Done)
+        Ok(())
     }
 
-    pub fn drop_namespace(&mut self, name: &Name) -> Result<Reply, RequestError> {
+    pub fn drop_namespace(&mut self, name: &Name) -> Result<(), RequestError> {
         let row = catalog::require_namespace(&self.transaction, name)?;
         if rows::collections(Some(name)).first(&self.transaction)?.is_some() {
             let message = format!("namespace {name} has collections");
@@ -83,14 +83,14 @@ impl Execution<'_> {
         decrement("namespaces", &mut self.state.counters.namespaces)?;
         self.dismiss_guests(name, &row)?;
         self.leave_family(name, &row)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub fn create_collection(
         &mut self,
         name: &CollectionName,
         change: &SettingsChange,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::Collection, RequestError> {
         let settings = updated_settings(default_settings(), change);
         self.require_free(name)?;
         self.require_unprotected(&name.namespace)?;
@@ -100,14 +100,20 @@ impl Execution<'_> {
         let layer = self.new_layer(id, settings);
         self.put_collection(name, id, &layer, None)?;
         self.require_one_place(&name.into())?;
-        Ok(Reply::CollectionCreated { collection_id: id, created_unix_ms: self.time().unix_ms })
+        Ok(v1::Collection {
+            name: Some(name.into()),
+            collection_id: id,
+            created_index: self.index(),
+            created_unix_ms: self.time().unix_ms,
+            ..Default::default()
+        })
     }
 
     pub fn configure_collection(
         &mut self,
         name: &CollectionName,
         change: &SettingsChange,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let CollectionEntry { collection_id, layer, .. } = self.collection(name)?;
         let mut row = self.layer(layer)?;
         // A mirror takes all other settings from its source.
@@ -121,7 +127,7 @@ impl Execution<'_> {
         if let Some(undo_ms) = undo_ms {
             self.shorten_undo(collection_id, undo_ms)?;
         }
-        let Some(history_ms) = history_ms else { return Ok(Reply::Done) };
+        let Some(history_ms) = history_ms else { return Ok(()) };
         // Truncated content is kept as long as the rest of the history.
         for older in catalog::layers_of(&self.transaction, collection_id)? {
             if older != layer
@@ -131,14 +137,14 @@ impl Execution<'_> {
                 self.transaction.put(&Key::Layer(older), &row);
             }
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub fn rename_collection(
         &mut self,
         from: &CollectionName,
         to: &CollectionName,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let entry = self.collection(from)?;
         self.require_free(to)?;
         if to.namespace != from.namespace {
@@ -148,7 +154,7 @@ impl Execution<'_> {
         self.require_no_archive(from, entry.collection_id)?;
         self.move_collection(from, to, &entry)?;
         self.require_one_place(&to.into())?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Renames a collection without the checks of a rename. The name `to` must be free.
@@ -257,7 +263,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    pub fn delete_range(&mut self, range: &DeleteRange) -> Result<Reply, RequestError> {
+    pub fn delete_range(&mut self, range: &DeleteRange) -> Result<(), RequestError> {
         let layer_id = self.collection(&range.collection)?.layer;
         let layer = self.layer(layer_id)?;
         require_idle(&range.collection, &layer)?;
@@ -274,7 +280,7 @@ impl Execution<'_> {
         }
         // People delete to free space, so the log retains nothing beyond the history.
         self.append_to_log(collection_id, entry, None)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Empties a collection: it continues in a new layer. The old layer is kept as long as the

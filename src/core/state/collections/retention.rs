@@ -9,8 +9,9 @@
 
 use crate::codec::stored::{Commit, CommitTime, Layer, Retention, Tag};
 use crate::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
+use crate::proto::v1;
 use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Note, Reply, Revision, Scope,
+    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Note, Revision, Scope,
 };
 
 use super::decrement;
@@ -104,6 +105,7 @@ impl Execution<'_> {
     }
 
     /// Tags a collection, or all collections that a namespace had at the revision and still has.
+    /// Returns the tag, which keeps its creator and note if it existed.
     pub fn create_tag(
         &mut self,
         scope: &Scope,
@@ -111,15 +113,26 @@ impl Execution<'_> {
         revision: &Revision,
         note: Note,
         ttl_ms: Option<u64>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::Tag, RequestError> {
         let client = self.client_name().to_owned();
         let Note { author, message } = note;
         let row = Tag { client, author, message, ..Tag::default() };
-        let at = match scope.collection() {
+        let Tag { at, client, author, message, .. } = match scope.collection() {
             Some(collection) => self.tag_collection(&collection, tag, revision, row, ttl_ms)?,
             None => self.tag_namespace(scope, tag, revision, row)?,
         };
-        Ok(Reply::Revision { index: at.index, time_unix_ms: at.time.unix_ms })
+
+        let expires_unix_ms = ttl_ms.map(|ttl_ms| self.time().unix_ms + ttl_ms);
+        let (index, unix_ms) = (at.index, at.time.unix_ms);
+        Ok(v1::Tag {
+            name: tag.to_string(),
+            index,
+            unix_ms,
+            client,
+            author,
+            message,
+            expires_unix_ms,
+        })
     }
 
     fn tag_namespace(
@@ -128,21 +141,22 @@ impl Execution<'_> {
         tag: &Name,
         revision: &Revision,
         row: Tag,
-    ) -> Result<Commit, RequestError> {
+    ) -> Result<Tag, RequestError> {
         let index = self.revision_index(scope, revision)?;
         let revision =
             if *revision == Revision::Now { Revision::Now } else { Revision::Index(index) };
-        let mut newest = None;
+        let mut tags = Vec::new();
         for (name, entry) in catalog::collections_in(&self.transaction, scope)? {
             self.count_metadata((TAG_COST_BYTES + row.author.len() + row.message.len()) as u64);
             if self.descriptor(entry.collection_id)?.created.index <= index {
                 let row = Tag { namespace_index: Some(index), ..row.clone() };
-                newest = newest.max(Some(self.tag_collection(&name, tag, &revision, row, None)?));
+                tags.push(self.tag_collection(&name, tag, &revision, row, None)?);
             }
         }
         let message = format!("the namespace {scope} has no collection at that revision");
+        let newest = tags.into_iter().max_by_key(|tag| tag.at);
         let newest = newest.ok_or_else(|| Failure::new(Code::CollectionNotFound, message))?;
-        Ok(Commit { index, ..newest })
+        Ok(Tag { at: Commit { index, ..newest.at }, ..newest })
     }
 
     /// Tags one collection. `row` is the tag's row, complete except for the revision. Creating the
@@ -154,12 +168,13 @@ impl Execution<'_> {
         revision: &Revision,
         row: Tag,
         ttl_ms: Option<u64>,
-    ) -> Result<Commit, RequestError> {
+    ) -> Result<Tag, RequestError> {
         let (collection_id, read_view) = self.own_revision(collection, revision)?;
         let key = Key::Tag { collection_id, name: tag.clone() };
         let expiring = Expiring::Tag(collection_id, tag.clone());
 
-        if let Some(Tag { at, namespace_index, client, .. }) = self.find(&key)? {
+        if let Some(known) = self.find::<Tag>(&key)? {
+            let Tag { at, namespace_index, .. } = known;
             let has_ttl = deadline_of(&self.transaction, &expiring)?.is_some();
             let is_repeated = at.index == read_view.index
                 && has_ttl == ttl_ms.is_some()
@@ -169,9 +184,9 @@ impl Execution<'_> {
                     format!("{collection} has a tag {tag} already, at index {}", at.index);
                 return Err(Failure::new(Code::AlreadyExists, message).into());
             }
-            self.require_creator_or_owner(&client, &collection.namespace)?;
+            self.require_creator_or_owner(&known.client, &collection.namespace)?;
             self.set_deadline(expiring, ttl_ms)?;
-            return Ok(at);
+            return Ok(known);
         }
 
         if tag.is_temporary_tag() {
@@ -179,12 +194,13 @@ impl Execution<'_> {
         }
         let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
         let (layer, at) = self.retain_read_view(&read_view, owner, collection)?;
-        self.transaction.put(&key, &Tag { at, layer, ..row });
+        let row = Tag { at, layer, ..row };
+        self.transaction.put(&key, &row);
         self.set_deadline(expiring, ttl_ms)?;
-        Ok(at)
+        Ok(row)
     }
 
-    pub fn drop_tag(&mut self, scope: &Scope, tag: &Name) -> Result<Reply, RequestError> {
+    pub fn drop_tag(&mut self, scope: &Scope, tag: &Name) -> Result<(), RequestError> {
         // This fails if there is no such tag.
         index_of(&self.transaction, scope, &Revision::Tag(tag.clone()))?;
         let tagged = match scope.collection() {
@@ -201,7 +217,7 @@ impl Execution<'_> {
             self.require_creator_or_owner(&row.client, &scope.namespace)?;
             self.remove_tag(collection_id, tag)?;
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Removes a tag that exists, with its deadline and its retention reference.

@@ -1,12 +1,12 @@
 //! Commands on slots, merges and loads. `changes.proto` explains their fields.
 
-use super::{Plan, Rules};
+use super::{Planned, Rules};
 use crate::limits::{LOAD_IDLE_MS_MAX, SLOT_BYTES_DEFAULT};
 use crate::proto::internal::v1 as internal;
 use crate::proto::v1::cancel_merge_request::Which;
 use crate::proto::{
-    DecodeError, bounds_from, collection_from, invalid, loaded_from, namespace_from, note_from,
-    revision_from, rules_from, v1,
+    bounds_from, collection_from, invalid, loaded_from, namespace_from, note_from, revision_from,
+    rules_from, v1,
 };
 use crate::state::audit::{Audit, shown_range};
 use crate::state::read::Restore;
@@ -16,7 +16,7 @@ use crate::types::{
     validate_content_type,
 };
 
-pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
+pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
     let internal::SetSlot { watch, lag_ms_max, published_ms, is_mirror } = message;
     let v1::SetWatchRequest { scope, name, index, bytes_max, with_content, drop, session: _ } =
         watch.unwrap_or_default();
@@ -29,7 +29,10 @@ pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
     if drop {
         let name = scope.with_name(name);
         let audit = Audit::data("drop watch", &name);
-        return Ok(rules.audit(audit).call(move |execution| execution.drop_slot(name)));
+        return Ok(rules.audit(audit).call(move |execution| {
+            execution.drop_slot(name)?;
+            Ok(v1::SetWatchResponse { watch_index: 0, index: execution.index() })
+        }));
     }
 
     let slot = SetSlot {
@@ -42,10 +45,13 @@ pub fn set_slot(message: internal::SetSlot) -> Result<Plan, DecodeError> {
         published_ms,
         is_mirror,
     };
-    Ok(rules.call(move |execution| execution.set_slot(&slot)))
+    Ok(rules.call(move |execution| {
+        let watch_index = execution.set_slot(&slot)?;
+        Ok(v1::SetWatchResponse { watch_index, index: execution.index() })
+    }))
 }
 
-pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
+pub fn begin_load(request: v1::BeginLoadRequest) -> Planned<v1::BeginLoadResponse> {
     let collection = collection_from(request.collection)?;
     let note = note_from(request.note)?;
     let v1::BeginLoadRequest { idle_ms, step_rows, replace, .. } = request;
@@ -60,34 +66,41 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Result<Plan, DecodeError> {
         .metered()
         .audit(Audit::data("begin load", &collection))
         .call(move |execution| {
-            execution.begin_load(&collection, note, replace, idle_ms, step_rows)
+            execution.begin_load(&collection, note, replace, idle_ms, step_rows)?;
+            Ok(v1::BeginLoadResponse { index: execution.index() })
         }))
 }
 
-pub fn load(request: v1::LoadRequest) -> Result<Plan, DecodeError> {
+pub fn load(request: v1::LoadRequest) -> Planned<v1::LoadResponse> {
     let namespace = namespace_from(&request.namespace)?;
     let began_index = request.began_index;
     let content_type = request.content_type.clone();
     let run = loaded_from(request)?;
     validate_content_type(&content_type)?;
-    Ok(Rules::needs(Permission::Write, &namespace)
-        .stores_data_if(!run.is_empty())
-        .metered()
-        .call(move |execution| execution.load(&namespace, began_index, &run, &content_type)))
+    Ok(Rules::needs(Permission::Write, &namespace).stores_data_if(!run.is_empty()).metered().call(
+        move |execution| {
+            execution.load(&namespace, began_index, &run, &content_type)?;
+            Ok(v1::LoadResponse { index: execution.index() })
+        },
+    ))
 }
 
-pub fn end_load(request: v1::EndLoadRequest) -> Result<Plan, DecodeError> {
+pub fn end_load(request: v1::EndLoadRequest) -> Planned<v1::EndLoadResponse> {
     let v1::EndLoadRequest { namespace, began_index, records, cancel, session: _ } = request;
     let namespace = namespace_from(&namespace)?;
-    Ok(Rules::needs(Permission::Write, &namespace).call(move |execution| match cancel {
-        true => execution.cancel_load(&namespace, began_index),
-        false => execution.publish_load(&namespace, began_index, records),
+    Ok(Rules::needs(Permission::Write, &namespace).call(move |execution| {
+        if cancel {
+            execution.cancel_load(&namespace, began_index)?;
+        } else {
+            execution.publish_load(&namespace, began_index, records)?;
+        }
+        Ok(v1::EndLoadResponse { index: execution.index() })
     }))
 }
 
 /// Plans the cancellation of a merge. The effect checks the permission to cancel another client's
 /// merge.
-pub fn cancel_merge(request: v1::CancelMergeRequest) -> Result<Plan, DecodeError> {
+pub fn cancel_merge(request: v1::CancelMergeRequest) -> Planned<v1::CancelMergeResponse> {
     let namespace = namespace_from(&request.namespace)?;
     let which = request.which.ok_or_else(|| invalid("name an index or a target"))?;
     let subject = match &which {
@@ -98,11 +111,14 @@ pub fn cancel_merge(request: v1::CancelMergeRequest) -> Result<Plan, DecodeError
         .despite_protection()
         .metered()
         .audit(Audit::data("cancel merge", subject))
-        .call(move |execution| execution.cancel_merge(&namespace, &which)))
+        .call(move |execution| {
+            let cancelled = execution.cancel_merge(&namespace, &which)?;
+            Ok(v1::CancelMergeResponse { cancelled, index: execution.index() })
+        }))
 }
 
 /// Plans a merge or an update. The effect checks the client's permission in the source.
-pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
+pub fn merge(request: v1::MergeRequest) -> Planned<v1::MergeResponse> {
     let clone: Scope = request.clone.parse()?;
     let if_unchanged_since =
         request.if_unchanged_since.map(|revision| revision_from(Some(revision)));
@@ -127,7 +143,7 @@ pub fn merge(request: v1::MergeRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.merge(&clone, options, request.step_rows)))
 }
 
-pub fn revert(request: v1::RevertRequest) -> Result<Plan, DecodeError> {
+pub fn revert(request: v1::RevertRequest) -> Planned<v1::MergeResponse> {
     let scope: Scope = request.scope.parse()?;
     let rules = rules_from(request.rules)?;
     let note = note_from(request.note)?;
@@ -140,7 +156,7 @@ pub fn revert(request: v1::RevertRequest) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.revert(&scope, index, rules, note, step_rows)))
 }
 
-pub fn restore(request: v1::RestoreRequest) -> Result<Plan, DecodeError> {
+pub fn restore(request: v1::RestoreRequest) -> Planned<v1::MergeResponse> {
     let v1::RestoreRequest { scope, revision, start, end, source, step_rows, note, .. } = request;
     let source = (!source.is_empty()).then(|| source.parse()).transpose()?;
     let bounds = bounds_from(start, end)?;

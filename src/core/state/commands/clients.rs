@@ -1,14 +1,13 @@
 //! Commands on the registered clients.
 
-use super::{Plan, Rules, hash_from};
+use super::{Planned, Rules, hash_from};
 use crate::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use crate::proto::internal::v1::{CreateAccessToken, CreateClient, DropClient, UpdateClient};
-use crate::proto::v1::RevokeAccessTokenRequest;
-use crate::proto::{DecodeError, client_from};
+use crate::proto::internal::v1::{CreateAccessToken, CreateClient, UpdateClient};
+use crate::proto::{DecodeError, client_from, v1};
 use crate::state::audit::Audit;
 use crate::types::{Grants, RegisteredClient, ShownDuration, TokenId};
 
-pub fn create_client(message: CreateClient) -> Result<Plan, DecodeError> {
+pub fn create_client(message: CreateClient) -> Planned<()> {
     let client = RegisteredClient::new(
         client_from(&message.name)?,
         hash_from("key's hash", &message.key)?,
@@ -19,7 +18,7 @@ pub fn create_client(message: CreateClient) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.create_client(client)))
 }
 
-pub fn update_client(message: UpdateClient) -> Result<Plan, DecodeError> {
+pub fn update_client(message: UpdateClient) -> Planned<()> {
     let name = client_from(&message.name)?;
     let key = message.key.map(|key| hash_from("key's hash", &key)).transpose()?;
     let grants = match message.grants {
@@ -40,14 +39,15 @@ pub fn update_client(message: UpdateClient) -> Result<Plan, DecodeError> {
         .call(move |execution| execution.update_client(&name, key, grants, disabled)))
 }
 
-pub fn drop_client(message: DropClient) -> Result<Plan, DecodeError> {
-    let name = client_from(&message.name)?;
-    Ok(Rules::admin()
-        .audit(Audit::access("drop client", &name))
-        .call(move |execution| execution.drop_client(&name)))
+pub fn drop_client(request: v1::DropClientRequest) -> Planned<v1::DropClientResponse> {
+    let name = client_from(&request.name)?;
+    Ok(Rules::admin().audit(Audit::access("drop client", &name)).call(move |execution| {
+        execution.drop_client(&name)?;
+        Ok(v1::DropClientResponse { index: execution.index() })
+    }))
 }
 
-pub fn create_access_token(message: CreateAccessToken) -> Result<Plan, DecodeError> {
+pub fn create_access_token(message: CreateAccessToken) -> Planned<v1::CreateAccessTokenResponse> {
     let client = client_from(&message.client)?;
     let ttl_ms = message.ttl_ms;
     let hash = hash_from("token's hash", &message.secret_hash)?;
@@ -69,7 +69,9 @@ pub fn create_access_token(message: CreateAccessToken) -> Result<Plan, DecodeErr
         .call(move |execution| execution.create_access_token(&client, hash, ttl_ms, restriction)))
 }
 
-pub fn revoke_access_token(request: RevokeAccessTokenRequest) -> Result<Plan, DecodeError> {
+pub fn revoke_access_token(
+    request: v1::RevokeAccessTokenRequest,
+) -> Planned<v1::RevokeAccessTokenResponse> {
     let client = client_from(&request.client)?;
     // The text is not echoed in the error: it may be a whole access token.
     let Ok(id) = request.id.parse::<TokenId>() else {
@@ -77,7 +79,10 @@ pub fn revoke_access_token(request: RevokeAccessTokenRequest) -> Result<Plan, De
     };
     Ok(Rules::token_or_owner(&client, id)
         .audit(token_audit("revoke access token", format!("{id} of {client}")))
-        .call(move |execution| execution.revoke_access_token(&client, id)))
+        .call(move |execution| {
+            execution.revoke_access_token(&client, id)?;
+            Ok(v1::RevokeAccessTokenResponse { index: execution.index() })
+        }))
 }
 
 /// The audit line for a change of an access token. It goes to the part for data: every client can

@@ -3,17 +3,17 @@
 
 use bytes::Bytes;
 
-use super::{Effect, Plan, Rules, hash_from, known};
+use super::{Effect, Planned, Rules, hash_from, known};
 use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX, PRIORITY_MAX};
 use crate::proto::internal::v1 as internal;
 use crate::proto::keyring::decode_keyring;
-use crate::proto::{DecodeError, addresses_from, node_id};
+use crate::proto::{DecodeError, addresses_from, node_id, v1};
 use crate::state::audit::Audit;
 use crate::state::key::AuditPart;
-use crate::types::{Digest, MembershipChange, Reply, ScrubCommand, TokenId};
+use crate::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
-pub fn create_token(message: internal::CreateToken) -> Result<Plan, DecodeError> {
+pub fn create_token(message: internal::CreateToken) -> Planned<()> {
     let secret_hash = hash_from("secret hash", &message.secret_hash)?;
     let internal::CreateToken { ttl_ms, learner, host, .. } = message;
     if host.len() > ADDRESS_BYTES_MAX {
@@ -24,7 +24,7 @@ pub fn create_token(message: internal::CreateToken) -> Result<Plan, DecodeError>
         .call(move |execution| execution.create_token(&secret_hash, ttl_ms, learner, &host)))
 }
 
-pub fn revoke_token(message: internal::RevokeToken) -> Result<Plan, DecodeError> {
+pub fn revoke_token(message: internal::RevokeToken) -> Planned<()> {
     let Ok(id) = <[u8; 8]>::try_from(&message.id[..]).map(TokenId) else {
         return Err(DecodeError::refused("the id of a token does not have 8 bytes"));
     };
@@ -34,7 +34,7 @@ pub fn revoke_token(message: internal::RevokeToken) -> Result<Plan, DecodeError>
 }
 
 /// Enrolls a new node, and marks its join token as used.
-pub fn redeem_token(message: internal::RedeemToken) -> Result<Plan, DecodeError> {
+pub fn redeem_token(message: internal::RedeemToken) -> Planned<internal::RedeemTokenResponse> {
     let keys = message.keys.unwrap_or_default();
     let parts = [&keys.key, &keys.encryption_key, &keys.encrypted_secret];
     if parts.iter().any(|part| part.len() > NODE_KEY_BYTES_MAX) {
@@ -42,43 +42,33 @@ pub fn redeem_token(message: internal::RedeemToken) -> Result<Plan, DecodeError>
     }
     let secret_hash = hash_from("secret hash", &message.secret_hash)?;
     let addresses = addresses_from(message.addresses)?;
-    let audit = Audit::by_reply(AuditPart::Access, "join node", move |reply| match reply {
-        Reply::Node(node) => Some(format!("{node} with token {}", TokenId::of(&secret_hash))),
-        _ => None,
-    });
     let levels = message.levels.unwrap_or_default();
-    Ok(Rules::admin()
-        .audit(audit)
-        .call(move |execution| execution.redeem_token(&secret_hash, &addresses, &keys, levels)))
+    Ok(Rules::admin().call(move |execution| {
+        let node = execution.redeem_token(&secret_hash, &addresses, &keys, levels)?;
+        let token = TokenId::of(&secret_hash);
+        execution.audit(Audit::access("join node", format!("{node} with token {token}")))?;
+        Ok(internal::RedeemTokenResponse { node: node.0 })
+    }))
 }
 
-pub fn raise_feature_level(message: internal::RaiseFeatureLevel) -> Result<Plan, DecodeError> {
+pub fn raise_feature_level(message: internal::RaiseFeatureLevel) -> Planned<()> {
     let internal::RaiseFeatureLevel { level, confirmed } = message;
-    let audit = Audit::by_reply(AuditPart::Access, "finalize upgrade", move |reply| {
-        (*reply == Reply::Started).then(|| format!("feature level {level}"))
-    });
-    Ok(Rules::admin()
-        .audit(audit)
-        .call(move |execution| execution.raise_feature_level(level, &confirmed)))
+    Ok(Rules::admin().call(move |execution| execution.raise_feature_level(level, &confirmed)))
 }
 
 /// Replaces the certificate authority and the cluster secret with those of an encoded keyring.
-pub fn rotate_authority(encoded: Bytes) -> Result<Plan, DecodeError> {
+pub fn rotate_authority(encoded: Bytes) -> Planned<()> {
     let keyring = decode_keyring(&encoded)?;
     Ok(Rules::admin()
         .audit(Audit::access("rotate ca", Digest::of(&keyring.ca_certificate)))
         .call(move |execution| execution.rotate_authority(&keyring)))
 }
 
-pub fn record_rival(message: internal::RecordRival) -> Result<Plan, DecodeError> {
-    let epoch = message.epoch;
-    let audit = Audit::by_reply(AuditPart::Access, "meet rival", move |reply| {
-        (*reply == Reply::Started).then(|| format!("epoch {epoch}"))
-    });
-    Ok(Rules::admin().audit(audit).call(move |execution| execution.record_rival(epoch)))
+pub fn record_rival(message: internal::RecordRival) -> Planned<()> {
+    Ok(Rules::admin().call(move |execution| execution.record_rival(message.epoch)))
 }
 
-pub fn update_node(message: internal::UpdateNode) -> Result<Plan, DecodeError> {
+pub fn update_node(message: internal::UpdateNode) -> Planned<()> {
     let node = node_id(message.node)?;
     let addresses =
         message.addresses.map(|addresses| addresses_from(Some(addresses))).transpose()?;
@@ -98,11 +88,11 @@ pub fn update_node(message: internal::UpdateNode) -> Result<Plan, DecodeError> {
         if let Some(priority) = priority {
             execution.set_priority(node, priority)?;
         }
-        Ok(Reply::Done)
+        Ok(())
     }))
 }
 
-pub fn change_membership(message: internal::ChangeMembership) -> Result<Plan, DecodeError> {
+pub fn change_membership(message: internal::ChangeMembership) -> Planned<()> {
     let change = MembershipChange::try_from(message)?;
     let audit = match change {
         MembershipChange::AddLearner(_) => None,
@@ -114,7 +104,7 @@ pub fn change_membership(message: internal::ChangeMembership) -> Result<Plan, De
     Ok(Rules::admin().audit(audit).effect(Effect::Membership(change)))
 }
 
-pub fn set_pin(message: internal::SetPin) -> Result<Plan, DecodeError> {
+pub fn set_pin(message: internal::SetPin) -> Planned<()> {
     let receiver = node_id(message.receiver)?;
     let index = message.index;
     let snapshot = match (&message.snapshot_id[..], message.source) {
@@ -127,39 +117,43 @@ pub fn set_pin(message: internal::SetPin) -> Result<Plan, DecodeError> {
     Ok(Rules::admin().call(move |execution| execution.set_pin(receiver, index, snapshot)))
 }
 
-pub fn release_pin(message: internal::ReleasePin) -> Result<Plan, DecodeError> {
+pub fn release_pin(message: internal::ReleasePin) -> Planned<()> {
     let receiver = node_id(message.receiver)?;
-    Ok(Rules::admin().call(move |execution| Ok(execution.release_pin(receiver))))
+    Ok(Rules::admin().call(move |execution| {
+        execution.release_pin(receiver);
+        Ok(())
+    }))
 }
 
 /// Steps the time of day. Only a leader proposes steps; an operator may confirm earlier ones.
-pub fn step_clock(step: internal::StepClock) -> Result<Plan, DecodeError> {
+pub fn step_clock(step: internal::StepClock) -> Planned<v1::ConfirmClockResponse> {
     let audit = step.is_confirmed.then(|| Audit::access("confirm clock", "").routine_for_nodes());
     Ok(Rules::admin().audit(audit).call(move |execution| {
         // Before the first collection, there is nothing that could expire.
         let is_confirmed = step.is_confirmed || execution.state.counters.next_layer == 1;
-        Ok(Reply::ClockConfirmed(execution.state.applied.step(step.by_ms, is_confirmed)))
+        let confirmed_ms = execution.state.applied.step(step.by_ms, is_confirmed);
+        Ok(v1::ConfirmClockResponse { confirmed_ms, index: execution.index() })
     }))
 }
 
 /// Changes nothing, but fixes the index at which replicas compute a content digest.
-pub fn compute_digest(_: internal::ComputeDigest) -> Result<Plan, DecodeError> {
+pub fn compute_digest(_: internal::ComputeDigest) -> Planned<()> {
     Ok(Rules::operator().call(|execution| {
         execution.digest_due = true;
-        Ok(Reply::Done)
+        Ok(())
     }))
 }
 
-pub fn scrub(message: internal::ScrubCommand) -> Result<Plan, DecodeError> {
+pub fn scrub(message: internal::ScrubCommand) -> Planned<()> {
     let command = known(message.kind)?;
-    let audit = describe_scrub(&command).map(|(action, object)| {
-        // Audited in the part for data, because an operator must not be able to displace changes of
-        // access. The reply is `Started` only if the command has changed something.
-        Audit::by_reply(AuditPart::Data, action, |reply| {
-            (*reply == Reply::Started).then_some(object)
-        })
-    });
-    Ok(Rules::operator().audit(audit).call(move |execution| execution.scrub_command(&command)))
+    Ok(Rules::operator().call(move |execution| {
+        let is_event = execution.scrub_command(&command)?;
+        if is_event && let Some((action, object)) = describe_scrub(&command) {
+            // An operator must not be able to displace changes of access.
+            execution.audit(Audit { part: AuditPart::Data, ..Audit::access(action, object) })?;
+        }
+        Ok(())
+    }))
 }
 
 fn describe_scrub(command: &ScrubCommand) -> Option<(&'static str, String)> {

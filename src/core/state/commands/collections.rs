@@ -2,29 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use super::{Plan, Rules, enumerated};
+use super::{Planned, Rules, enumerated};
 use crate::limits::{GUESTS_MAX, TTL_MS_MAX};
-use crate::proto::{
-    DecodeError, collection_from, invalid, namespace_from, revision_from, settings_from, v1,
-};
+use crate::proto::{collection_from, invalid, namespace_from, revision_from, settings_from, v1};
 use crate::state::audit::Audit;
 use crate::state::catalog;
 use crate::state::collections::Disposal;
 use crate::types::{
-    CloneCollection, Dependants, Failure, Name, NamespacePattern, Permission, Reply, Scope,
+    CloneCollection, Dependants, Failure, Name, NamespacePattern, Permission, Scope,
     SettingsChange, ShownDuration, ShownSize,
 };
 
-pub fn create_namespace(request: v1::CreateNamespaceRequest) -> Result<Plan, DecodeError> {
+pub fn create_namespace(
+    request: v1::CreateNamespaceRequest,
+) -> Planned<v1::CreateNamespaceResponse> {
     let name = namespace_from(&request.name)?;
     Ok(Rules::needs(Permission::Own, &name)
         .stores_data()
         .despite_protection()
         .audit(Audit::data("create namespace", &name))
-        .call(move |execution| execution.create_namespace(&name)))
+        .call(move |execution| {
+            execution.create_namespace(&name)?;
+            Ok(v1::CreateNamespaceResponse { index: execution.index() })
+        }))
 }
 
-pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Result<Plan, DecodeError> {
+pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Planned<v1::DropNamespaceResponse> {
     let name = namespace_from(&request.name)?;
     let v1::DropNamespaceRequest { recursive, purge, .. } = request;
     let (action, disposal) = match (recursive, purge) {
@@ -36,13 +39,18 @@ pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Result<Plan, DecodeE
     let rules = Rules::needs(Permission::Own, &name)
         .overdraws_quota()
         .audit(Audit::data(action, &name).within(&name));
-    Ok(rules.call(move |execution| match disposal {
-        None => execution.drop_namespace(&name),
-        Some(disposal) => execution.drop_namespace_recursively(&name, disposal),
+    Ok(rules.call(move |execution| {
+        match disposal {
+            None => execution.drop_namespace(&name)?,
+            Some(disposal) => execution.drop_namespace_recursively(&name, disposal)?,
+        }
+        Ok(v1::DropNamespaceResponse { index: execution.index() })
     }))
 }
 
-pub fn configure_namespace(request: v1::ConfigureNamespaceRequest) -> Result<Plan, DecodeError> {
+pub fn configure_namespace(
+    request: v1::ConfigureNamespaceRequest,
+) -> Planned<v1::ConfigureNamespaceResponse> {
     let pattern: NamespacePattern = request.namespace.parse()?;
     let changes = describe_settings(&request).join(", ");
     if changes.is_empty() {
@@ -69,10 +77,11 @@ pub fn configure_namespace(request: v1::ConfigureNamespaceRequest) -> Result<Pla
     };
 
     Ok(rules.call(move |execution| {
+        let response = v1::ConfigureNamespaceResponse { index: execution.index() };
         if let Some(bytes_max) = quota_bytes {
             execution.set_quota(&pattern, bytes_max)?;
         }
-        let Some(name) = name else { return Ok(Reply::Done) };
+        let Some(name) = name else { return Ok(response) };
 
         catalog::require_namespace(&execution.transaction, &name)?;
         if let Some(url) = file_store {
@@ -86,7 +95,7 @@ pub fn configure_namespace(request: v1::ConfigureNamespaceRequest) -> Result<Pla
             execution.require_unprotected(&name)?;
             execution.set_ttl(&(&name).into(), ttl_ms)?;
         }
-        Ok(Reply::Done)
+        Ok(response)
     }))
 }
 
@@ -137,7 +146,9 @@ fn guests_from(grants: &[String]) -> Result<Vec<(Name, Permission)>, Failure> {
     Ok(guests.into_iter().collect())
 }
 
-pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, DecodeError> {
+pub fn create_collection(
+    request: v1::CreateCollectionRequest,
+) -> Planned<v1::CreateCollectionResponse> {
     let name = collection_from(request.collection)?;
     let settings = settings_from(request.settings)?;
     // Applications create their collections at every start, and expect `already_exists`.
@@ -145,10 +156,15 @@ pub fn create_collection(request: v1::CreateCollectionRequest) -> Result<Plan, D
         .stores_data()
         .despite_protection()
         .audit(Audit::data("create collection", &name).within(&name.namespace))
-        .call(move |execution| execution.create_collection(&name, &settings)))
+        .call(move |execution| {
+            let collection = Some(execution.create_collection(&name, &settings)?);
+            Ok(v1::CreateCollectionResponse { collection, index: execution.index() })
+        }))
 }
 
-pub fn configure_collection(request: v1::ConfigureCollectionRequest) -> Result<Plan, DecodeError> {
+pub fn configure_collection(
+    request: v1::ConfigureCollectionRequest,
+) -> Planned<v1::ConfigureCollectionResponse> {
     let name = collection_from(request.collection)?;
     let settings = settings_from(request.settings)?;
     let has_settings = settings != SettingsChange::default();
@@ -167,20 +183,25 @@ pub fn configure_collection(request: v1::ConfigureCollectionRequest) -> Result<P
         if let Some(ttl_ms) = ttl_ms {
             execution.set_ttl(&(&name).into(), ttl_ms)?;
         }
-        Ok(Reply::Done)
+        Ok(v1::ConfigureCollectionResponse { index: execution.index() })
     }))
 }
 
-pub fn rename_collection(request: v1::RenameCollectionRequest) -> Result<Plan, DecodeError> {
+pub fn rename_collection(
+    request: v1::RenameCollectionRequest,
+) -> Planned<v1::RenameCollectionResponse> {
     let from = collection_from(request.from)?;
     let to = collection_from(request.to)?;
     Ok(Rules::needs(Permission::Own, &from.namespace)
         .and_needs(Permission::Own, &to.namespace)
         .audit(Audit::data("rename collection", format!("{from} to {to}")))
-        .call(move |execution| execution.rename_collection(&from, &to)))
+        .call(move |execution| {
+            execution.rename_collection(&from, &to)?;
+            Ok(v1::RenameCollectionResponse { index: execution.index() })
+        }))
 }
 
-pub fn drop_collection(request: v1::DropCollectionRequest) -> Result<Plan, DecodeError> {
+pub fn drop_collection(request: v1::DropCollectionRequest) -> Planned<v1::DropCollectionResponse> {
     let name = collection_from(request.collection)?;
     let dependants: Dependants = enumerated("dependants", request.dependants)?;
     let (action, disposal) = match request.purge {
@@ -194,7 +215,7 @@ pub fn drop_collection(request: v1::DropCollectionRequest) -> Result<Plan, Decod
         .call(move |execution| execution.drop_collection(&name, dependants, disposal)))
 }
 
-pub fn create_clone(request: v1::CreateCloneRequest) -> Result<Plan, DecodeError> {
+pub fn create_clone(request: v1::CreateCloneRequest) -> Planned<v1::CreateCloneResponse> {
     let source: Scope = request.source.parse()?;
     let target: Scope = request.target.parse()?;
     let revision = revision_from(request.revision)?;
@@ -217,22 +238,23 @@ pub fn create_clone(request: v1::CreateCloneRequest) -> Result<Plan, DecodeError
         .stores_data()
         .audit(audit);
     Ok(rules.call(move |execution| {
-        let reply = if let Some((source, target)) = source.collection().zip(target.collection()) {
+        let response = if let Some((source, target)) = source.collection().zip(target.collection())
+        {
             execution.clone_collection(&CloneCollection { source, revision, target, settings })?
         } else {
-            let reply =
+            let response =
                 execution.clone_namespace(&source.namespace, &target.namespace, &revision)?;
             execution.invite(&target.namespace, &guests)?;
-            reply
+            response
         };
         execution.set_ttl(&target, ttl_ms)?;
-        Ok(reply)
+        Ok(response)
     }))
 }
 
 pub fn materialize_collection(
     request: v1::MaterializeCollectionRequest,
-) -> Result<Plan, DecodeError> {
+) -> Planned<v1::MaterializeCollectionResponse> {
     let name = collection_from(request.collection)?;
     let wanted = !request.cancel;
     Ok(Rules::needs(Permission::Own, &name.namespace)

@@ -1,12 +1,12 @@
 //! Commands on the content of files, and on backups. Their effects validate the fields.
 
-use super::{Plan, Rules, known};
-use crate::proto::DecodeError;
+use super::{Planned, Rules, known};
 use crate::proto::internal::v1 as internal;
 use crate::state::audit::Audit;
-use crate::types::{BackupCommand, FileCommand, Permission};
+use crate::types::{BackupCommand, FileCommand, Permission, Purged};
 
-pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
+/// The response is empty, except for a sweep.
+pub fn file(message: internal::FileCommand) -> Planned<Purged> {
     let command = known(message.kind)?;
     let rules = match &command {
         FileCommand::Add(add) => {
@@ -31,10 +31,13 @@ pub fn file(message: internal::FileCommand) -> Result<Plan, DecodeError> {
         }
         FileCommand::Hold(_) | FileCommand::Sweep(_) => Rules::admin(),
     };
-    Ok(rules.metered().call(move |execution| execution.file_command(&command)))
+    Ok(rules.metered().call(move |execution| {
+        execution.file_command(&command)?;
+        Ok(execution.purged)
+    }))
 }
 
-pub fn backup(message: internal::BackupCommand) -> Result<Plan, DecodeError> {
+pub fn backup(message: internal::BackupCommand) -> Planned<()> {
     let command = known(message.kind)?;
     let audit = match &command {
         BackupCommand::Set(set) => {

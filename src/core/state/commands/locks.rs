@@ -1,18 +1,21 @@
 //! Commands on locks. `state/locks.rs` explains them.
 
-use super::{Plan, Rules};
+use super::{Planned, Rules};
 use crate::proto::{DecodeError, collection_from, v1};
 use crate::state::audit::{Audit, shortened};
 use crate::types::{LockName, LockTtl, Permission};
 
 const HOLDER_BYTES_MAX: usize = 128;
 
-pub fn acquire(request: v1::AcquireLockRequest) -> Result<Plan, DecodeError> {
+pub fn acquire_lock(request: v1::AcquireLockRequest) -> Planned<v1::AcquireLockResponse> {
     let name = LockName::new(collection_from(request.collection)?, request.key)?;
     let rules = rules(Permission::Write, &name);
     if request.fence != 0 {
         // Neither a full disk nor a rate limit refuses a renewal, so neither can cost a holder its lock.
-        return Ok(rules.call(move |execution| execution.renew_lock(&name, request.fence)));
+        return Ok(rules.call(move |execution| {
+            execution.renew_lock(&name, request.fence)?;
+            Ok(v1::AcquireLockResponse { fence: request.fence, index: execution.index() })
+        }));
     }
 
     let ttl = LockTtl::from_ms(request.ttl_ms)?;
@@ -22,13 +25,13 @@ pub fn acquire(request: v1::AcquireLockRequest) -> Result<Plan, DecodeError> {
             format!("a holder has at most {HOLDER_BYTES_MAX} bytes, and no control characters");
         return Err(DecodeError::refused(problem));
     }
-    Ok(rules
-        .stores_data()
-        .metered()
-        .call(move |execution| execution.acquire_lock(&name, ttl, holder)))
+    Ok(rules.stores_data().metered().call(move |execution| {
+        let fence = execution.acquire_lock(&name, ttl, holder)?;
+        Ok(v1::AcquireLockResponse { fence, index: execution.index() })
+    }))
 }
 
-pub fn release(request: v1::ReleaseLockRequest) -> Result<Plan, DecodeError> {
+pub fn release_lock(request: v1::ReleaseLockRequest) -> Planned<v1::ReleaseLockResponse> {
     let collection = collection_from(request.collection)?;
     let name = if request.force && request.key.is_empty() {
         LockName::all_of(collection)
@@ -40,10 +43,16 @@ pub fn release(request: v1::ReleaseLockRequest) -> Result<Plan, DecodeError> {
         let key = shortened(&name.key);
         let audit = Audit::data("break lock", format!("{} {key:?}", name.collection));
         let rules = rules(Permission::Own, &name).audit(audit);
-        return Ok(rules.call(move |execution| execution.break_lock(&name)));
+        return Ok(rules.call(move |execution| {
+            execution.break_lock(&name)?;
+            Ok(v1::ReleaseLockResponse { index: execution.index() })
+        }));
     }
     let rules = rules(Permission::Write, &name);
-    Ok(rules.call(move |execution| execution.release_lock(&name, request.fence)))
+    Ok(rules.call(move |execution| {
+        execution.release_lock(&name, request.fence)?;
+        Ok(v1::ReleaseLockResponse { index: execution.index() })
+    }))
 }
 
 fn rules(permission: Permission, name: &LockName) -> Rules {

@@ -2,18 +2,27 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::marker::PhantomData;
 
+use prost::Message;
+
+use crate::proto::DecodeError;
 use crate::state::apply::Execution;
 use crate::state::audit::Audit;
 use crate::state::error::RequestError;
 use crate::types::{
-    Action, Failure, MembershipChange, Name, Permission, RegisteredClient, Reply, TokenId,
-    WriteBatch,
+    Action, EncodedResponse, Failure, MembershipChange, Name, Permission, RegisteredClient,
+    TokenId, WriteBatch,
 };
 
-pub struct Plan {
+/// The result of the function of a command, whose response is `R`.
+pub type Planned<R = EncodedResponse> = Result<Plan<R>, DecodeError>;
+
+pub struct Plan<R = EncodedResponse> {
     pub(in crate::state) rules: Rules,
     pub(in crate::state) effect: Effect,
+    /// Lets the compiler check that the command of a method returns that method's response.
+    response: PhantomData<fn() -> R>,
 }
 
 pub(in crate::state) struct Rules {
@@ -39,7 +48,7 @@ pub(in crate::state) enum Effect {
     Call(Call),
 }
 
-type Call = Box<dyn FnOnce(&mut Execution<'_>) -> Result<Reply, RequestError> + Send>;
+type Call = Box<dyn FnOnce(&mut Execution<'_>) -> Result<EncodedResponse, RequestError> + Send>;
 
 enum Need {
     Admin,
@@ -52,6 +61,12 @@ enum Need {
     /// A permission in a namespace whose name is not validated yet, so that an invalid name is
     /// refused only after the client was authenticated.
     PermissionInUnparsed(String, Permission),
+}
+
+impl<R> Plan<R> {
+    pub(super) fn untyped(self) -> Plan {
+        self.rules.effect(self.effect)
+    }
 }
 
 impl Plan {
@@ -193,14 +208,14 @@ impl Rules {
         Rules { audit: audit.into(), ..self }
     }
 
-    pub fn call(
+    pub fn call<R: Message>(
         self,
-        call: impl FnOnce(&mut Execution<'_>) -> Result<Reply, RequestError> + Send + 'static,
-    ) -> Plan {
-        self.effect(Effect::Call(Box::new(call)))
+        call: impl FnOnce(&mut Execution<'_>) -> Result<R, RequestError> + Send + 'static,
+    ) -> Plan<R> {
+        self.effect(Effect::Call(Box::new(|execution| Ok(EncodedResponse::of(&call(execution)?)))))
     }
 
-    pub fn effect(self, effect: Effect) -> Plan {
-        Plan { rules: self, effect }
+    pub fn effect<R>(self, effect: Effect) -> Plan<R> {
+        Plan { rules: self, effect, response: PhantomData }
     }
 }

@@ -1,11 +1,11 @@
 //! Commands that write records, and the sessions that make their retries safe.
 
-use super::{Effect, Plan, Rules};
-use crate::proto::{DecodeError, v1};
+use super::{Effect, Planned, Rules};
+use crate::proto::v1;
 use crate::state::audit::{Audit, shown_range};
 use crate::types::{DeleteRange, Permission};
 
-pub fn write(request: v1::BatchRequest) -> Result<Plan, DecodeError> {
+pub fn batch(request: v1::BatchRequest) -> Planned<v1::BatchResponse> {
     let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();
     Ok(rules.effect(Effect::Write(request.try_into()?)))
 }
@@ -18,15 +18,18 @@ pub fn stores_values(request: &v1::BatchRequest) -> bool {
         .any(|write| matches!(write.action, Some(Put(_) | Patch(_) | Increment(_))))
 }
 
-pub fn delete_range(request: v1::DeleteRangeRequest) -> Result<Plan, DecodeError> {
+pub fn delete_range(request: v1::DeleteRangeRequest) -> Planned<v1::DeleteRangeResponse> {
     let range = DeleteRange::try_from(request)?;
     let object = format!("{} {}", range.collection, shown_range(&range.start, &range.end));
     Ok(Rules::needs(Permission::Own, &range.collection.namespace)
         .metered()
         .audit(Audit::data("delete range", object).within(&range.collection.namespace))
-        .call(move |execution| execution.delete_range(&range)))
+        .call(move |execution| {
+            execution.delete_range(&range)?;
+            Ok(v1::DeleteRangeResponse { index: execution.index(), was_empty: false })
+        }))
 }
 
-pub fn open_session(_: v1::OpenSessionRequest) -> Result<Plan, DecodeError> {
+pub fn open_session(_: v1::OpenSessionRequest) -> Planned<v1::OpenSessionResponse> {
     Ok(Rules::any_client().call(|execution| Ok(execution.open_session())))
 }

@@ -5,17 +5,17 @@
 
 use prost::Message;
 
-use super::{Plan, Rules, enumerated};
+use super::{Planned, Rules, enumerated};
 use crate::limits::{EPOCHS_MAX, LAG_MS_MIN, NODES_MAX, REMOTE_BYTES_MAX, REPLICATION_RATE_MIN};
 use crate::proto::internal::v1 as internal;
 use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, revision_from, v1};
 use crate::state::audit::Audit;
 use crate::state::replication::PushTarget;
-use crate::types::{ClusterId, Name, Permission, ReplicationAction, Reply, Revision, Scope};
+use crate::types::{ClusterId, Name, Permission, ReplicationAction, Revision, Scope};
 
 /// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
 /// cluster call a remote again.
-pub fn set_remote(request: v1::SetRemoteRequest) -> Result<Plan, DecodeError> {
+pub fn set_remote(request: v1::SetRemoteRequest) -> Planned<v1::SetRemoteResponse> {
     let remote = request.remote.unwrap_or_default();
     let endpoints = || remote.endpoints.split_terminator(',');
     if remote.encoded_len() > REMOTE_BYTES_MAX || endpoints().count() > NODES_MAX {
@@ -25,19 +25,25 @@ pub fn set_remote(request: v1::SetRemoteRequest) -> Result<Plan, DecodeError> {
         .try_for_each(check_address)
         .map_err(|problem| invalid(format!("endpoint {problem}")))?;
     let name = Name::parse("remote", &remote.name)?;
-    if request.resume {
-        return Ok(Rules::admin()
-            .audit(Audit::access("resume remote", &name))
-            .call(move |execution| execution.resume_remote(&name)));
-    }
-    let action = if remote.endpoints.is_empty() { "drop remote" } else { "set remote" };
-    let replace = request.replace;
-    Ok(Rules::admin()
-        .audit(Audit::access(action, &name))
-        .call(move |execution| execution.set_remote(&name, &remote, replace)))
+
+    let action = match (request.resume, remote.endpoints.is_empty()) {
+        (true, _) => "resume remote",
+        (false, true) => "drop remote",
+        (false, false) => "set remote",
+    };
+    Ok(Rules::admin().audit(Audit::access(action, &name)).call(move |execution| {
+        if request.resume {
+            execution.resume_remote(&name)?;
+        } else {
+            execution.set_remote(&name, &remote, request.replace)?;
+        }
+        Ok(v1::SetRemoteResponse { index: execution.index() })
+    }))
 }
 
-pub fn start_replication(request: v1::StartReplicationRequest) -> Result<Plan, DecodeError> {
+pub fn start_replication(
+    request: v1::StartReplicationRequest,
+) -> Planned<v1::StartReplicationResponse> {
     // The replication stores its options, and a session is not one of them.
     let options = v1::StartReplicationRequest { session: None, ..request };
     let scope = validate_options(&options)?;
@@ -53,11 +59,14 @@ pub fn start_replication(request: v1::StartReplicationRequest) -> Result<Plan, D
     };
     Ok(rules.call(move |execution| {
         execution.start_replication(&scope, &options)?;
-        Ok(Reply::Started)
+        execution.starts_work = true;
+        Ok(v1::StartReplicationResponse { index: execution.index() })
     }))
 }
 
-pub fn change_replication(request: v1::ChangeReplicationRequest) -> Result<Plan, DecodeError> {
+pub fn change_replication(
+    request: v1::ChangeReplicationRequest,
+) -> Planned<v1::ChangeReplicationResponse> {
     let scope: Scope = request.scope.parse()?;
     let action: ReplicationAction = enumerated("action", request.action)?;
     let admin = || Rules::admin().metered();
@@ -75,26 +84,25 @@ pub fn change_replication(request: v1::ChangeReplicationRequest) -> Result<Plan,
             ReplicationAction::Fence => execution.fence(&scope, None)?,
             other => execution.change_replication(&scope, other)?,
         }
-        Ok(Reply::Started)
+        execution.starts_work = true;
+        Ok(v1::ChangeReplicationResponse { index: execution.index() })
     }))
 }
 
-pub fn receive_page(message: internal::ReceivePage) -> Result<Plan, DecodeError> {
+pub fn receive_page(message: internal::ReceivePage) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     Ok(owner_of(&scope)
         .stores_data()
         .call(move |execution| execution.receive_page(&scope, &message)))
 }
 
-pub fn replication_progress(message: internal::ReplicationProgress) -> Result<Plan, DecodeError> {
+pub fn replication_progress(message: internal::ReplicationProgress) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     Ok(owner_of(&scope)
         .call(move |execution| execution.note_replication_progress(&scope, &message)))
 }
 
-pub fn report_replication_failure(
-    message: internal::ReportReplicationFailure,
-) -> Result<Plan, DecodeError> {
+pub fn report_replication_failure(message: internal::ReportReplicationFailure) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     let step = message.step;
     let failure = failure_from_proto(message.failure.unwrap_or_default());
@@ -103,7 +111,7 @@ pub fn report_replication_failure(
         .call(move |execution| execution.note_replication_failure(&scope, step, &failure)))
 }
 
-pub fn start_push(request: v1::StartPushRequest) -> Result<Plan, DecodeError> {
+pub fn start_push(request: v1::StartPushRequest) -> Planned<v1::StartPushResponse> {
     let replication = request.replication.unwrap_or_default();
     let options =
         v1::StartReplicationRequest { remote: String::new(), session: None, ..replication };
@@ -113,40 +121,40 @@ pub fn start_push(request: v1::StartPushRequest) -> Result<Plan, DecodeError> {
     let audit = Audit::data(action, format!("{} to {target}", options.source));
     Ok(sender().audit(audit).call(move |execution| {
         execution.start_push(&target, options, request.accept_loss)?;
-        Ok(Reply::Started)
+        execution.starts_work = true;
+        Ok(v1::StartPushResponse { index: execution.index() })
     }))
 }
 
-pub fn drop_push(request: v1::DropPushRequest) -> Result<Plan, DecodeError> {
+pub fn drop_push(request: v1::DropPushRequest) -> Planned<v1::DropPushResponse> {
     let target = PushTarget::parse(&request.remote, &request.scope)?;
     Ok(sender().audit(Audit::data("drop replication", &target)).call(move |execution| {
         execution.drop_push(&target)?;
-        Ok(Reply::Started)
+        execution.starts_work = true;
+        Ok(v1::DropPushResponse { index: execution.index() })
     }))
 }
 
-pub fn report_push(report: internal::ReportPush) -> Result<Plan, DecodeError> {
+pub fn report_push(report: internal::ReportPush) -> Planned<()> {
     let target = PushTarget::parse(&report.remote, &report.scope)?;
-    Ok(sender().call(move |execution| {
-        execution.report_push(&target, report)?;
-        Ok(Reply::Done)
-    }))
+    Ok(sender().call(move |execution| execution.report_push(&target, report)))
 }
 
 /// Ends an epoch in favour of the mirror with this slot.
-pub fn fence(message: internal::Fence) -> Result<Plan, DecodeError> {
+pub fn fence(message: internal::Fence) -> Planned<()> {
     let slot = Name::parse("slot", &message.slot)?;
     let scope: Scope = message.scope.parse()?;
     let epoch = message.epoch.unwrap_or_default();
     let rules = owner_of(&scope).overdraws_quota().audit(Audit::data("fence", &scope));
     Ok(rules.despite_protection().call(move |execution| {
         execution.fence(&scope, Some((&epoch, &slot)))?;
-        Ok(Reply::Started)
+        execution.starts_work = true;
+        Ok(())
     }))
 }
 
 /// Begins to receive a new collection from a client, or removes the replication row of that upload.
-pub fn upload(message: internal::Upload) -> Result<Plan, DecodeError> {
+pub fn upload(message: internal::Upload) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     let end_step = message.end_step;
     let audit = end_step.is_none().then(|| Audit::data("receive push", &scope));
@@ -155,7 +163,8 @@ pub fn upload(message: internal::Upload) -> Result<Plan, DecodeError> {
             None => execution.start_upload(&scope)?,
             Some(step) => execution.end_upload(&scope, Some(step))?,
         }
-        Ok(Reply::Started)
+        execution.starts_work = true;
+        Ok(())
     }))
 }
 

@@ -1,12 +1,12 @@
 //! Commands on tags, which keep a revision of a collection readable.
 
-use super::{Plan, Rules};
+use super::{Planned, Rules};
 use crate::limits::{TEMPORARY_TAG_TTL_MS_MAX, TTL_MS_MAX};
-use crate::proto::{DecodeError, invalid, note_from, revision_from, scope_from, v1};
+use crate::proto::{invalid, note_from, revision_from, scope_from, v1};
 use crate::state::audit::Audit;
 use crate::types::{Failure, Name, Note, Permission, Scope};
 
-pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
+pub fn create_tag(request: v1::CreateTagRequest) -> Planned<v1::CreateTagResponse> {
     let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
     let revision = revision_from(request.revision)?;
@@ -20,13 +20,19 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Result<Plan, DecodeError> {
         .stores_data_if(!note.message.is_empty())
         .metered()
         .despite_protection()
-        .call(move |execution| execution.create_tag(&scope, &tag, &revision, note, ttl_ms)))
+        .call(move |execution| {
+            let tag = execution.create_tag(&scope, &tag, &revision, note, ttl_ms)?;
+            Ok(v1::CreateTagResponse { tag: Some(tag), index: execution.index() })
+        }))
 }
 
-pub fn drop_tag(request: v1::DropTagRequest) -> Result<Plan, DecodeError> {
+pub fn drop_tag(request: v1::DropTagRequest) -> Planned<v1::DropTagResponse> {
     let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
-    Ok(rules("drop tag", &scope, &tag).call(move |execution| execution.drop_tag(&scope, &tag)))
+    Ok(rules("drop tag", &scope, &tag).call(move |execution| {
+        execution.drop_tag(&scope, &tag)?;
+        Ok(v1::DropTagResponse { index: execution.index() })
+    }))
 }
 
 /// A temporary tag is part of a read, so it needs only `read`, and is not audited. The effect checks

@@ -10,6 +10,8 @@ use super::*;
 use crate::codec::encode_request;
 use crate::limits::SLOT_BYTES_DEFAULT;
 use crate::state::testing::*;
+// The functions of the commands have the same names.
+use crate::state::testing::{acquire_lock, delete_range, purge, trim_changes};
 use crate::types::Keyring;
 
 /// A command, and its rules as `rules_of` shows them.
@@ -23,12 +25,8 @@ fn rules_of(command: &Command) -> String {
     rules.extend(plan.stores_data().then(|| "stores".to_owned()));
     rules.extend(plan.rules.is_metered.then(|| "metered".to_owned()));
     if let Some(audit) = plan.rules.audit {
-        let reply = match command {
-            Command::RedeemToken(_) => Reply::Node(NodeId(2)),
-            _ => Reply::Started,
-        };
         let senders = if audit.is_routine_for_nodes { "clients" } else { "all" };
-        let object = (audit.object)(&reply).unwrap();
+        let object = audit.object;
         rules.push(format!("{:?} of {senders}: {} <{object}>", audit.part, audit.action));
     }
     rules.join(", ")
@@ -179,13 +177,13 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::update_client(app(), Some([1; 32]), Some(Grants::admin()), Some(true)), "admin, Access of all: update client <app with admin with a new key disabled>"),
         (Command::drop_client(app()), "admin, Access of all: drop client <app>"),
         (internal::CreateAccessToken { client: "web".into(), secret_hash: vec![1; 32].into(), ttl_ms: 1, grants: vec![] }.into(), "admin, Data of clients: create access token <0101010101010101 of web>"),
-        (v1::RevokeAccessTokenRequest { client: "web".into(), id: "01".repeat(8) }.into(), "admin, Data of clients: revoke access token <0101010101010101 of web>"),
+        (v1::RevokeAccessTokenRequest { client: "web".into(), id: "01".repeat(8), session: None }.into(), "admin, Data of clients: revoke access token <0101010101010101 of web>"),
         (Command::create_token([1; 32], 1, false, String::new()), "admin, Access of all: create token <0101010101010101>"),
         (Command::revoke_token(TokenId([1; 8])), "admin, Access of all: revoke token <0101010101010101>"),
-        (Command::redeem_token([1; 32], addresses("two"), join_keys()), "admin, Access of all: join node <2 with token 0101010101010101>"),
+        (Command::redeem_token([1; 32], addresses("two"), join_keys()), "admin"),
         // The fingerprint of an empty certificate.
         (Command::rotate_authority(Keyring::default()), "admin, Access of all: rotate ca <af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262>"),
-        (internal::RecordRival { epoch: 7 }.into(), "admin, Access of all: meet rival <epoch 7>"),
+        (internal::RecordRival { epoch: 7 }.into(), "admin"),
         (Command::set_node_addresses(node, addresses("two")), "admin"),
         (Command::set_priority(node, -1), "admin, Access of all: set priority <-1 of node 2>"),
         (Command::add_learner(node), "admin"),
@@ -195,11 +193,11 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::release_pin(node), "admin"),
         (Command::step_clock(1, false), "admin"),
         (Command::step_clock(0, true), "admin, Access of clients: confirm clock <>"),
-        (internal::RaiseFeatureLevel { level: 5, confirmed: vec![1] }.into(), "admin, Access of all: finalize upgrade <feature level 5>"),
+        (internal::RaiseFeatureLevel { level: 5, confirmed: vec![1] }.into(), "admin"),
         (Command::COMPUTE_DIGEST, "operate"),
-        (ScrubCommand::Start(Default::default()).into(), "operate, Data of all: start scrub <all data>"),
+        (ScrubCommand::Start(Default::default()).into(), "operate"),
         (ScrubCommand::Advance(Default::default()).into(), "operate"),
-        (ScrubCommand::Repair(repair).into(), "operate, Data of all: repair node <2 began: corruption>"),
+        (ScrubCommand::Repair(repair).into(), "operate"),
     ]
 }
 
@@ -229,10 +227,45 @@ fn every_command_has_the_permissions_and_the_audit_line_of_the_table() {
     for (command, expected) in &table {
         assert_eq!(rules_of(command), *expected, "{command:?}");
     }
-    for kind in all_kinds() {
+    // `tests/security/bad_input/access.rs` tries the command of every method by itself.
+    let is_of_method = |kind: &Command| {
+        ratoon_api::rpc::METHODS
+            .iter()
+            .any(|it| format!("{kind:?}").starts_with(&format!("{}(", it.name)))
+    };
+    for kind in all_kinds().filter(|kind| !is_of_method(kind)) {
         let has_row = table.iter().any(|(command, _)| discriminant(command) == discriminant(&kind));
         assert!(has_row, "add {kind:?} to the table");
     }
+}
+
+#[test]
+fn commands_that_may_change_nothing_are_audited_only_if_they_do() {
+    let mut replica = Replica::new();
+    let repair = v1::Repair {
+        node: 2,
+        event: "began".into(),
+        reason: "corruption".into(),
+        ..Default::default()
+    };
+    let raise = internal::RaiseFeatureLevel { level: crate::types::TEST_LEVEL, confirmed: vec![1] };
+    for command in [
+        raise.into(),
+        ScrubCommand::Repair(repair).into(),
+        ScrubCommand::Start(Default::default()).into(),
+    ] {
+        let command: Command = command;
+        replica.run(command.clone()).unwrap();
+        replica.run(command).unwrap();
+    }
+    replica.enrol("two");
+
+    let entries = crate::state::read::audit(&replica.view(), Index::MAX).unwrap().entries;
+    let actions = Vec::from_iter(entries.iter().map(|entry| entry.action.as_str()));
+    assert_eq!(
+        actions,
+        ["join node", "create token", "start scrub", "repair node", "finalize upgrade"]
+    );
 }
 
 #[test]

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::codec::stored::Encoded;
 use crate::limits::{REFERENCE_COST_BYTES, SWEEP_ROWS_MAX};
 use crate::proto::internal::v1::{AddChunks, ChunkRow, SweepChunks};
-use crate::types::{CollectionId, Name, Reply};
+use crate::types::{CollectionId, Name, Purged};
 use ratoon_api::files::{Chunk, ChunkRef, chunks_of, content_bytes};
 
 use super::{
@@ -183,7 +183,7 @@ impl Execution<'_> {
     }
 
     /// Deletes a limited number of expired chunks. Deleting a list releases its children.
-    pub(super) fn sweep_chunks(&mut self, sweep: SweepChunks) -> Result<Reply, RequestError> {
+    pub(super) fn sweep_chunks(&mut self, sweep: SweepChunks) -> Result<(), RequestError> {
         let mut rows = 0;
         // Counts the swept chunks, and the children of the lists among them.
         let mut work = 0;
@@ -214,7 +214,8 @@ impl Execution<'_> {
             self.refund_upload(&namespace, &digest)?;
             work += 1;
         }
-        Ok(Reply::Purged { rows, bytes: 0, done: work < SWEEP_ROWS_MAX })
+        self.purged = Purged { rows, bytes: 0, done: work < SWEEP_ROWS_MAX };
+        Ok(())
     }
 
     fn delete_chunk(

@@ -23,7 +23,7 @@ use crate::codec::stored::Record;
 use crate::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
 use crate::proto::internal::v1::{ChunkRow, DropBucket};
 use crate::types::{
-    Code, CollectionName, Dependants, Failure, FileCommand, Name, Reply, Scope, validate_store_url,
+    Code, CollectionName, Dependants, Failure, FileCommand, Name, Scope, validate_store_url,
 };
 use ratoon_api::files::{ChunkRef, chunks_of};
 
@@ -73,7 +73,7 @@ impl ChunkRow {
 }
 
 impl Execution<'_> {
-    pub fn file_command(&mut self, command: &FileCommand) -> Result<Reply, RequestError> {
+    pub fn file_command(&mut self, command: &FileCommand) -> Result<(), RequestError> {
         match command {
             FileCommand::Add(add) => self.add_chunks(add)?,
             FileCommand::Hold(hold) => self.hold_packs(hold)?,
@@ -84,7 +84,7 @@ impl Execution<'_> {
             }
             FileCommand::SetS3Key(key) => self.set_s3_key(key)?,
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Drops a namespace, or some of its collections, unless they have changed since they were found empty.

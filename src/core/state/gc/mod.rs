@@ -16,7 +16,7 @@ use crate::codec::stored::{
 };
 use crate::kv::{Family, View};
 use crate::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
-use crate::types::{Code, Failure, Index, LayerId, Purge, Reply};
+use crate::types::{Code, Failure, Index, LayerId, Purge, Purged};
 
 use super::apply::Execution;
 use super::catalog::{descriptor_at, is_restorable, name_in};
@@ -46,8 +46,8 @@ const TRIMMED_CHANGES_MAX: usize = GARBAGE_STEP_ROWS_MAX + BATCH_WRITES_MAX;
 impl Execution<'_> {
     /// Applies one step of a pass. A step that does not start where the last step ended deletes
     /// nothing: the leader that proposed it had not applied an earlier step yet.
-    pub fn purge(&mut self, purge: &Purge) -> Result<Reply, RequestError> {
-        let nothing = Reply::Purged { rows: 0, bytes: 0, done: false };
+    pub fn purge(&mut self, purge: &Purge) -> Result<Purged, RequestError> {
+        let nothing = Purged { rows: 0, bytes: 0, done: false };
         if !purge.to.is_empty() && purge.to < purge.from {
             let message = "the step ends before it begins";
             return Err(Failure::new(Code::InvalidArgument, message).into());
@@ -99,7 +99,7 @@ impl Execution<'_> {
         } else {
             self.end_pass(purge.layer, layer, &pass, &deletions)?;
         }
-        Ok(removed.reply(has_ended))
+        Ok(removed.purged(has_ended))
     }
 
     /// Runs all steps for a layer in this entry, if the layer is dead (can no longer be read) and
@@ -365,10 +365,10 @@ impl Execution<'_> {
         Ok(())
     }
 
-    pub fn trim_changes(&mut self, id: LayerId, to: Index) -> Result<Reply, RequestError> {
+    pub fn trim_changes(&mut self, id: LayerId, to: Index) -> Result<Purged, RequestError> {
         let mut removed = Removed::default();
         let Some(mut layer) = self.find::<Layer>(&Key::Layer(id))? else {
-            return Ok(removed.reply(true));
+            return Ok(removed.purged(true));
         };
         let slots = Slots::load(&self.transaction)?;
         let to = match is_dead(&self.transaction, id, &layer)? {
@@ -403,12 +403,12 @@ impl Execution<'_> {
         self.trim_watermarks(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
         self.trim_windows(id, &layer)?;
         self.transaction.put(&Key::Layer(id), &layer);
-        Ok(removed.reply(true))
+        Ok(removed.purged(true))
     }
 
     /// Deletes the commit times up to `to_ms` that are below the GC horizons of all layers. Keeps the
     /// newest of these times, because it tells the last index committed by the lowest horizon.
-    pub fn trim_times(&mut self, to_ms: u64) -> Result<Reply, RequestError> {
+    pub fn trim_times(&mut self, to_ms: u64) -> Result<Purged, RequestError> {
         let horizons = self.state.counters.horizons;
         if horizons.floor_ms < to_ms || horizons.pass.is_some() {
             self.state.counters.horizons = self.move_horizons(horizons)?;
@@ -418,7 +418,7 @@ impl Execution<'_> {
         let done = pass.is_none();
         let mut removed = Removed::default();
         let Some(newest) = last_commit(&self.transaction, to)? else {
-            return Ok(removed.reply(done));
+            return Ok(removed.purged(done));
         };
         let end = Key::Time(newest.time.monotonic_ms).encode();
         let older = KeyRange { end, ..rows::times().range };
@@ -427,7 +427,7 @@ impl Execution<'_> {
             removed.add((key.len() + row.len()) as u64);
             self.transaction.delete(&Key::decode(Family::Times, &key)?);
         }
-        Ok(removed.reply(done))
+        Ok(removed.purged(done))
     }
 
     /// Continues the search for the lowest GC horizon with one page of layers. It moves their horizons,
@@ -479,8 +479,8 @@ impl Removed {
         self.bytes += bytes;
     }
 
-    fn reply(self, done: bool) -> Reply {
-        Reply::Purged { rows: self.rows, bytes: self.bytes, done }
+    fn purged(self, done: bool) -> Purged {
+        Purged { rows: self.rows, bytes: self.bytes, done }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use crate::proto::internal::v1::{Merge, merge::Phase};
 use crate::proto::v1::cancel_merge_request::Which;
-use crate::types::{Code, CollectionName, Failure, LayerId, Name, Permission, Reply, Scope};
+use crate::types::{Code, CollectionName, Failure, LayerId, Name, Permission, Scope};
 
 use super::ROW_COST_BYTES;
 use crate::state::apply::Execution;
@@ -14,11 +14,10 @@ use crate::state::key::Key;
 use crate::state::rows;
 
 impl Execution<'_> {
-    /// Cancels a merge, a restore or a load. The reply is `Started` if it is being rolled back, and
-    /// `Done` if none is running.
-    pub fn cancel_merge(&mut self, namespace: &Name, which: &Which) -> Result<Reply, RequestError> {
+    /// Cancels a merge, a restore or a load. Returns false if none is running.
+    pub fn cancel_merge(&mut self, namespace: &Name, which: &Which) -> Result<bool, RequestError> {
         let Some(mut merge) = self.find_merge(namespace, which)? else {
-            return Ok(Reply::Done);
+            return Ok(false);
         };
         if let Some(client) = &self.client
             && !merge.is_of(self.client_name())
@@ -43,7 +42,8 @@ impl Execution<'_> {
                 self.transaction.put_message(&Key::Merge(merge.began_index()), &merge);
             }
         }
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(true)
     }
 
     fn find_merge(&self, namespace: &Name, which: &Which) -> Result<Option<Merge>, RequestError> {

@@ -13,9 +13,7 @@ use crate::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
 use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, Replacing, merge::Phase};
 use crate::proto::v1::{Replacement, log_entry::Kind};
 use crate::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
-use crate::types::{
-    Code, CollectionName, Failure, Index, Name, Note, Permission, Reply, ShownDuration,
-};
+use crate::types::{Code, CollectionName, Failure, Index, Name, Note, Permission, ShownDuration};
 
 use super::kept_keys::is_kept;
 use super::{ROW_COST_BYTES, describe_merge, merge_after};
@@ -40,7 +38,7 @@ impl Execution<'_> {
         replace: Option<Replacement>,
         idle_ms: u64,
         step_rows: u32,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let target_layer = self.writable_layer(name)?;
         self.require_load_capacity()?;
         // Small steps would let a writer cause millions of entries, and keep other writers waiting.
@@ -60,7 +58,8 @@ impl Execution<'_> {
         self.begin_attempt(&mut load, false)?;
         load.set_phase(Phase::Receiving);
         self.await_run(&load)?;
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(())
     }
 
     /// Stages a run. `content_type` is the default for the run's puts that have no content type.
@@ -70,7 +69,7 @@ impl Execution<'_> {
         began_index: Index,
         run: &ValidRun,
         content_type: &str,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let mut load = self.receiving_load(namespace, began_index)?;
         load.check_replacing_run(run)?;
         load.received += run.len() as u64;
@@ -90,7 +89,7 @@ impl Execution<'_> {
             }
         }
         self.await_run(&load)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Publishes a load that has received this many records: in this entry, unless it replaces many records, or
@@ -100,7 +99,7 @@ impl Execution<'_> {
         namespace: &Name,
         began_index: Index,
         records: u64,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let mut load = self.receiving_load(namespace, began_index)?;
         if load.received != records {
             let message = format!("the load has received {} records, not {records}", load.received);
@@ -113,17 +112,17 @@ impl Execution<'_> {
         }
         self.stop_receiving(&load)?;
         self.advance_merge(&AdvanceMerge { began_index, is_disk_full: false })?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub fn cancel_load(
         &mut self,
         namespace: &Name,
         began_index: Index,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let load = self.receiving_load(namespace, began_index)?;
         self.fail_load(load, "the load was cancelled")?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Cancels the loads of a client that is disabled or dropped. A later client with the same name must

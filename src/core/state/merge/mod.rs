@@ -46,7 +46,7 @@ use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge
 use crate::proto::v1::{self, log_entry::Kind};
 use crate::types::{
     Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, Permission,
-    RegisteredClient, Reply, Revision, Scope,
+    RegisteredClient, Revision, Scope,
 };
 
 use super::apply::Execution;
@@ -238,7 +238,7 @@ impl Execution<'_> {
         clone: &Scope,
         options: MergeOptions,
         step_rows: u32,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::MergeResponse, RequestError> {
         let direction = Direction::of(options.update, &options.revision)?;
         let source = source_of(&self.transaction, clone)?;
         if let Some(client) = &self.client {
@@ -429,7 +429,7 @@ impl Execution<'_> {
     }
 
     /// Writes the whole difference if it fits this entry. Otherwise the staging begins.
-    fn begin_merge(&mut self, mut merge: Merge) -> Result<Reply, RequestError> {
+    fn begin_merge(&mut self, mut merge: Merge) -> Result<v1::MergeResponse, RequestError> {
         self.allow_overdraft(merge.overdraft_bytes());
         let mut budget = merge.budget();
         let mut all = Vec::new();
@@ -445,8 +445,7 @@ impl Execution<'_> {
         }
         if is_complete {
             self.publish_merge(&mut merge, all)?;
-            let v1::MergeResponse { changed, from_index, .. } = *merge.status_mut();
-            return Ok(Reply::Collections { count: changed, index: from_index });
+            return Ok(v1::MergeResponse { index: self.index(), ..merge.status_mut().clone() });
         }
         let first = all
             .iter()
@@ -460,7 +459,8 @@ impl Execution<'_> {
         self.require_merge_capacity(&merge)?;
         merge.enlarge_steps();
         self.transaction.put_message(&Key::Merge(self.index()), &merge);
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(merge.status_mut().clone())
     }
 
     fn require_merge_capacity(&self, new: &Merge) -> Result<(), RequestError> {

@@ -3,8 +3,9 @@
 
 use crate::proto::internal::v1::{Merge, MergePart};
 use crate::proto::invalid;
+use crate::proto::v1;
 use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Reply, Revision, Scope};
+use crate::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Revision, Scope};
 
 use super::ROW_COST_BYTES;
 use crate::state::apply::Execution;
@@ -21,7 +22,7 @@ impl Execution<'_> {
         restore: Restore,
         note: Note,
         step_rows: u32,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::MergeResponse, RequestError> {
         if let Revision::Index(index) = restore.revision
             && index >= self.index()
         {
@@ -50,7 +51,7 @@ impl Execution<'_> {
         rules: MergeRules,
         note: Note,
         step_rows: u32,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::MergeResponse, RequestError> {
         let reversals = reversals(&self.transaction, scope, index, &rules)?;
 
         let entry = LogEntry { reverted_index: Some(index), ..self.log_entry(Kind::Revert, note) };
@@ -68,7 +69,7 @@ impl Execution<'_> {
         mut merge: Merge,
         scope: &Scope,
         reversals: Vec<Reversal>,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<v1::MergeResponse, RequestError> {
         self.count_metadata((reversals.len() * ROW_COST_BYTES) as u64);
         if namesakes::created_index(&self.transaction, &scope.namespace)?.is_none() {
             self.create_namespace(&scope.namespace)?;

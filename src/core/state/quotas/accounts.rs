@@ -15,7 +15,7 @@ use crate::state::collections::limit_reached;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows;
-use crate::types::{CollectionId, Name, NamespacePattern, Reply};
+use crate::types::{CollectionId, Name, NamespacePattern};
 
 use super::{charges, clamped};
 
@@ -125,7 +125,7 @@ impl Execution<'_> {
         &mut self,
         pattern: &NamespacePattern,
         bytes_max: u64,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let key = Key::Account(pattern.clone());
         match (self.find::<Account>(&key)?, bytes_max) {
             (None, 0) => {}
@@ -150,7 +150,7 @@ impl Execution<'_> {
         if matches!(pattern, NamespacePattern::Prefix(_)) {
             self.index_prefixes()?;
         }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     fn index_prefixes(&mut self) -> Result<(), StateError> {

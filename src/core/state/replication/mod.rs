@@ -45,7 +45,7 @@ use crate::limits::{
 };
 use crate::proto::internal::v1::{ReceivePage, Replication, ReplicationProgress};
 use crate::proto::v1;
-use crate::types::{Code, CollectionName, Failure, Index, Name, Reply, Scope};
+use crate::types::{Code, CollectionName, Failure, Index, Name, Scope};
 
 use super::apply::Execution;
 use super::collections::limit_reached;
@@ -186,7 +186,7 @@ impl Execution<'_> {
         name: &Name,
         new: &v1::Remote,
         replace: bool,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         if new.endpoints.is_empty() {
             return self.remove_remote(name);
         }
@@ -211,10 +211,11 @@ impl Execution<'_> {
             }
             _ => self.transaction.put_message(&key, new),
         }
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(())
     }
 
-    fn remove_remote(&mut self, name: &Name) -> Result<Reply, RequestError> {
+    fn remove_remote(&mut self, name: &Name) -> Result<(), RequestError> {
         // This fails if there is no such remote.
         remote(&self.transaction, name.as_str())?;
         let scope_if_needing_remote = |scope, replication: Replication| {
@@ -230,23 +231,24 @@ impl Execution<'_> {
             return Err(refused(format!("the mirror {target} needs the remote {name}"), ""));
         }
         self.transaction.delete(&Key::Remote(name.clone()));
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Lets the cluster call a remote again. A cluster that was restored from a backup calls no
     /// remote until an operator resumes that remote.
-    pub fn resume_remote(&mut self, name: &Name) -> Result<Reply, RequestError> {
+    pub fn resume_remote(&mut self, name: &Name) -> Result<(), RequestError> {
         let resumed =
             v1::Remote { is_suspended: false, ..remote(&self.transaction, name.as_str())? };
         self.transaction.put_message(&Key::Remote(name.clone()), &resumed);
-        Ok(Reply::Started)
+        self.starts_work = true;
+        Ok(())
     }
 
     pub fn receive_page(
         &mut self,
         scope: &Scope,
         message: &ReceivePage,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let ReceivePage { step, page, age_ms, wire_bytes, .. } = message;
         let mut replication = self.replication_at(scope, *step)?;
         let received = replication.received.get_or_insert_default();
@@ -254,7 +256,7 @@ impl Execution<'_> {
         replication.awaited = None;
         self.receive(scope, &mut replication, page, *age_ms)?;
         self.put_replication(scope, replication)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Records the progress of a running transfer, for the status. It does not change the step, so
@@ -263,7 +265,7 @@ impl Execution<'_> {
         &mut self,
         scope: &Scope,
         progress: &ReplicationProgress,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let ReplicationProgress { step, awaited, new_bytes, .. } = progress;
         let awaited = awaited.unwrap_or_default();
         let mut replication = self.replication_at(scope, *step)?;
@@ -279,7 +281,7 @@ impl Execution<'_> {
             received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
         }
         self.transaction.put_message(&Key::Replication(scope.clone()), &replication);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Records why no page could be received, or why a finished copy could not be run again.
@@ -288,7 +290,7 @@ impl Execution<'_> {
         scope: &Scope,
         step: Index,
         failure: &Failure,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<(), RequestError> {
         let is_refused_repetition = step_of_copy(&self.transaction, scope)? == Some(step);
         let replication = if is_refused_repetition {
             require_replication(&self.transaction, scope)?
@@ -296,7 +298,7 @@ impl Execution<'_> {
             self.replication_at(scope, step)?
         };
         self.fail_replication(scope, replication, failure)?;
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// Reads the row of a replication. Fails unless it waits for an answer to the request of this

@@ -17,7 +17,7 @@ const SIZE: u64 = 10_000;
 pub const DAY_MS: u64 = 86_400_000;
 
 /// Tries to bring at least `SIZE` bytes into the namespace `lab`.
-type Path = fn(&mut Replica) -> Result<Reply, Failure>;
+type Path = fn(&mut Replica) -> Result<EncodedResponse, Failure>;
 
 const PATHS: [(&str, Path); 14] = [
     ("put", |replica| replica.run(put_to("lab/c", "k", &large()))),
@@ -29,7 +29,9 @@ const PATHS: [(&str, Path); 14] = [
         let known = vec![content(1).reference.digest];
         add(replica, "lab", AddChunks { known, ..AddChunks::default() })
     }),
-    ("padded list", |replica| upload_padded_list(replica, "lab").map(|_| Reply::Done)),
+    ("padded list", |replica| {
+        upload_padded_list(replica, "lab").map(|_| EncodedResponse::default())
+    }),
     ("file with a padded list", |replica| {
         let list = upload_padded_list(replica, "default")?;
         put_file(replica, "lab/c", &list)
@@ -68,11 +70,19 @@ pub fn content(byte: u8) -> Chunk {
     Chunk::new(vec![byte; SIZE as usize].into(), false).unwrap()
 }
 
-pub fn add(replica: &mut Replica, namespace: &str, add: AddChunks) -> Result<Reply, Failure> {
+pub fn add(
+    replica: &mut Replica,
+    namespace: &str,
+    add: AddChunks,
+) -> Result<EncodedResponse, Failure> {
     replica.run(FileCommand::Add(AddChunks { namespace: namespace.into(), ..add }))
 }
 
-pub fn upload(replica: &mut Replica, namespace: &str, chunk: &Chunk) -> Result<Reply, Failure> {
+pub fn upload(
+    replica: &mut Replica,
+    namespace: &str,
+    chunk: &Chunk,
+) -> Result<EncodedResponse, Failure> {
     let deadline_ms = replica.clock_ms + replica.state.applied();
     let index = Pack::new(deadline_ms, vec![chunk.clone()]).pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: vec![1], store: String::new() });
@@ -103,21 +113,25 @@ fn upload_padded_list(replica: &mut Replica, namespace: &str) -> Result<Chunk, F
     upload_list(replica, namespace, list_of(&padded))
 }
 
-pub fn put_file(replica: &mut Replica, collection: &str, root: &Chunk) -> Result<Reply, Failure> {
+pub fn put_file(
+    replica: &mut Replica,
+    collection: &str,
+    root: &Chunk,
+) -> Result<EncodedResponse, Failure> {
     let chunks = vec![root.reference.clone()];
     let file = File { size: root.reference.size, chunks, ..File::default() };
     replica.run(write_to(collection, write("f", Condition::Always, file.put())))
 }
 
-fn merge_in_steps(replica: &mut Replica) -> Result<Reply, Failure> {
+fn merge_in_steps(replica: &mut Replica) -> Result<EncodedResponse, Failure> {
     replica.run(clone_now("lab/c", "d"))?;
     replica.edit("d", &format!("a=1 b=1 c=1 z={}", large()));
     let merge = v1::MergeRequest { clone: "default/d".into(), step_rows: 1, ..Default::default() };
     let began_index = replica.begin_merge(merge);
-    replica.finish_merge(began_index).map(|_| Reply::Done)
+    replica.finish_merge(began_index).map(|_| EncodedResponse::default())
 }
 
-fn push_one_page(replica: &mut Replica) -> Result<Reply, Failure> {
+fn push_one_page(replica: &mut Replica) -> Result<EncodedResponse, Failure> {
     let scope = "lab/pushed".to_owned();
     replica.run(Upload { scope: scope.clone(), end_step: None })?;
     let record = v1::Record { key: "k".into(), value: large().into(), ..Default::default() };
@@ -265,9 +279,11 @@ fn a_restore_restores_a_file_that_does_not_fit_twice_but_not_again_and_again() {
         let before = Revision::Index(replica.state.applied());
         let mut delete_and_reset = || {
             replica.edit("c", "a- b- f-");
-            if replica.run(Command::restore(&collection("c"), before.clone(), step_rows))?
-                == Reply::Started
-            {
+            if is_running(&Ok(replica.run(Command::restore(
+                &collection("c"),
+                before.clone(),
+                step_rows,
+            ))?)) {
                 replica.finish_merge(replica.state.applied())?;
             }
             Ok::<_, Failure>(())

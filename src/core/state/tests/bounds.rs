@@ -127,7 +127,7 @@ fn range_deletions_end_the_pages_of_watches_and_diffs_and_the_steps_of_merges() 
     assert!(!read::diff(&replica.view(), &options).unwrap().cursor.is_empty());
 
     let merge = v1::MergeRequest { clone: "lab".into(), ..Default::default() };
-    assert_eq!(replica.run(merge), Ok(Reply::Started));
+    replica.begin_merge(merge);
 }
 
 #[test]
@@ -194,7 +194,11 @@ fn the_tag_of_a_namespace_is_metered() {
     assert_eq!(refusal.map(|failure| failure.code), Some(Code::Overloaded));
 }
 
-fn push(replica: &mut Replica, scope: &str, edit: fn(&mut Page)) -> Result<Reply, Failure> {
+fn push(
+    replica: &mut Replica,
+    scope: &str,
+    edit: fn(&mut Page),
+) -> Result<EncodedResponse, Failure> {
     replica.run(Upload { scope: scope.into(), end_step: None })?;
     let record = v1::Record { key: "k".into(), ..Default::default() };
     let chunk = v1::CollectionChunk { records: vec![record], ..Default::default() };

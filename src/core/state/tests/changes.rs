@@ -3,6 +3,7 @@
 use crate::kv::Family;
 use crate::limits::SLOT_IDLE_MS_MAX;
 use crate::proto::internal::v1::AdvanceMerge;
+use crate::proto::v1;
 use crate::state::change_log::changes_from;
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
@@ -104,16 +105,16 @@ fn a_slot_asks_for_the_content_until_its_reader_reports_an_index_and_again_when_
     let mut replica = Replica::with_history(0);
     let slot = SetSlot { bytes_max: 20, ..SetSlot::new(scope(), name("s"), 0) };
     let open = || Command::set_slot(SetSlot { with_content: true, ..slot.clone() });
-    assert_eq!(replica.run(open()), Ok(Reply::WatchIndex(0)));
-    assert_eq!(replica.run(set_slot(0)), Ok(Reply::WatchIndex(0)));
+    assert_eq!(decoded::<v1::SetWatchResponse>(replica.run(open())).watch_index, 0);
+    assert_eq!(decoded::<v1::SetWatchResponse>(replica.run(set_slot(0))).watch_index, 0);
 
     let index = replica.state.applied();
     replica.run(Command::set_slot(SetSlot { index, ..slot.clone() })).unwrap();
-    assert_eq!(replica.run(open()), Ok(Reply::WatchIndex(index)));
+    assert_eq!(decoded::<v1::SetWatchResponse>(replica.run(open())).watch_index, index);
 
     replica.edit("c", "a=1 b=1");
     replica.run_steps_after(60_000);
-    assert_eq!(replica.run(open()), Ok(Reply::WatchIndex(0)));
+    assert_eq!(decoded::<v1::SetWatchResponse>(replica.run(open())).watch_index, 0);
 }
 
 #[test]

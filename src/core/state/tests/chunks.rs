@@ -24,17 +24,17 @@ fn new_pack(deadline_ms: u64, chunks: &[&Chunk]) -> (PackId, NewPack) {
 }
 
 /// Each command is followed by a recount of all references.
-fn run(replica: &mut Replica, command: FileCommand) -> Result<Reply, Failure> {
+fn run(replica: &mut Replica, command: FileCommand) -> Result<EncodedResponse, Failure> {
     let reply = replica.run(command);
     files::check_references(&replica.view()).unwrap();
     reply
 }
 
-fn add(replica: &mut Replica, add: AddChunks) -> Result<Reply, Failure> {
+fn add(replica: &mut Replica, add: AddChunks) -> Result<EncodedResponse, Failure> {
     run(replica, FileCommand::Add(AddChunks { namespace: "default".into(), ..add }))
 }
 
-fn add_pack(replica: &mut Replica, pack: NewPack) -> Result<Reply, Failure> {
+fn add_pack(replica: &mut Replica, pack: NewPack) -> Result<EncodedResponse, Failure> {
     add(replica, AddChunks { pack: Some(pack), ..AddChunks::default() })
 }
 
@@ -45,7 +45,7 @@ pub(super) fn upload(replica: &mut Replica, chunks: &[&Chunk]) -> PackId {
     id
 }
 
-fn put_file(replica: &mut Replica, root: &Chunk) -> Result<Reply, Failure> {
+fn put_file(replica: &mut Replica, root: &Chunk) -> Result<EncodedResponse, Failure> {
     let file =
         File { size: root.reference.size, chunks: vec![root.reference.clone()], ..File::default() };
     replica.write(vec![write("f", Condition::Always, file.put())])
@@ -55,10 +55,7 @@ fn put_file(replica: &mut Replica, root: &Chunk) -> Result<Reply, Failure> {
 fn sweep_after(replica: &mut Replica, ms: u64) -> u64 {
     replica.clock_ms += ms;
     let sweep = SweepChunks { upload_ms: UPLOAD_MS, grace_ms: GRACE_MS };
-    match run(replica, FileCommand::Sweep(sweep)).unwrap() {
-        Reply::Purged { rows, .. } => rows,
-        other => panic!("a sweep was answered with {other:?}"),
-    }
+    decoded::<Purged>(run(replica, FileCommand::Sweep(sweep))).rows
 }
 
 fn report(replica: &mut Replica, hold: HoldPacks) {

@@ -4,7 +4,7 @@ use crate::limits::{AUDIT_ENTRIES_MAX, SESSIONS_MAX};
 use crate::state::testing::*;
 use crate::state::{Outcome, State, read};
 use crate::types::{
-    Code, Command, Dependants, Failure, Grants, Principal, Reply, Request, Revision,
+    Code, Command, Dependants, EncodedResponse, Failure, Grants, Principal, Request, Revision,
     SessionSequence,
 };
 
@@ -28,7 +28,7 @@ fn run_as(
     replica: &mut Replica,
     client: &str,
     command: impl Into<Command>,
-) -> Result<Reply, Failure> {
+) -> Result<EncodedResponse, Failure> {
     let client = sender(client);
     replica.request(&Request { client, session: None, command: command.into() }).reply
 }
@@ -90,9 +90,7 @@ fn a_command_needs_a_right_in_every_namespace_that_it_concerns() {
 fn a_refused_command_can_be_repeated_with_more_permissions() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &[]);
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
-        panic!("every client may open sessions");
-    };
+    let session = session_in(run_as(&mut replica, "app", Command::OPEN_SESSION));
     let put = put_to("c", "k", "1");
     assert_refused(run_in(&mut replica, "app", session, put.clone()).reply, Code::PermissionDenied);
     replica.run(update("app", Some(&["default=write"]), None)).unwrap();
@@ -106,9 +104,7 @@ fn sessions_belong_to_their_client() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=own"]);
     create(&mut replica, "other", &["default=own"]);
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
-        panic!("every client may open sessions");
-    };
+    let session = session_in(run_as(&mut replica, "app", Command::OPEN_SESSION));
     let foreign = run_in(&mut replica, "other", session, put_to("c", "k", "1")).reply;
     assert_refused(foreign, Code::SessionExpired);
 }
@@ -117,10 +113,7 @@ fn sessions_belong_to_their_client() {
 fn a_new_client_does_not_inherit_the_sessions_of_a_dropped_one_with_its_name() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["admin"]);
-    let sessions = [(); 2].map(|()| match run_as(&mut replica, "app", Command::OPEN_SESSION) {
-        Ok(Reply::Session(session)) => session,
-        other => panic!("{other:?}"),
-    });
+    let sessions = [(); 2].map(|()| session_in(run_as(&mut replica, "app", Command::OPEN_SESSION)));
     run_in(&mut replica, "app", sessions[0], Command::drop_client(name("app"))).reply.unwrap();
     create(&mut replica, "app", &["default=write"]);
     for session in sessions {
@@ -134,9 +127,7 @@ fn a_new_client_does_not_inherit_the_sessions_of_a_dropped_one_with_its_name() {
 fn a_client_with_many_sessions_evicts_its_own() {
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=write"]);
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
-        panic!("every client may open sessions");
-    };
+    let session = session_in(run_as(&mut replica, "app", Command::OPEN_SESSION));
     for _ in 0..=SESSIONS_MAX {
         run_as(&mut replica, "admin", Command::OPEN_SESSION).unwrap();
     }
@@ -245,9 +236,7 @@ fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not(
             [Write::patch(&c, "k", nested("1")), Write::delete(&c, "none").if_version(1)].into(),
         )
     };
-    let Ok(Reply::Session(session)) = run_as(&mut replica, "app", Command::OPEN_SESSION) else {
-        panic!("every client may open sessions");
-    };
+    let session = session_in(run_as(&mut replica, "app", Command::OPEN_SESSION));
     run_in(&mut replica, "app", session, put_to("c", "early", "1")).reply.unwrap();
     for code in [Code::ConditionFailed, Code::ConditionFailed, Code::Overloaded] {
         assert_refused(run_as(&mut replica, "app", attack()), code);

@@ -1,6 +1,7 @@
 //! Wrong clocks: nothing expires or is collected too early, nothing lasts for days too long, and
 //! times of the past stay readable.
 
+use crate::proto::v1;
 use proptest::prelude::*;
 
 use crate::limits::{CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
@@ -13,10 +14,7 @@ impl Replica {
     fn step_clock(&mut self, by_ms: i64, is_confirmed: bool) -> u64 {
         let reply = self.run(Command::step_clock(by_ms, is_confirmed)).unwrap();
         self.clock_ms = self.state.time().monotonic_ms;
-        match reply {
-            Reply::ClockConfirmed(ahead_ms) => ahead_ms,
-            other => panic!("a step was answered with {other:?}"),
-        }
+        reply.decode::<v1::ConfirmClockResponse>().unwrap().confirmed_ms
     }
 
     /// A lone node was off, or its clock is wrong.

@@ -2,6 +2,7 @@
 
 use crate::kv::Family;
 use crate::limits::CLONE_DEPTH_MAX;
+use crate::proto::v1;
 use crate::state::testing::*;
 use crate::state::{content_digest, read};
 
@@ -26,10 +27,10 @@ fn conditions_on_a_clone_apply_to_inherited_records() {
     let conditional = |condition| write_to("d", write("a", condition, put_action("2")));
     assert_refused(replica.run(conditional(Condition::Absent)), Code::ConditionFailed);
     let reply = replica.run(conditional(Condition::Version(inherited))).unwrap();
-    assert_eq!(reply, Reply::written(vec![true]));
+    assert_eq!(existed(&reply), vec![true]);
     assert_refused(replica.run(conditional(Condition::Version(inherited))), Code::ConditionFailed);
     let reply = replica.run(delete_from("d", "nothing")).unwrap();
-    assert_eq!(reply, Reply::written(vec![false]));
+    assert_eq!(existed(&reply), vec![false]);
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn an_expired_value_hides_older_and_inherited_ones() {
     replica.run(put_to("c", "tick", "")).unwrap();
     replica.assert_shows("d", "");
     let reply = replica.run(put_to("d", "k", "again")).unwrap();
-    assert_eq!(reply, Reply::written(vec![false]), "what has expired is absent");
+    assert_eq!(existed(&reply), vec![false], "what has expired is absent");
     replica.assert_shows("d", "k=again");
 }
 
@@ -172,7 +173,7 @@ fn a_source_with_clones_is_dropped_only_with_an_explicit_choice() {
     replica.assert_shows("e", "a=1 b=1 c=1 z=1");
     assert_refused(replica.run(drop_with("d", Dependants::Refuse)), Code::HasDependants);
     let reply = replica.run(drop_with("d", Dependants::Cascade)).unwrap();
-    assert!(matches!(reply, Reply::Collections { count: 2, .. }), "{reply:?}");
+    assert_eq!(reply.decode::<v1::DropCollectionResponse>().unwrap().dropped, 2);
     assert!(listed(&replica, None).unwrap().is_empty());
 }
 
@@ -238,7 +239,8 @@ fn a_clone_of_a_namespace_includes_collections_dropped_since() {
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.run(Command::create_collection(collection("late"))).unwrap();
     let reply = replica.run(clone_namespace("lab", Revision::Index(then))).unwrap();
-    assert_eq!(reply, Reply::Collections { count: 2, index: then });
+    let cloned: v1::CreateCloneResponse = reply.decode().unwrap();
+    assert_eq!((cloned.collections, cloned.source_index), (2, then));
     replica.run(clone_namespace("now", Revision::Now)).unwrap();
     let names = |namespace: &str| -> Vec<String> {
         let listed = listed(&replica, Some(&name(namespace))).unwrap();
@@ -320,9 +322,10 @@ fn a_clone_of_a_namespace_includes_collections_moved_away_since() {
     let to = CollectionName::parse("old", "moved").unwrap();
     replica.run(Command::rename_collection(collection("c"), to)).unwrap();
     let reply = replica.run(clone_namespace("lab", Revision::Index(then))).unwrap();
-    assert_eq!(reply, Reply::Collections { count: 1, index: then });
+    let cloned: v1::CreateCloneResponse = reply.decode().unwrap();
+    assert_eq!((cloned.collections, cloned.source_index), (1, then));
     let reply = replica.run(clone_namespace("now", Revision::Now)).unwrap();
-    assert!(matches!(reply, Reply::Collections { count: 0, .. }), "{reply:?}");
+    assert_eq!(reply.decode::<v1::CreateCloneResponse>().unwrap().collections, 0);
     let copy = CollectionName::parse("lab", "c").unwrap();
     let record = read::get(&replica.view(), &copy, b"a", &Revision::Now).unwrap().unwrap();
     assert_eq!(&record.value[..], b"1");

@@ -2,6 +2,7 @@
 
 use crate::kv::Family;
 use crate::limits::{COLLECTIONS_MAX, NAMESPACES_MAX};
+use crate::proto::v1;
 use crate::state::testing::*;
 use crate::state::{State, read};
 
@@ -33,7 +34,8 @@ fn a_collection_is_described_and_listed_with_exact_counts() {
     replica.clock_ms += 9;
     let reply = replica.run(Command::create_collection(collection("c"))).unwrap();
     let created_unix_ms = FOUNDED_MS + 9;
-    assert_eq!(reply, Reply::CollectionCreated { collection_id: 1, created_unix_ms });
+    let created = reply.decode::<v1::CreateCollectionResponse>().unwrap().collection.unwrap();
+    assert_eq!((created.collection_id, created.created_unix_ms), (1, created_unix_ms));
     assert_refused(replica.run(Command::create_collection(collection("c"))), Code::AlreadyExists);
     replica.put("key", "value");
     replica.put("key", "longer value");
@@ -67,7 +69,7 @@ fn a_new_collection_does_not_see_records_of_a_dropped_one() {
         );
         replica.run(Command::create_collection(collection("c"))).unwrap();
         let reply = replica.write(vec![delete("k")]).unwrap();
-        assert_eq!(reply, Reply::written(vec![false]));
+        assert_eq!(existed(&reply), vec![false]);
         assert_eq!(
             read::get(&replica.view(), &collection("c"), b"k", &Revision::Now).unwrap(),
             None

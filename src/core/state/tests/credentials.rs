@@ -81,8 +81,11 @@ fn confirm(replica: &Replica, request: &RegisteredClient) -> Result<(), Code> {
 
 #[test]
 fn a_revoked_credential_begins_no_request_continues_none_and_commits_none() {
-    let revoke =
-        v1::RevokeAccessTokenRequest { client: "app".into(), id: token(0).id().to_string() };
+    let revoke = v1::RevokeAccessTokenRequest {
+        client: "app".into(),
+        id: token(0).id().to_string(),
+        session: None,
+    };
     let renew = |byte| Command::update_client(name("app"), Some([byte; 32]), None, None);
     let create = Command::create_client(name("app"), [0; 32], Grants::admin());
     let keyring = Replica::new().state.register().keyring.clone();
@@ -248,6 +251,7 @@ fn a_restricted_token_revokes_itself_but_no_other_token() {
     let revoke = |number| v1::RevokeAccessTokenRequest {
         client: "app".into(),
         id: token(number).id().to_string(),
+        session: None,
     };
     assert_refused(replica.run_as(&bearer, revoke(0)), Code::PermissionDenied);
     replica.run_as(&bearer, revoke(1)).unwrap();

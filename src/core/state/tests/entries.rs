@@ -124,7 +124,7 @@ fn an_invalid_request_is_refused_by_the_decoder_and_by_apply() {
 #[test]
 fn compute_digest_changes_nothing_but_the_index() {
     let mut replica = Replica::new();
-    assert_eq!(replica.run(Command::COMPUTE_DIGEST), Ok(Reply::Done));
+    assert_eq!(replica.run(Command::COMPUTE_DIGEST), Ok(EncodedResponse::default()));
     let loaded = State::load(&replica.view()).unwrap();
     assert_eq!(replica.state.nodes(), loaded.nodes());
     assert_eq!(replica.batch.len(), 2, "the applied row and the time");

@@ -14,7 +14,7 @@ const QUOTA_BYTES: usize = 20_000;
 const ROUNDS_MAX: usize = 5_000;
 
 /// Takes a text that differs in each round.
-type Flood = fn(&mut Replica, &str) -> Result<Reply, Failure>;
+type Flood = fn(&mut Replica, &str) -> Result<EncodedResponse, Failure>;
 
 const OF_DATA: [(&str, Flood); 3] = [
     ("empty values", |replica, round| replica.run(put_to("c", round, ""))),
@@ -43,14 +43,17 @@ const OF_METADATA: [(&str, Flood); 5] = [
         })
     }),
     ("entries of the log", |replica, round| {
-        replica.import("k", round, note().unwrap()).map(|_| Reply::Done)
+        replica.import("k", round, note().unwrap()).map(|_| EncodedResponse::default())
     }),
     ("truncations", |replica, _| replica.run(truncate("c"))),
     ("collections", create_in_many_namespaces),
 ];
 
 /// One namespace reaches its limit of collections before its allowance, so several share a quota.
-fn create_in_many_namespaces(replica: &mut Replica, round: &str) -> Result<Reply, Failure> {
+fn create_in_many_namespaces(
+    replica: &mut Replica,
+    round: &str,
+) -> Result<EncodedResponse, Failure> {
     const PER_NAMESPACE: usize = 100;
     let round: usize = round.parse().unwrap();
     let namespace = match round / PER_NAMESPACE {
@@ -170,7 +173,7 @@ fn delete_up_to_long_key(replica: &mut Replica) {
     replica.run(v1::DeleteRangeRequest { collection: c(), end, ..Default::default() }).unwrap();
 }
 
-fn put_long_type(replica: &mut Replica, key: &str) -> Result<Reply, Failure> {
+fn put_long_type(replica: &mut Replica, key: &str) -> Result<EncodedResponse, Failure> {
     let content_type = "t".repeat(CONTENT_TYPE_BYTES_MAX);
     let action = Action::Put { value: "".into(), content_type, expiry: Expiry::Never };
     replica.write(vec![write(key, Condition::Always, action)])

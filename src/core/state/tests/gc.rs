@@ -132,12 +132,8 @@ fn a_step_that_does_not_continue_the_pass_deletes_nothing() {
         ("", "b", 0, false, "that range is done"),
         ("b", "", 2, true, ""),
     ] {
-        match replica.run(purge(layer, from, to)).unwrap() {
-            Reply::Purged { rows: got, done: ended, .. } => {
-                assert_eq!((got, ended), (rows, done), "{why}");
-            }
-            other => panic!("a purge was answered with {other:?}"),
-        }
+        let purged: Purged = decoded(replica.run(purge(layer, from, to)));
+        assert_eq!((purged.rows, purged.done), (rows, done), "{why}");
     }
     assert_eq!(replica.count(Family::Records), 3);
 }
@@ -359,7 +355,7 @@ fn a_step_may_end_between_two_versions_of_a_key_of_a_dead_layer() {
         let to = to.into();
         let step = Command::Purge(Purge { layer, from, to, to_above });
         let reply = replica.run(step).unwrap();
-        assert!(matches!(reply, Reply::Purged { rows: 1, .. }), "{reply:?}");
+        assert_eq!(reply.decode::<Purged>().unwrap().rows, 1);
     }
     assert_eq!(replica.count(Family::Records), 0);
 }

@@ -89,7 +89,7 @@ fn with_quota() -> Replica {
 }
 
 /// Replaces a large value, and lets the leader collect garbage.
-fn update(replica: &mut Replica) -> Result<Reply, Failure> {
+fn update(replica: &mut Replica) -> Result<EncodedResponse, Failure> {
     let reply = replica.run(put_to("c", "prices", &"x".repeat(VALUE_BYTES)));
     replica.run_steps_after(6_000);
     replica.run_steps_after(6_000);

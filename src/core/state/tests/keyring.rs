@@ -51,5 +51,5 @@ fn a_join_needs_the_current_secret_and_an_enrolled_sponsor() {
     };
     assert_refused(replica.run(join(1, 0)), Code::MembershipBusy);
     assert_refused(replica.run(join(7, 1)), Code::MembershipBusy);
-    assert_eq!(replica.run(join(1, 1)), Ok(Reply::Node(NodeId(2))));
+    assert_eq!(node_in(replica.run(join(1, 1))), Ok(NodeId(2)));
 }

@@ -26,7 +26,7 @@ fn run_as(
     replica: &mut Replica,
     client: &str,
     command: impl Into<Command>,
-) -> Result<Reply, Failure> {
+) -> Result<EncodedResponse, Failure> {
     let client = Some(Principal { name: name(client), key: [0; 8] });
     replica.request(&Request { client, session: None, command: command.into() }).reply
 }
@@ -57,7 +57,7 @@ impl Load {
         v1::LoadRequest { namespace: "default".into(), began_index: self.0, ..run }
     }
 
-    fn send(self, replica: &mut Replica, writes: &str) -> Result<Reply, Failure> {
+    fn send(self, replica: &mut Replica, writes: &str) -> Result<EncodedResponse, Failure> {
         run_as(replica, "app", self.run(writes))
     }
 
@@ -249,7 +249,7 @@ fn a_pass_that_pauses_within_an_expiring_key_keeps_the_counts_unless_it_met_stag
             assert_eq!(load.publish(&mut replica, 0), Ok(0));
         }
         let last = replica.run(purge(layer, "e", "")).unwrap();
-        assert!(matches!(last, Reply::Purged { rows: 1, .. }), "{last:?}");
+        assert_eq!(last.decode::<Purged>().unwrap().rows, 1);
         let described = read::describe(&replica.view(), &collection("c")).unwrap();
         assert_eq!((described.records, described.inexact), (3, is_loading));
     }

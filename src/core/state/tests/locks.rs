@@ -1,5 +1,6 @@
 //! Locks: one holder at a time, and what ends them.
 
+use crate::proto::v1;
 use bytes::Bytes;
 
 use crate::codec::stored::{self, LockCount};
@@ -139,9 +140,8 @@ fn only_an_owner_ends_the_lock_of_another_client() {
     let [holder, rival] =
         ["holder", "rival"].map(|it| replica.create_client(it, &["default=write"]));
     let owner = replica.create_client("owner", &["default=own"]);
-    let Ok(Reply::Fence(fence)) = replica.run_as(&holder, acquire_lock(&cron())) else {
-        panic!("the lock is refused");
-    };
+    let v1::AcquireLockResponse { fence, .. } =
+        decoded(replica.run_as(&holder, acquire_lock(&cron())));
     for request in [cron().release_request(fence), cron().break_request()] {
         assert_refused(replica.run_as(&rival, request), Code::PermissionDenied);
     }

@@ -104,7 +104,7 @@ fn a_tag_of_a_namespace_keeps_all_its_collections_at_one_index() {
     let tag = || Revision::Tag(name("v1"));
     assert_eq!(replica.shown_at("d", tag()).unwrap(), "k=1");
     let cloned = replica.run(Command::clone_namespace(name("default"), name("old"), tag()));
-    assert!(matches!(cloned, Ok(Reply::Collections { count: 2, .. })), "{cloned:?}");
+    assert_eq!(decoded::<v1::CreateCloneResponse>(cloned).collections, 2);
     let drop =
         v1::DropTagRequest { namespace: "default".into(), tag: "v1".into(), ..Default::default() };
     replica.run(drop).unwrap();

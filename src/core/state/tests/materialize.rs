@@ -3,6 +3,7 @@
 use crate::codec::stored::Layer;
 use crate::kv::Family;
 use crate::limits::CLONE_DEPTH_MAX;
+use crate::proto::v1;
 use crate::state::key::Key;
 use crate::state::rows;
 use crate::state::testing::*;
@@ -36,7 +37,7 @@ fn a_materialized_clone_is_unchanged_and_independent_of_its_source() {
     let expected = replica.shown("d");
     assert_refused(replica.run(Command::drop_collection(collection("c"))), Code::HasDependants);
     let begun = replica.run(materialize("d", true)).unwrap();
-    assert!(matches!(begun, Reply::Collections { count: 1, .. }), "{begun:?}");
+    assert!(begun.decode::<v1::MaterializeCollectionResponse>().unwrap().under_way);
     let mut steps = 0;
     while replica.one_step().is_some() {
         steps += 1;
@@ -53,7 +54,7 @@ fn a_materialized_clone_is_unchanged_and_independent_of_its_source() {
     replica.assert_shows("d", &expected);
     assert_eq!(replica.rows(Family::Records).len(), expected.split(' ').count());
     let again = replica.run(materialize("d", true)).unwrap();
-    assert!(matches!(again, Reply::Collections { count: 0, .. }), "{again:?}");
+    assert!(!again.decode::<v1::MaterializeCollectionResponse>().unwrap().under_way);
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn no_copies_remain_of_a_cancelled_materialization() {
     assert_eq!(left.stored.bytes, own.bytes);
     replica.assert_shows("d", &expected);
     let nothing = replica.run(materialize("d", false)).unwrap();
-    assert!(matches!(nothing, Reply::Collections { count: 0, .. }), "{nothing:?}");
+    assert!(!nothing.decode::<v1::MaterializeCollectionResponse>().unwrap().under_way);
     replica.run(materialize("d", true)).unwrap();
     replica.run_steps();
     assert_eq!(layer(&replica, "d").below, []);

@@ -12,7 +12,7 @@ fn with_learner() -> Replica {
     let mut replica = Replica::new();
     replica.enrol("two");
     let outcome = replica.conf_change(Command::add_learner(TWO), members(&[1], &[2]));
-    assert_eq!(outcome.reply, Ok(Reply::Done));
+    assert_eq!(outcome.reply, Ok(EncodedResponse::default()));
     replica
 }
 
@@ -41,7 +41,7 @@ fn adding_a_member_again_takes_no_new_pin() {
     let mut replica = with_learner();
     replica.run(Command::release_pin(TWO)).unwrap();
     let outcome = replica.conf_change(Command::add_learner(TWO), members(&[1], &[2]));
-    assert_eq!((outcome.reply, outcome.pins_changed), (Ok(Reply::Done), false));
+    assert_eq!((outcome.reply, outcome.pins_changed), (Ok(EncodedResponse::default()), false));
     assert!(replica.state.pins().is_empty());
 }
 
@@ -49,7 +49,7 @@ fn adding_a_member_again_takes_no_new_pin() {
 fn a_promoted_node_keeps_its_record_and_its_pin() {
     let mut replica = with_learner();
     let outcome = replica.conf_change(Command::promote_node(TWO), members(&[1, 2], &[]));
-    assert_eq!(outcome.reply, Ok(Reply::Done));
+    assert_eq!(outcome.reply, Ok(EncodedResponse::default()));
     assert_eq!(replica.state.conf_state(), &members(&[1, 2], &[]));
     assert_eq!(replica.state.nodes().len(), 2);
     assert_eq!(replica.state.pins().len(), 1);
@@ -160,8 +160,8 @@ fn pins_ahead_of_the_log_and_of_unknown_nodes_are_refused() {
 #[test]
 fn releasing_a_pin_twice_is_harmless() {
     let mut replica = with_learner();
-    assert_eq!(replica.run(Command::release_pin(TWO)), Ok(Reply::Done));
-    assert_eq!(replica.run(Command::release_pin(TWO)), Ok(Reply::Done));
+    assert_eq!(replica.run(Command::release_pin(TWO)), Ok(EncodedResponse::default()));
+    assert_eq!(replica.run(Command::release_pin(TWO)), Ok(EncodedResponse::default()));
     assert!(State::load(&replica.view()).unwrap().pins().is_empty());
     // A member that falls behind later is pinned again.
     replica.run(set_pin(1, None)).unwrap();

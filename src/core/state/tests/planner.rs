@@ -406,7 +406,7 @@ fn commit_times_stay_for_the_last_of_more_layers_than_one_entry_reads() {
     }
     let trim = |replica: &mut Replica| {
         let reply = replica.run(Command::TrimTimes(TrimTimes { to_ms: u64::MAX })).unwrap();
-        matches!(reply, Reply::Purged { done: true, .. })
+        reply.decode::<Purged>().unwrap().done
     };
     assert_eq!([trim(&mut replica), trim(&mut replica)], [false, true]);
     assert!(replica.count(Family::Times) > 40);

@@ -49,7 +49,7 @@ fn merge(clone: &str, side: OnConflict) -> Command {
     Command::merge_with(&clone.parse().unwrap(), &side.into(), 0)
 }
 
-fn push(replica: &mut Replica, scope: &str, key: &'static str) -> Result<Reply, Failure> {
+fn push(replica: &mut Replica, scope: &str, key: &'static str) -> Result<EncodedResponse, Failure> {
     replica.run(Upload { scope: scope.into(), end_step: None })?;
     let records = vec![v1::Record { key: key.into(), ..Default::default() }];
     let chunk = v1::CollectionChunk { records, last: true, ..Default::default() };

@@ -65,7 +65,7 @@ pub fn complete(
 ) -> Result<Index, Failure> {
     let reply = replica.run(command)?;
     let began = replica.state.applied();
-    if reply == Reply::Started { finish(replica, namespace, began) } else { Ok(began) }
+    if is_running(&Ok(reply)) { finish(replica, namespace, began) } else { Ok(began) }
 }
 
 pub fn finish(replica: &mut Replica, namespace: &str, began: Index) -> Result<Index, Failure> {

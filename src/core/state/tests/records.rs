@@ -1,5 +1,6 @@
 //! Writes and their preconditions.
 
+use crate::proto::v1;
 use bytes::Bytes;
 
 use crate::kv::Family;
@@ -74,7 +75,7 @@ fn the_reply_says_for_each_write_whether_the_record_existed() {
         (vec![check("a"), check("b"), check("x"), put("y", "3")], [true, false, true, false]),
     ] {
         let reply = replica.write(writes).unwrap();
-        assert_eq!(reply, Reply::written(expected.to_vec()));
+        assert_eq!(existed(&reply), expected.to_vec());
     }
     replica.assert_shows("c", "a=2 c=1 x=2 y=3");
 }
@@ -113,7 +114,7 @@ fn binary_keys_are_distinct_and_sorted_by_their_bytes() {
         [b"\0", b"a", b"a\0", b"a\0\xff", b"a\x01", b"\xef\xbf\xbd", b"\xfe", b"\xff", b"\xff\xff"];
     for key in keys.into_iter().rev() {
         let reply = replica.write(vec![Write { key: Bytes::from_static(key), ..put("", "1") }]);
-        assert_eq!(reply, Ok(Reply::written(vec![false])), "{key:?}");
+        assert_eq!(existed(&reply.unwrap()), [false], "{key:?}");
     }
     replica.run(clone_now("c", "d")).unwrap();
     replica.run(write_to("d", Write { key: Bytes::from_static(b"\xff"), ..put("", "2") })).unwrap();
@@ -220,12 +221,14 @@ fn increments_return_their_sums_and_keep_the_expiry() {
     let five = Write::put(&collection("c"), "a", "5").expires(Expiry::AfterMs(1_000));
     replica.write(vec![five]).unwrap();
     let reply = replica.write(vec![increment("a", -7), put("b", "x"), increment("c", 1)]);
-    assert_eq!(reply, Ok(Reply::Written { existed: vec![true, false, false], sums: vec![-2, 1] }));
+    let batch: v1::BatchResponse = decoded(reply);
+    assert_eq!((batch.existed, batch.sums), (vec![true, false, false], vec![-2, 1]));
     assert_refused(replica.write(vec![increment("c", 1), increment("b", 1)]), Code::NotInteger);
     replica.assert_shows("c", "a=-2 b=x c=1");
     replica.clock_ms += 1_000;
     let reply = replica.write(vec![increment("a", 1)]);
-    assert_eq!(reply, Ok(Reply::Written { existed: vec![false], sums: vec![1] }), "it has expired");
+    let batch: v1::BatchResponse = decoded(reply);
+    assert_eq!((batch.existed, batch.sums), (vec![false], vec![1]), "it has expired");
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl Load {
     }
 
     /// In `records`, `a=1` is a put, `b-` a deletion, and `c` a kept key.
-    fn send(&mut self, replica: &mut Replica, records: &str) -> Result<Reply, Failure> {
+    fn send(&mut self, replica: &mut Replica, records: &str) -> Result<EncodedResponse, Failure> {
         let mut run = Run::default();
         for record in records.split_whitespace() {
             if let Some((key, value)) = record.split_once('=') {
@@ -228,7 +228,7 @@ fn a_large_write_that_is_cancelled_after_any_step_changes_nothing_or_was_publish
             let rows_before = replica.rows(Family::Records);
             let began_index = begin(&mut replica, empty);
             replica.advance_merge(began_index, steps);
-            if replica.run(cancellation()) == Ok(Reply::Done) {
+            if !decoded::<v1::CancelMergeResponse>(replica.run(cancellation())).cancelled {
                 assert!(steps > 1);
                 finish(&mut replica, began_index).unwrap();
                 break;
@@ -251,7 +251,7 @@ fn only_an_owner_cancels_the_load_of_another_client() {
         replica.request(&Request { client, session: None, command: cancellation().into() }).reply
     };
     assert_refused(cancel_with("write"), Code::PermissionDenied);
-    assert_eq!(cancel_with("own"), Ok(Reply::Started));
+    assert!(decoded::<v1::CancelMergeResponse>(cancel_with("own")).cancelled);
     assert_refused(load.send(&mut replica, "a=1"), Code::Cancelled);
     // Its deadline was removed with it.
     replica.run_steps();

@@ -78,7 +78,7 @@ fn readers_see_the_old_content_until_the_last_step_and_a_failure_at_any_step_kee
         change(&mut replica, "shop", mishap);
         let before = content(&replica, "shop");
         let command = restore_in_steps("shop", index, 1);
-        if replica.run(command.clone()) != Ok(Reply::Started) {
+        if !is_running(&replica.run(command.clone())) {
             continue;
         }
         let began_index = replica.state.applied();

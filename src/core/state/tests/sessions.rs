@@ -5,10 +5,7 @@ use crate::state::testing::*;
 use crate::state::{State, read};
 
 fn open(replica: &mut Replica) -> u64 {
-    match replica.run(Command::OPEN_SESSION).unwrap() {
-        Reply::Session(session) => session,
-        other => panic!("opening a session gave {other:?}"),
-    }
+    session_in(replica.run(Command::OPEN_SESSION))
 }
 
 fn write_command(writes: Vec<Write>) -> Command {
@@ -92,12 +89,7 @@ fn the_least_recently_used_session_is_evicted_first() {
 #[test]
 fn opening_a_session_within_a_session_only_uses_up_a_sequence_number() {
     let mut replica = Replica::with_collection();
-    let Ok(Reply::Session(session)) = replica.run(Command::OPEN_SESSION) else {
-        panic!("the session is refused");
-    };
-    assert_eq!(
-        replica.run_in(session, 2, Command::OPEN_SESSION).reply,
-        Ok(Reply::Session(session))
-    );
+    let session = session_in(replica.run(Command::OPEN_SESSION));
+    assert_eq!(session_in(replica.run_in(session, 2, Command::OPEN_SESSION).reply), session);
     assert_refused(replica.run_in(session, 1, put_to("c", "k", "late")).reply, Code::SequenceStale);
 }

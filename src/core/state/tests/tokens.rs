@@ -9,11 +9,11 @@ use crate::state::key::Key;
 use crate::state::testing::*;
 use crate::types::JoinKeys;
 
-fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<Reply, Failure> {
+fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<EncodedResponse, Failure> {
     replica.run(Command::create_token(hash, ttl_ms, false, String::new()))
 }
 
-fn redeem(replica: &mut Replica, hash: [u8; 32], host: &str) -> Result<Reply, Failure> {
+fn redeem(replica: &mut Replica, hash: [u8; 32], host: &str) -> Result<EncodedResponse, Failure> {
     replica.run(Command::redeem_token(
         hash,
         addresses(host),
@@ -31,7 +31,7 @@ fn a_token_enrols_one_node_and_is_used_up() {
     create(&mut replica, [1; 32], 1000).unwrap();
     let command = Command::redeem_token([1; 32], addresses("two"), join_keys());
     let created = replica.request(&command.into());
-    assert_eq!(created.reply, Ok(Reply::Node(NodeId(2))));
+    assert_eq!(node_in(created.reply), Ok(NodeId(2)));
     assert!(created.nodes_changed && !created.pins_changed);
     assert_eq!(replica.state.nodes()[1].addresses, addresses("two"));
     assert!(!replica.state.conf_state().contains(NodeId(2)), "enrolled, not yet a member");
@@ -47,7 +47,7 @@ fn a_join_whose_answer_was_lost_can_be_repeated_with_the_same_key() {
     let mut replica = Replica::new();
     create(&mut replica, [1; 32], 1000).unwrap();
     for _ in 0..2 {
-        assert_eq!(redeem(&mut replica, [1; 32], "two"), Ok(Reply::Node(NodeId(2))));
+        assert_eq!(node_in(redeem(&mut replica, [1; 32], "two")), Ok(NodeId(2)));
     }
     assert_refused(redeem(&mut replica, [1; 32], "three"), Code::TokenUsed);
     assert_eq!(replica.state.nodes().len(), 2);

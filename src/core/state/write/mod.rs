@@ -19,9 +19,10 @@ use crate::codec::stored::{
 };
 use crate::kv::Family;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
+use crate::proto::v1;
 use crate::types::{
-    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, Reply, ShownDuration,
-    Write, WriteBatch, escape,
+    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, ShownDuration, Write,
+    WriteBatch, escape,
 };
 
 use super::apply::Execution;
@@ -123,7 +124,7 @@ struct CheckedWrite {
 }
 
 impl Execution<'_> {
-    pub fn write(&mut self, batch: &WriteBatch) -> Result<Reply, RequestError> {
+    pub fn write(&mut self, batch: &WriteBatch) -> Result<v1::BatchResponse, RequestError> {
         validate_writes(batch)?;
         let targets = self.targets(batch)?;
         let covered = self.covered_keys(batch, &targets)?;
@@ -165,7 +166,7 @@ impl Execution<'_> {
         let existed = existed.collect();
         let sums = checked.iter().filter_map(|one| one.sum).collect();
         self.store_batch(batch, checked, targets)?;
-        Ok(Reply::Written { existed, sums })
+        Ok(v1::BatchResponse { version: self.index(), existed, sums })
     }
 
     fn store_batch<'b>(

@@ -1,6 +1,6 @@
 // All collections, as trees in which each clone is below its source.
 
-import { get } from "../api.js";
+import { call } from "../api.js";
 import { collectionLink, empty, failureNote, filteredTable, h, heading, link, table } from "../dom.js";
 import * as format from "../format.js";
 
@@ -25,12 +25,17 @@ export async function collectionsPage({ reload }) {
     return [head, filteredTable({ select, draw: treeTable })];
 }
 
+/** What the pages show of a `Collection`. The number of records is null if only a scan can tell it. */
+export function summaryOf({ name, records, inexact, settings, origin, created_unix_ms }) {
+    return { name, records: inexact ? null : records, history_ms: settings.history_ms, source: origin?.name, created_unix_ms };
+}
+
 async function listAll() {
     const collections = [];
-    let cursor = null;
+    let cursor = "";
     do {
-        const page = await get("collections", { cursor });
-        collections.push(...page.collections);
+        const page = await call("Collections/ListCollections", { cursor });
+        collections.push(...page.collections.map(summaryOf));
         cursor = page.cursor;
     } while (cursor);
     return collections;
@@ -38,9 +43,9 @@ async function listAll() {
 
 /** The collections whose names contain the text, and their sources, so that a match keeps its place in its tree. */
 function withSources(collections, text) {
-    const byName = new Map(collections.map((it) => [it.collection, it]));
+    const byName = new Map(collections.map((it) => [it.name, it]));
     const selected = new Set();
-    for (const match of collections.filter((it) => it.collection.toLowerCase().includes(text))) {
+    for (const match of collections.filter((it) => it.name.toLowerCase().includes(text))) {
         let ancestor = match;
         while (ancestor && !selected.has(ancestor)) {
             selected.add(ancestor);
@@ -55,11 +60,11 @@ function withSources(collections, text) {
  * `branch` is ├, `last` is └, `line` is │, and `blank` only indents.
  */
 function treeRows(collections) {
-    const clones = new Map(collections.map((it) => [it.collection, []]));
+    const clones = new Map(collections.map((it) => [it.name, []]));
     const roots = [];
     for (const it of collections) (clones.get(it.source) ?? roots).push(it);
     // Trees come first, because they would be hard to find among many single collections.
-    const hasClones = (it) => clones.get(it.collection).length > 0;
+    const hasClones = (it) => clones.get(it.name).length > 0;
     roots.sort((one, other) => hasClones(other) - hasClones(one));
 
     const rows = [];
@@ -70,7 +75,7 @@ function treeRows(collections) {
         rows.push(row);
         const inherited = row.guides.slice(0, INDENT_LEVELS_MAX - 1)
             .map((guide) => (guide === "branch" || guide === "line" ? "line" : "blank"));
-        for (const [fromEnd, clone] of clones.get(row.collection).reverse().entries()) {
+        for (const [fromEnd, clone] of clones.get(row.name).reverse().entries()) {
             stack.push({ ...clone, guides: [...inherited, fromEnd === 0 ? "last" : "branch"] });
         }
     }
@@ -78,7 +83,7 @@ function treeRows(collections) {
 }
 
 function treeTable(rows) {
-    const name = (row) => h("div", row.guides.map((guide) => h(`span.guide.${guide}`)), collectionLink(row.collection));
+    const name = (row) => h("div", row.guides.map((guide) => h(`span.guide.${guide}`)), collectionLink(row.name));
     const history = (row) => (row.history_ms === 0 ? "not kept" : format.duration(row.history_ms));
     return table("Collections", rows, [
         ["Collection", name, "tree"],

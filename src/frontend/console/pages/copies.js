@@ -1,6 +1,6 @@
 // Copies of the data outside of this cluster: mirrors and backups.
 
-import { evenIfStale, get } from "../api.js";
+import { call, consistency, evenIfStale } from "../api.js";
 import { badge, detail, empty, facts, h, heading, prose, section, staleNote, table, toDo } from "../dom.js";
 import * as format from "../format.js";
 
@@ -14,7 +14,7 @@ const REPLICATION_TONES = {
 };
 
 export async function mirrorsPage({ status }) {
-    const mirrors = await evenIfStale((stale) => get("mirrors", { stale }));
+    const mirrors = await evenIfStale((stale) => call("Replications/ListReplications", { consistency: consistency(stale) }));
     const { replications, pushes, remote_mirrors: remoteMirrors } = mirrors;
     return [
         heading("Mirrors", "What this cluster follows, and which clusters follow it, as far as your token may see."),
@@ -94,9 +94,9 @@ function remoteMirrorTable(remoteMirrors, conditions) {
 }
 
 /** The name that health conditions use. */
-function watchName({ scope, watch }) {
+function watchName({ scope, name }) {
     const [namespace] = scope.split("/");
-    return `${namespace}/${watch}`;
+    return `${namespace}/${name}`;
 }
 
 function backupCard({ url, every_ms, keep_ms, rate, verified_unix_ms, warning, progress }, conditions) {

@@ -2,23 +2,30 @@
 // its history. Keys, values and content types are hostile input. They are only shown as text, whatever
 // their type claims.
 
-import { Failure, collectionPath, evenIfStale, get, getContent } from "../api.js";
+import { Failure, call, collectionName, collectionPath, evenIfStale, fromBase64, get, getContent } from "../api.js";
 import {
     address, badge, collectionLink, detail, dotted, empty, facts, failureNote, h, heading, link, note, section,
     staleNote, table,
 } from "../dom.js";
 import * as format from "../format.js";
+import { summaryOf } from "./collections.js";
 
 const PAGE_RECORDS = 50;
 const PAGE_VERSIONS = 20;
 // The API has no limit for a page of a diff, and a browser draws many rows slowly. So `skip` selects a part of a page.
 const PAGE_DIFFERENCES = 200;
 const STAT_ROWS = 10;
+// With fewer directories than this, the summary goes one level deeper, as `ratoon diff --stat` does.
+const STAT_DIRECTORIES_MIN = 4;
+const STAT_DEPTH_MAX = 8;
+// Each has up to 10,000 differences.
+const STAT_PAGES_MAX = 10;
 const PATCH_LINES_MAX = 2000;
 const PREVIEW_LENGTH_MAX = 120;
 const TYPE_LENGTH_MAX = 40;
 const TEXT_BYTES_MAX = 64 << 10;
 const BINARY_BYTES_MAX = 4 << 10;
+const FILE_TYPE = "application/vnd.ratoon.file";
 
 const TABS = new Map([
     ["records", { title: "Records", render: recordsTab }],
@@ -33,7 +40,8 @@ export async function collectionPage({ parameters }) {
     const tab = TABS.has(parameters.tab) ? parameters.tab : "records";
     const [described, content] = await Promise.all([
         // The records need no leader, so they are shown even if this fails. The tab reports a failure of both.
-        get(`collections/${collectionPath(name)}`).catch(() => null),
+        call("Collections/DescribeCollection", { collection: collectionName(name) })
+            .then(({ collection }) => summaryOf(collection), () => null),
         orFailure(TABS.get(tab).render({ ...parameters, name })),
     ]);
     const offered = [...TABS].filter(([id]) => id !== "diff" || described?.source || tab === "diff");
@@ -97,8 +105,8 @@ async function recordsTab({ name, prefix, at, cursor }) {
             at && badge("notice", `at ${at}`),
             pager("collection", { name, prefix, at }, { isFirst: !cursor, next: nextPage(page) })),
         page.records.length === 0 ? empty(none) : table("Records", page.records, [
-            ["Key", (record) => keyLink(record, { name, at }), "text"],
-            ["Value", preview, "text"],
+            ["Key", (record) => keyLink(bytesOf(record.key, record.key_base64), { name, at }), "text"],
+            ["Value", (record) => preview(routeContent(record)), "text"],
             ["Type", (record) => format.shortened(record.content_type, TYPE_LENGTH_MAX)],
             ["Version", (record) => [record.version, expiry(record)], "number"],
         ]),
@@ -106,10 +114,10 @@ async function recordsTab({ name, prefix, at, cursor }) {
 }
 
 async function tagsTab({ name }) {
-    const { tags } = await get(`tags/${collectionPath(name)}`);
+    const { tags } = await call("Collections/ListTags", { collection: collectionName(name) });
     if (tags.length === 0) return empty("This collection has no tags. `ratoon tag create` names a revision.");
     return table("Tags", tags, [
-        ["Tag", ({ tag }) => link("collection", { name, at: tag }, tag)],
+        ["Tag", (tag) => link("collection", { name, at: tag.name }, tag.name)],
         ["Log index", ({ index }) => index, "number"],
         ["Time", ({ unix_ms }) => format.time(unix_ms), "number"],
         ["Client", ({ client }) => client],
@@ -136,7 +144,7 @@ async function locksTab({ name, cursor }) {
 }
 
 async function logTab({ name, before }) {
-    const page = await get(`log/${collectionPath(name)}`, { before });
+    const page = await call("Changes/Log", { scope: collectionPath(name), before });
     if (page.entries.length === 0) return empty("No tags, merges or imports yet. Single writes are not in the log.");
     const what = ({ kind, tag, from, from_index, changed }) => (kind === "tag" ? ["tag ", h("span.data", tag)] : [
         `${kind}: ${format.count(changed, "record")}`,
@@ -145,7 +153,7 @@ async function logTab({ name, before }) {
     const undo = ({ undo_index, undo_unix_ms }) => undo_index && [
         link("collection", { name, at: undo_index }, `@${undo_index}`), detail(`until ${format.time(undo_unix_ms)}`),
     ];
-    const next = page.next && { before: page.next };
+    const next = page.next > 0 && { before: page.next };
     return [
         h("div.controls", pager("collection", { name, tab: "log" }, { isFirst: !before, next })),
         table("Log", page.entries, [
@@ -158,11 +166,9 @@ async function logTab({ name, before }) {
 }
 
 async function diffTab({ name, prefix, cursor, skip }) {
-    const path = collectionPath(name);
-    const [page, stat] = await Promise.all([
-        get(`diff/${path}`, { prefix, cursor }),
-        !cursor && !skip && get(`diffstat/${path}`, { prefix }),
-    ]);
+    const request = { to: collectionPath(name), ...boundsOf(prefix) };
+    const page = await call("Changes/Diff", { ...request, cursor });
+    const stat = !cursor && !skip && await statOf(request, page);
     const start = Number(skip) || 0;
     const end = start + PAGE_DIFFERENCES;
     const next = end < page.differences.length ? { cursor, skip: end } : nextPage(page);
@@ -177,21 +183,63 @@ async function diffTab({ name, prefix, cursor, skip }) {
             pager("collection", { name, tab: "diff", prefix }, { isFirst: !cursor && start === 0, next })),
         stat && differences.length > 0 && statTable(name, stat),
         differences.length === 0 ? empty(none) : table("Differences", differences, [
-            ["Key", (difference) => [keyLink(difference, { name }), patchOf(difference, page)], "text"],
+            ["Key", (difference) => [keyLink(difference.key, { name }), patchOf(difference, page)], "text"],
             ["Change", change],
-            ["In the source", ({ from }) => (from ? expandable(from) : h("span.muted", "absent")), "text"],
-            ["In the clone", ({ to }) => (to ? expandable(to) : h("span.muted", "absent")), "text"],
+            ["In the source", ({ from }) => (from ? expandable(messageContent(from)) : h("span.muted", "absent")), "text"],
+            ["In the clone", ({ to }) => (to ? expandable(messageContent(to)) : h("span.muted", "absent")), "text"],
         ]),
     ];
 }
 
+/** The keys that begin with the prefix. UTF-8 has no byte 0xff, so the last byte always has a successor. */
+function boundsOf(prefix) {
+    if (!prefix) return {};
+    const start = bytesOf(prefix);
+    return { start: btoa(byteString(start)), end: btoa(byteString(start.with(-1, start.at(-1) + 1))) };
+}
+
+/** Counts the differences of the first page and the following ones, by directory. */
+async function statOf(request, firstPage) {
+    const pages = [firstPage];
+    while (pages.at(-1).cursor && pages.length < STAT_PAGES_MAX) {
+        pages.push(await call("Changes/Diff", { ...request, cursor: pages.at(-1).cursor, keys_only: true }));
+    }
+    const differences = pages.flatMap((page) => page.differences).filter((it) => !isFolderMarker(it));
+    let groups = new Map();
+    for (let depth = 1; depth <= STAT_DEPTH_MAX && groups.size < STAT_DIRECTORIES_MIN; depth++) {
+        const directory = new RegExp(`^([^/]*/){0,${depth}}`);
+        groups = Map.groupBy(differences, ({ key }) => byteString(key).match(directory)[0]);
+    }
+    return {
+        total: countsOf(differences),
+        directories: Array.from(groups, ([path, group]) => ({ path: fromBase64(btoa(path)), ...countsOf(group) })),
+        isCut: pages.at(-1).cursor !== "",
+    };
+}
+
+function countsOf(differences) {
+    const counts = { added: 0, changed: 0, deleted: 0, conflicts: differences.filter((it) => it.conflict).length };
+    for (const difference of differences) counts[changeName(difference)]++;
+    return counts;
+}
+
+/** An empty record whose key ends with a slash stands for a directory. To add or delete one does not count. */
+function isFolderMarker({ key, from, to, conflict }) {
+    if (!byteString(key).endsWith("/") || (from && to) || conflict) return false;
+    const { bytes, fileSize } = messageContent(from ?? to);
+    return (fileSize ?? bytes.length) === 0;
+}
+
 /** The total, and the directories with the most differences. */
-function statTable(name, { total, directories, cursor }) {
+function statTable(name, { total, directories, isCut }) {
     const records = ({ added, changed, deleted }) => added + changed + deleted;
     const largest = directories.toSorted((one, other) => records(other) - records(one)).slice(0, STAT_ROWS);
-    const title = ({ prefix, label }) =>
-        label ?? (prefix ? link("collection", { name, tab: "diff", prefix }, h("span.data", format.visible(prefix))) : "top");
-    const sum = { ...total, label: cursor ? "at least, in all" : "in all" };
+    const directory = (path) => {
+        const [prefix, text] = [format.utf8(path), h("span.data", keyText(path))];
+        return prefix === null ? text : link("collection", { name, tab: "diff", prefix }, text);
+    };
+    const title = ({ path, label }) => label ?? (path.length > 0 ? directory(path) : "top");
+    const sum = { ...total, label: isCut ? "at least, in all" : "in all" };
     return table("Summary", directories.length > 1 ? [...largest, sum] : [sum], [
         ["Directory", title, "text"],
         ["Added", ({ added }) => added, "number"],
@@ -202,9 +250,9 @@ function statTable(name, { total, directories, cursor }) {
 }
 
 /** What has changed within a record. It is requested when the user opens it. */
-function patchOf({ key, key_base64, from, to }, page) {
+function patchOf({ key, from, to }, page) {
     if (!from || !to) return null;
-    const path = `patch/${collectionPath(page.to)}/${encodeKey(bytesOf(key, key_base64))}`;
+    const path = `patch/${collectionPath(page.to)}/${encodeKey(key)}`;
     const query = { from: page.from, from_at: page.from_index, at: page.to_index };
     const fill = async ({ target }) => {
         target.ontoggle = null;
@@ -250,7 +298,7 @@ async function historyTable(path, { name, key, at, cursor }) {
         page.versions.length === 0 ? empty("No versions are kept.") : table("History", page.versions, [
             ["Version", ({ version }) => version, "labelled"],
             ["Time", ({ unix_ms }) => format.time(unix_ms)],
-            ["Value", ({ record }) => (record ? [expandable(record), expiry(record)] : h("i", "deleted")), "text"],
+            ["Value", ({ record }) => (record ? [expandable(routeContent(record)), expiry(record)] : h("i", "deleted")), "text"],
         ]),
     ];
 }
@@ -279,8 +327,24 @@ function expiry({ expires_unix_ms }) {
 }
 
 function bytesOf(text, base64) {
-    if (text !== undefined) return new TextEncoder().encode(text);
-    return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+    return text === undefined ? fromBase64(base64) : new TextEncoder().encode(text);
+}
+
+/** One character for each byte. */
+function byteString(key) {
+    return String.fromCharCode.apply(null, key);
+}
+
+/** The `bytes` or the `fileSize` of a record from a route. */
+function routeContent({ value, value_base64, file_size }) {
+    return file_size === undefined ? { bytes: bytesOf(value, value_base64) } : { fileSize: file_size };
+}
+
+/** The same of a `Record` from a method. An encoded `File` begins with the tag 8 and its size as a varint, unless that is 0. */
+function messageContent({ value, content_type }) {
+    if (content_type !== FILE_TYPE) return { bytes: value };
+    const digits = value[0] === 8 ? value.subarray(1, value.findIndex((byte, at) => at > 0 && byte < 128) + 1) : [];
+    return { fileSize: digits.reduceRight((size, byte) => size * 128 + (byte % 128), 0) };
 }
 
 /** Also encodes slashes, so that the browser does not resolve the `..` in a key like `a/../b`. */
@@ -303,29 +367,28 @@ function keyText(bytes) {
     return Array.from(bytes, escape).join("");
 }
 
-function keyLink({ key, key_base64 }, parameters) {
-    const bytes = bytesOf(key, key_base64);
-    const text = h("span.data", format.shortened(keyText(bytes), PREVIEW_LENGTH_MAX));
-    return [link("record", { ...parameters, key: encodeKey(bytes) }, text), key_base64 && detail("not UTF-8")];
+function keyLink(key, parameters) {
+    const text = h("span.data", format.shortened(keyText(key), PREVIEW_LENGTH_MAX));
+    return [link("record", { ...parameters, key: encodeKey(key) }, text), format.utf8(key) === null && detail("not UTF-8")];
 }
 
-function preview({ value, value_base64, file_size }) {
-    if (file_size !== undefined) return h("i", `file of ${format.size(file_size)}`);
-    if (value_base64 !== undefined) return h("i", `binary, ${format.size(atob(value_base64).length)}`);
-    if (value === "") return h("i", "empty");
-    return h("span.data", format.visible(format.shortened(value, PREVIEW_LENGTH_MAX).replace(/[\n\r\t]+/g, " ")));
+function preview({ bytes, fileSize }) {
+    if (!bytes) return h("i", `file of ${format.size(fileSize)}`);
+    const text = format.utf8(bytes);
+    if (text === null) return h("i", `binary, ${format.size(bytes.length)}`);
+    if (text === "") return h("i", "empty");
+    return h("span.data", format.visible(format.shortened(text, PREVIEW_LENGTH_MAX).replace(/[\n\r\t]+/g, " ")));
 }
 
 /** A preview that opens, if it does not show the whole value. */
-function expandable(stored) {
-    const { value, value_base64, file_size } = stored;
-    if (file_size !== undefined || value?.length <= PREVIEW_LENGTH_MAX) return preview(stored);
+function expandable(content) {
+    const { bytes } = content;
+    if (!bytes || format.utf8(bytes)?.length <= PREVIEW_LENGTH_MAX) return preview(content);
     const fill = ({ target }) => {
-        const bytes = bytesOf(value, value_base64);
         target.append(valueText(bytes.subarray(0, TEXT_BYTES_MAX), bytes.length));
         target.ontoggle = null;
     };
-    return h("details", { ontoggle: fill }, h("summary", preview(stored)));
+    return h("details", { ontoggle: fill }, h("summary", preview(content)));
 }
 
 /** `bytes` are the first of a value that has `size` bytes. */

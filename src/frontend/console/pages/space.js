@@ -1,6 +1,6 @@
 // What uses the disk of the node. Measuring is expensive, so this page is not polled.
 
-import { evenIfStale, get } from "../api.js";
+import { call, consistency, evenIfStale } from "../api.js";
 import {
     bar, collectionLink, detail, dotted, empty, filteredTable, h, heading, section, staleNote, swatch, table,
 } from "../dom.js";
@@ -14,7 +14,7 @@ const PARTS = [
 ];
 
 export async function spacePage({ reload }) {
-    const usage = await evenIfStale((stale) => get("usage", { stale }));
+    const usage = await evenIfStale((stale) => call("Collections/MeasureUsage", { consistency: consistency(stale) }));
     const subtitle = "Estimated bytes on one node, after compression and deduplication. " +
         "Quotas count the charged bytes, before both. " +
         `Measured at ${format.clock(Date.now())}.`;
@@ -31,14 +31,14 @@ export async function spacePage({ reload }) {
 
 /** All bars of a table have the same scale. */
 function sizeColumns(rows) {
-    const largest = Math.max(...rows.map((row) => row.own_bytes));
-    const total = (row) => [h("b", row.is_estimate && "≈ ", format.size(row.own_bytes)), elsewhere(row)];
+    const largest = Math.max(...rows.map((row) => row.used.own_bytes));
+    const total = (row) => [h("b", row.is_estimate && "≈ ", format.size(row.used.own_bytes)), elsewhere(row.used)];
     return [
         ["Total", total, "number"],
-        ["Relative size", (row) => bar(PARTS.map(([, field, kind]) => [kind, row[field]]), largest), "picture"],
+        ["Relative size", (row) => bar(PARTS.map(([, field, kind]) => [kind, row.used[field]]), largest), "picture"],
         ...PARTS.map(([title, field, kind]) =>
-            [swatch(kind, title), (row) => format.size(row[field]), `number part ${kind}`]),
-        ["Charged", (row) => format.size(row.charged_bytes), "number"],
+            [swatch(kind, title), (row) => format.size(row.used[field]), `number part ${kind}`]),
+        ["Charged", (row) => format.size(row.used.charged_bytes), "number"],
     ];
 }
 
@@ -82,7 +82,7 @@ function collectionTable({ collections, omitted_collections }) {
 
 function disk({ node, namespaces }) {
     const parts = [
-        ["Collections", namespaces.reduce((sum, namespace) => sum + namespace.own_bytes, 0)],
+        ["Collections", namespaces.reduce((sum, namespace) => sum + namespace.used.own_bytes, 0)],
         ["Raft log", node.log_bytes],
         ["Snapshots", node.snapshot_bytes],
         ["Unused content of files", node.unused_file_bytes],

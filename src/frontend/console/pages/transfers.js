@@ -70,7 +70,7 @@ function runningTransfer({ transfer, isReported, rates }) {
         stall && note("warning", "No progress", stall),
         facts([
             ["Rate", format.rate(isReported ? transfer.bytes_per_second : null)],
-            ["Time left", format.duration(stall ? null : transfer.eta_ms)],
+            ["Time left", format.duration(stall || transfer.eta_ms === 0 ? null : transfer.eta_ms)],
         ]),
         h("details",
             h("summary", "Details"),

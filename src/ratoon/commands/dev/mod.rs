@@ -25,7 +25,7 @@ use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::{DevArguments, DevVerb};
 use ratoon_client::{Client, Profile};
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use ratoon_core::proto::v1::CreateAccessTokenRequest;
+use ratoon_core::proto::v1::{CreateAccessTokenRequest, ListAccessTokensRequest};
 use ratoon_core::types::{Code, Failure, Name};
 use ratoon_harness::{ClusterOptions, Launcher};
 use ratoon_runner::{ChaosCluster, Timeline};
@@ -206,7 +206,8 @@ async fn prepare(client: &Client, saved: Option<Credentials>) -> Result<Credenti
         }
     }
     let admin = Name::parse("client", "admin")?;
-    let valid = client.list_access_tokens(&admin).await?;
+    let request = ListAccessTokensRequest { client: admin.to_string(), consistency: None };
+    let valid = client.call(request).await?.tokens;
     let mut credentials = match saved {
         Some(saved) if valid.iter().any(|token| token.id == saved.token_id) => saved,
         _ => {
@@ -232,5 +233,5 @@ async fn create_console_token(client: &Client) -> Result<String, CliError> {
         ttl_ms: ACCESS_TOKEN_TTL_MS_MAX,
         grants: console::READ_ONLY.map(String::from).into(),
     };
-    Ok(client.create_access_token_with(request).await?.token)
+    Ok(client.call(request).await?.token)
 }

@@ -21,7 +21,11 @@ fn of(replica: &Replica, name: &str) -> (UsedBytes, Vec<String>) {
 }
 
 /// Each letter is a chunk of 1,000 bytes.
-fn put_file(replica: &mut Replica, collection: &str, letters: &str) -> Result<Reply, Failure> {
+fn put_file(
+    replica: &mut Replica,
+    collection: &str,
+    letters: &str,
+) -> Result<EncodedResponse, Failure> {
     put_file_as(replica, collection, letters, StoredChunk::from)
 }
 
@@ -30,7 +34,7 @@ fn put_file_as(
     collection: &str,
     letters: &str,
     store: fn(Chunk) -> StoredChunk,
-) -> Result<Reply, Failure> {
+) -> Result<EncodedResponse, Failure> {
     let chunks: Vec<Chunk> = letters
         .bytes()
         .map(|letter| Chunk::new(Bytes::from(vec![letter; 1_000]), false).unwrap())

@@ -81,7 +81,7 @@ impl Replica {
         )
     }
 
-    pub(super) fn receive(&mut self, name: &str, page: &[u8]) -> Result<Reply, Failure> {
+    pub(super) fn receive(&mut self, name: &str, page: &[u8]) -> Result<EncodedResponse, Failure> {
         let step = self.replication(name).1.unwrap().step;
         let page = Bytes::copy_from_slice(page);
         self.run(ReceivePage {

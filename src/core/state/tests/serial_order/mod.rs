@@ -9,6 +9,7 @@ mod checks;
 mod model;
 mod operations;
 
+use crate::proto::v1;
 use std::collections::{BTreeMap, VecDeque};
 
 use proptest::prelude::*;
@@ -78,11 +79,16 @@ impl<'a> Run<'a> {
     }
 
     /// The number of changed records, or the refusal. None: it is still running.
-    fn outcome(&self, began: Index, reply: Result<Reply, Failure>) -> Option<Result<u64, Code>> {
+    fn outcome(
+        &self,
+        began: Index,
+        reply: Result<EncodedResponse, Failure>,
+    ) -> Option<Result<u64, Code>> {
         match reply {
-            Ok(Reply::Collections { count, .. }) => return Some(Ok(count)),
             Err(failure) => return Some(Err(failure.code)),
-            Ok(_) => {}
+            // The response of a load has only one field, so it counts as running.
+            running if is_running(&running) => {}
+            done => return Some(Ok(decoded::<v1::MergeResponse>(done).changed)),
         }
         let status = read::describe_merge(&self.replica.view(), &name("default"), began).unwrap();
         if status.index == 0 {
