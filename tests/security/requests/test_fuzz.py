@@ -125,6 +125,7 @@ def test_no_request_causes_a_panic(lab, protocol):
                 continue
             answer = ask(request, identity, seconds=ANSWER_SECONDS, head_only=request.name in ["Watch", "ReadPages"])
             assert "caused a panic" not in f"{answer.headers}{answer.body[:999]}".replace("%20", " "), (request, answer)
+            assert "state is corrupt" not in f"{answer.headers}{answer.body[:999]}".replace("%20", " "), (request, answer)
             statuses[answer.status] += 1
             if answer.status in (0, 200, 204, 206):
                 pool[1:] = [request]

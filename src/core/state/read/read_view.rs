@@ -318,13 +318,15 @@ pub fn require_applied(view: &dyn View, index: Index) -> Result<Applied, Request
     Ok(applied)
 }
 
-/// What readers of a layer saw at an index, if that can still be read.
+/// What readers of a layer saw at an index, if that can still be read. A client may have chosen the index.
 pub fn readable_at(
     view: &dyn View,
     id: LayerId,
     layer: &Layer,
     index: Index,
-) -> Result<Option<ReadView>, StateError> {
+) -> Result<Option<ReadView>, RequestError> {
+    // A later index has no commit time, which would look like corruption.
+    require_applied(view, index)?;
     if layer.is_being_removed() {
         return Ok(None);
     }
@@ -337,7 +339,8 @@ pub fn readable_at(
         Some(watermark) => Some(watermark.time),
         None => Some(time_of(view, index)?),
     };
-    time.map(|time| ReadView::of_earlier(view, id, layer, Commit { index, time })).transpose()
+    let Some(time) = time else { return Ok(None) };
+    Ok(Some(ReadView::of_earlier(view, id, layer, Commit { index, time })?))
 }
 
 pub fn tag_row(

@@ -37,6 +37,7 @@ mod materialize;
 mod membership;
 mod merges;
 mod namesakes;
+mod numbers;
 mod planner;
 mod prefixes;
 mod quotas;
