@@ -143,13 +143,9 @@ impl Plan {
             None => GENERATED_BYTES_DEFAULT,
         };
         let data = file.data.map(|data| {
-            let found = path.with_file_name("").join(data.get_ref());
-            match found.canonicalize() {
-                Ok(path) => Ok(UserData { path, key: file.key }),
-                Err(error) => {
-                    Err(wrong(data.span().start, format!("{}: {error}", found.display())))
-                }
-            }
+            let found = find_data(path, data.get_ref());
+            let path = found.map_err(|problem| wrong(data.span().start, problem))?;
+            Ok(UserData { path, key: file.key })
         });
         for setting in &file.settings {
             let pair =
@@ -249,6 +245,19 @@ impl Plan {
     }
 }
 
+/// Resolves the `data` of the scenario file at `scenario`. The file may come from a stranger, so it reaches
+/// nothing outside its directory, not even through a symbolic link.
+fn find_data(scenario: &Path, data: &Path) -> Result<PathBuf, String> {
+    let resolve =
+        |path: PathBuf| path.canonicalize().map_err(|error| format!("{}: {error}", path.display()));
+    let directory = scenario.with_file_name("");
+    let found = resolve(directory.join(data))?;
+    if !found.starts_with(resolve(directory.join("."))?) {
+        return Err("the data is outside the directory of this file; use --import".to_owned());
+    }
+    Ok(found)
+}
+
 /// Parses one step. `nodes` counts the nodes that exist by now.
 fn parse_step(text: &str, nodes: &mut usize) -> Result<Step, String> {
     let step: Step = text.parse()?;
@@ -306,6 +315,26 @@ mod tests {
             assert!(error.line == 3 && error.problem.contains(problem), "{step}: {error}");
         }
         assert_eq!(parse("\nsteps = []").err().unwrap().line, 2);
+    }
+
+    #[test]
+    fn the_data_of_a_file_must_be_in_its_directory() {
+        let root = ratoon_harness::TemporaryDirectory::new().unwrap();
+        let [own, private] = ["own", "private"].map(|name| root.path().join(name));
+        std::fs::create_dir_all(own.join("photos")).unwrap();
+        std::fs::create_dir(&private).unwrap();
+        std::os::unix::fs::symlink(&private, own.join("link")).unwrap();
+        let parse = |data: &str| {
+            let text = format!("data = '{data}'\nsteps = ['wait']");
+            Plan::parse(&text, &own.join("mine.toml"), |_, _| Ok(()))
+        };
+
+        assert!(parse("photos").is_ok());
+        for outside in
+            ["..", "../private", "photos/../../private", "link", private.to_str().unwrap()]
+        {
+            assert!(parse(outside).err().unwrap().problem.contains("outside"), "{outside}");
+        }
     }
 
     #[test]

@@ -15,6 +15,10 @@ use serde_json::json;
 use crate::config::{Config, ConfigError};
 
 const DURATION_DEFAULT: Duration = Duration::from_secs(30);
+/// The sections of the settings that a scenario file may set. It may come from a stranger, so none of them names
+/// an address or a file.
+const SCENARIO_SECTIONS: [&str; 9] =
+    ["bulk", "files", "log", "membership", "memory", "raft", "scrub", "snapshot", "storage"];
 /// Time after a signal to kill the nodes and to delete their data.
 pub const TIDYING_MAX: Duration = Duration::from_secs(10);
 
@@ -90,8 +94,11 @@ fn read_file(path: &Path) -> Result<Plan, CliError> {
 }
 
 fn check_setting(key: &str, value: &str) -> Result<(), String> {
-    if key.starts_with("listen.") || key.starts_with("advertise.") {
-        return Err("a chaos test chooses the addresses itself".to_owned());
+    if !key.split_once('.').is_some_and(|(section, _)| SCENARIO_SECTIONS.contains(&section)) {
+        return Err(format!(
+            "a scenario may set only settings of {}",
+            SCENARIO_SECTIONS.join(", ")
+        ));
     }
     match Config::load(Path::new("/nonexistent"), [], &[(key.to_owned(), value.to_owned())]) {
         // Another setting of the file may resolve it.
@@ -141,5 +148,22 @@ pub fn present(
             "the run proves less than was asked for",
             "see what was not checked",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::SETTINGS;
+
+    #[test]
+    fn no_setting_of_a_scenario_takes_an_address_or_a_path() {
+        for setting in SETTINGS {
+            for value in ["0.0.0.0:7000", "example.com:7000", "https://example.com", "/etc/passwd"]
+            {
+                assert!(check_setting(setting.key, value).is_err(), "{}={value}", setting.key);
+            }
+        }
+        assert_eq!(check_setting("raft.tick_ms", "50"), Ok(()));
     }
 }
