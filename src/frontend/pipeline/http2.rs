@@ -20,11 +20,13 @@ use hyper::{Request, Response, StatusCode, Uri};
 use ratoon_core::limits::{self, MIB};
 use ratoon_core::types::Failure;
 use ratoon_node::meters::Protocol;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::body::{RequestBody, ResponseBody, Source, holding};
 use super::coalescing::Coalescer;
 use super::exchange::Arrival;
+use super::heads::{self, Scanner};
 use super::intake::{Intake, PORTION_BYTES};
 use super::listener::{HTTP_HEAD_BYTES_MAX, HTTP_IDLE, Listener, Socket};
 use super::{Connection, Exchange, unread};
@@ -97,12 +99,13 @@ pub(super) async fn serve(
 ) {
     let settings = Settings::of(connection);
     let intake = Intake::default();
+    let (head_sender, is_head_unfinished) = watch::channel(false);
     let handshake = Builder::new()
         .max_concurrent_streams(settings.streams)
         .initial_window_size(settings.stream_window_bytes)
         .max_header_list_size(settings.head_bytes)
         .data_frame_budget(SMALL_FRAMES_BUDGET)
-        .handshake::<_, Bytes>(intake.limit(socket));
+        .handshake::<_, Bytes>(intake.limit(socket, Scanner::new(head_sender)));
     let Some(Ok(mut streams)) = connection.drain.run_until_cancelled(handshake).await else {
         return;
     };
@@ -112,6 +115,7 @@ pub(super) async fn serve(
         let mut authenticated = pin!(connection.authenticated.cancelled().fuse());
         let mut drain = pin!(connection.drain.cancelled().fuse());
         let mut peer_gone = pin!(keep_alive(pings, &settings));
+        let mut head_evicted = pin!(heads::supervise(connection, is_head_unfinished));
         loop {
             tokio::select! {
                 biased;
@@ -122,6 +126,7 @@ pub(super) async fn serve(
                     start_stream(listener, connection, &coalescer, request, reply);
                 }
                 () = &mut peer_gone => return,
+                () = &mut head_evicted => return,
                 () = intake.portion_read() => intake.allow_next_portion().await,
             }
         }

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use ratoon_core::limits::KIB;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::heads::Scanner;
 use super::listener::Socket;
 
 /// The size of a portion. The last read of a portion may exceed it.
@@ -26,11 +27,12 @@ pub(super) struct Intake(Arc<AtomicUsize>);
 pub(super) struct PortionedSocket {
     socket: Box<dyn Socket>,
     intake: Intake,
+    scanner: Scanner,
 }
 
 impl Intake {
-    pub fn limit(&self, socket: Box<dyn Socket>) -> PortionedSocket {
-        PortionedSocket { socket, intake: self.clone() }
+    pub fn limit(&self, socket: Box<dyn Socket>, scanner: Scanner) -> PortionedSocket {
+        PortionedSocket { socket, intake: self.clone(), scanner }
     }
 
     /// Resolves once the current portion has been read. Poll it after every attempt to read: it
@@ -60,7 +62,9 @@ impl AsyncRead for PortionedSocket {
         }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
-        self.intake.0.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
+        let read = &buffer.filled()[before..];
+        self.intake.0.fetch_add(read.len(), Ordering::Relaxed);
+        self.scanner.handle_bytes(read);
         Poll::Ready(Ok(()))
     }
 }
@@ -106,8 +110,8 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_never_pauses_is_read_one_portion_at_a_time() {
         let intake = Intake::default();
-        let mut socket =
-            intake.limit(Box::new(tokio::io::join(tokio::io::repeat(0), tokio::io::sink())));
+        let endless = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());
+        let mut socket = intake.limit(Box::new(endless), Scanner::new(Default::default()));
         let mut portion = vec![0; PORTION_BYTES];
         for _ in 0..3 {
             assert!(intake.portion_read().now_or_never().is_none());

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! listener    accept, TLS, HTTP       descriptors, anonymous slots, CORS
-//! http2       one task for a stream   windows, unread bodies
+//! http2       one task for a stream   windows, unfinished heads, unread bodies
 //! connection  one for each socket     the client's share, revocation, unread responses
 //! exchange    one for each request    deadline, panics, access log, metrics
 //!   Protocol    finds the method and the credential
@@ -22,6 +22,7 @@ mod budget;
 mod coalescing;
 mod connection;
 mod exchange;
+mod heads;
 mod http2;
 mod intake;
 mod listener;
@@ -86,6 +87,8 @@ pub(crate) struct Pipeline {
     anonymous: Slots,
     /// Requests that wait for their turn on an anonymous connection.
     waiting: Slots,
+    /// Unfinished HTTP/2 heads.
+    heads: Slots,
     log: AccessLog,
     requests: Arc<Requests>,
 }
@@ -106,6 +109,7 @@ impl Pipeline {
                 limits::ANONYMOUS_CONNECTION_MS_MAX,
             ),
             waiting: Slots::new(limits::ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
+            heads: heads::slots(),
             log: AccessLog::new(logger),
             requests,
         })
