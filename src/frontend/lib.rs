@@ -4,6 +4,7 @@
 //! validates a request, passes it to the node's `Handle`, and converts the result.
 
 mod content;
+mod gateway;
 pub mod grpc;
 mod http;
 mod methods;
@@ -28,6 +29,7 @@ use thiserror::Error;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+pub use self::gateway::serve_gateway;
 use self::grpc::endpoints::EndpointsHeader;
 use self::grpc::server::{Grpc, standard_services};
 pub use self::http::{console_page, openapi};

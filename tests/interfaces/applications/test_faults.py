@@ -4,6 +4,7 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import suppress
@@ -100,7 +101,7 @@ def test_lost_writes_and_lost_data_are_reported_with_their_keys(user):
 
 
 def test_a_wrong_file_is_refused_with_its_line(user):
-    for header, step, line in [("\nsettings = ['raft.tik_ms=1']", "wait", 2), ("\n\n", "kill 4", 4)]:
+    for header, step, line in [("\nsettings = ['raft.tik_ms=1']", "wait", 2), ("\n\n", "kill 4", 4), ("settings = ['s3.listen=0.0.0.0:7']", "wait", 1), ("data = '..'", "wait", 1)]:
         done = chaos(user, [step], header=header)
         assert done.returncode == 2 and f"mine.toml, line {line}:" in done.stderr, done
 
@@ -191,6 +192,46 @@ def test_only_the_gateway_takes_steps_and_only_with_a_token(user):
         other = user.run(PROGRAM, "init", "--data=other", "--profile=other")
         refused = user.run(PROGRAM, "dev", "kill", "1", "--profile=other")
         assert (other.returncode, refused.returncode) == (0, 2), refused
+
+
+def test_a_revoked_token_takes_no_steps_even_while_no_node_runs(user):
+    data = f"--data={user.home / 'data'}"
+    with user.dev(data) as (_, printed):
+        gateway = printed["console"].split("/console")[0]
+        console = Http(gateway, printed["console"].split("token=")[1])
+        console.ok("POST /dev/step", "wait 1ms")
+        listed = user.run(PROGRAM, "client", "token", "list", "admin").stdout
+        [line] = [line for line in listed.splitlines() if "operate" in line]
+        assert user.run(PROGRAM, "client", "token", "revoke", "admin", line.split()[0], RATOON_YES="1").returncode == 0
+        wait_for(lambda: console("POST /dev/step", "wait 1ms").status == 403)
+
+        assert user.run(PROGRAM, "dev", "kill", "all").returncode == 0
+        for request in "POST /dev/step", "POST /dev/check", "GET /dev/nodes":
+            assert console(request, "heal").status == 403
+        assert user.run(PROGRAM, "dev", "heal").returncode == 0
+    with user.dev(data) as (_, printed):
+        gateway = printed["console"].split("/console")[0]
+        Http(gateway, printed["console"].split("token=")[1]).ok("GET /dev/nodes")
+
+
+def test_the_gateway_forwards_only_the_api_and_keeps_no_large_body(user):
+    with user.dev() as (_, printed):
+        gateway = printed["console"].split("/console")[0]
+        assert user.run(PROGRAM, "put", "demo", "k", "1").returncode == 0
+        # It forwards the requests of all clients, with their tokens.
+        other = json.loads(user.run(PROGRAM, "--json", "client", "token", "create", "admin").stdout)["token"]
+        for token in printed["token"], other, None:
+            for request, body in ("GET /v1/records/default/demo/k", None), ("POST /ratoon.v1.Cluster/ListNodes", {}):
+                direct, forwarded = (Http(url, token)(request, body) for url in [printed["url"], gateway])
+                assert (forwarded.status, forwarded.body, forwarded.headers["Ratoon-Dev"]) == (direct.status, direct.body, "1")
+
+        for path in "/v1/../metrics", "/v1/%2e%2E/metrics", "/v1/..\\metrics", "/v1/x/../../healthz":
+            assert Http(gateway, None)(f"GET {path}").status == 400, path
+        host, port = gateway.removeprefix("http://").split(":")
+        for path in "/dev/step", "/ratoon.v1.Records/Get":
+            with socket.create_connection((host, int(port)), 10) as opened:
+                opened.sendall(f"POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2000000\r\n\r\n".encode() + bytes(40_000))
+                assert opened.recv(12) == b"HTTP/1.1 413"
 
 
 def test_the_example_with_the_fixture_passes(user):

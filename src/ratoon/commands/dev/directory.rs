@@ -39,7 +39,6 @@ pub struct Directory {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Credentials {
     pub token: String,
-    pub token_id: String,
     pub s3_secret: String,
     /// The console's read-only access token; `None` until it is created.
     pub console_token: Option<String>,

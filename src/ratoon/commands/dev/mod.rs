@@ -32,7 +32,7 @@ use ratoon_runner::{ChaosCluster, Timeline};
 use serde_json::json;
 
 use self::directory::{Credentials, Directory, ProfileLink};
-use self::gateway::Gateway;
+use self::gateway::{Gateway, is_valid, list_tokens};
 use self::session::{DevNode, Session};
 use super::chaos::{TIDYING_MAX, could_not_run, own_program};
 use super::init::quoted;
@@ -97,7 +97,7 @@ async fn serve(
     let output = context.output;
     cluster.timeline = Arc::new(Timeline::new(Box::new(move |line| output.note(line))));
     let mut credentials = prepare(cluster.client(), directory.saved_credentials()).await?;
-    let (gateway, requests) = Gateway::open(&credentials).await?;
+    let (gateway, requests) = Gateway::open(&credentials, cluster.client().clone()).await?;
     credentials.gateway = Some(gateway.address);
     directory.save_credentials(&credentials)?;
 
@@ -206,21 +206,20 @@ async fn prepare(client: &Client, saved: Option<Credentials>) -> Result<Credenti
         }
     }
     let admin = Name::parse("client", "admin")?;
-    let valid = client.list_access_tokens(&admin).await?;
+    let listed = list_tokens(client).await?;
     let mut credentials = match saved {
-        Some(saved) if valid.iter().any(|token| token.id == saved.token_id) => saved,
+        Some(saved) if is_valid(&saved.token, &listed) => saved,
         _ => {
             let created = client.create_access_token(&admin, ACCESS_TOKEN_TTL_MS_MAX).await?;
             Credentials {
                 token: created.token,
-                token_id: created.id,
                 s3_secret: client.create_s3_key(&admin).await?.secret_access_key,
                 console_token: None,
                 gateway: None,
             }
         }
     };
-    if credentials.console_token.is_none() {
+    if !credentials.console_token.as_ref().is_some_and(|token| is_valid(token, &listed)) {
         credentials.console_token = Some(create_console_token(client).await?);
     }
     Ok(credentials)

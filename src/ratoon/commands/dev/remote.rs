@@ -96,6 +96,10 @@ async fn post(
         Some("step_refused") => {
             CliError::refused("step_refused", detail, "`ratoon status` shows the nodes")
         }
+        Some("permission_denied") => {
+            let hint = "start `ratoon dev` again, which replaces a revoked token";
+            Failure::new(Code::PermissionDenied, detail).hint(hint).into()
+        }
         _ => CliError::refused(
             "local_fault",
             detail,
