@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-pytest.register_assert_rewrite("nodes", "places")
+pytest.register_assert_rewrite("nodes", "places", "proxies")
 
 from nodes import LONG, Lab, build_faults  # noqa: E402
 

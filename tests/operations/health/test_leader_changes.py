@@ -12,7 +12,6 @@ import threading
 import time
 import tomllib
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
 
 import boto3
 import botocore.config
@@ -20,19 +19,14 @@ import grpc
 import pytest
 import ratoon
 from grpc_tools import protoc
-from nodes import COLLECTION, DEADLINE_SECONDS, LONG, ROOT, Cluster, call, host_and_port, wait_for
+from nodes import COLLECTION, DEADLINE_SECONDS, LONG, ROOT, Cluster, wait_for
+from proxies import Listeners, start_haproxy
 
 NAMESPACE, NAME = COLLECTION.split("/")
 RESTARTS = 10 if LONG else 4
 KILLS = 5 if LONG else 2
 CLIENTS_PER_INTERFACE = 2
 GENERATING = threading.Lock()
-
-
-class Listeners(NamedTuple):
-    api: str
-    http: str
-    s3: str
 
 
 @functools.cache
@@ -137,27 +131,10 @@ def flawless_load(cluster: Cluster, at: Listeners) -> Iterator[None]:
     cluster.lab.measurements.append(f"steps without a failure: {dict(counts)}")
 
 
-def start_haproxy(cluster: Cluster) -> Listeners:
-    """Runs the documented configuration, with the addresses of this cluster."""
-    front = Listeners(*(cluster.lab.new_address() for _ in Listeners._fields))
-    text = (ROOT / "docs/deploy/haproxy.cfg").read_text()
-    for port, name in zip([7402, 7403, 7404], Listeners._fields):
-        text = text.replace(f"bind :{port}", f"bind {getattr(front, name)}")
-        for node in cluster.nodes:
-            check = f"port {host_and_port(node.http)[1]}"
-            text = text.replace(f"10.0.0.{node.id}:{port}", f"{getattr(node, name)} {check}")
-    config = cluster.directory / "haproxy.cfg"
-    config.write_text(text)
-
-    cluster.lab.spawn(["/usr/sbin/haproxy", "-db", "-f", config], cluster.directory / "haproxy.log")
-    wait_for("HAProxy", lambda: call(front.http, "GET /readyz"))
-    return front
-
-
 @pytest.mark.slow
 def test_rolling_restarts_behind_haproxy_fail_no_request(lab):
     cluster = lab.cluster(3, has_s3=True)
-    with flawless_load(cluster, start_haproxy(cluster)):
+    with flawless_load(cluster, start_haproxy(lab, cluster.nodes)):
         for restart in range(RESTARTS):
             # HAProxy needs two checks to use the last node again.
             time.sleep(5)
