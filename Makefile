@@ -108,6 +108,7 @@ test-build: wheel faulty
 	@.ci/prepare pytest
 	@.ci/venv tests/requirements.txt >/dev/null
 	@tests/replication/stores/install >/dev/null
+	@tests/operations/proxies/install >/dev/null
 	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-run
 	cargo test $(FLAGS) --tests --no-run
 	$(BUILD) --bin ratoon-chaos

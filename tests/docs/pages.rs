@@ -23,7 +23,8 @@ fn root() -> &'static Path {
 /// All files with this extension below `folder`, in the order of their paths.
 fn load(folder: &str, extension: &str) -> Vec<File> {
     let files = walkdir::WalkDir::new(root().join(folder)).sort_by_file_name();
-    let files = files.into_iter().filter_map(Result::ok).map(walkdir::DirEntry::into_path);
+    let files = files.into_iter().filter_entry(|entry| entry.file_name() != "node_modules");
+    let files = files.filter_map(Result::ok).map(walkdir::DirEntry::into_path);
     files
         .filter(|path| path.extension().is_some_and(|found| found == extension))
         .map(|path| File {
