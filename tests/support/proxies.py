@@ -81,7 +81,7 @@ class Front(NamedTuple):
 
 def replaced(text: str, replacements: dict[str, object]) -> str:
     for old, new in replacements.items():
-        assert text.count(old) == 1, f"the configuration must contain {old} once"
+        assert old in text, f"the configuration lacks {old}"
         text = text.replace(old, str(new))
     return text
 

@@ -119,7 +119,7 @@ def start_stub(lab: Lab, is_ready: bool, received: list[str]) -> Listeners:
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.send_response(200 if is_ready else 503)
+            self.send_response(503 if self.path == "/readyz" and not is_ready else 200)
             self.send_header("Content-Type", "text/html")
             self.end_headers()
 
@@ -151,11 +151,25 @@ def test_a_write_without_a_response_is_not_replayed(lab, proxy):
     assert received == list(writes)
 
 
-def test_nginx_sends_nothing_to_a_node_that_is_not_ready(lab):
+def test_nginx_prefers_a_node_that_is_ready(lab):
+    received = {True: [], False: []}
+    front = Front(start_nginx(lab, [start_stub(lab, is_ready, received[is_ready]) for is_ready in (False, True, False)]))
+    for _ in range(3):
+        front.send(f"PUT /v1/records/{COLLECTION}/key", b"1")
+    assert received == {True: ["PUT"] * 3, False: []}
+
+
+def test_nginx_forwards_writes_while_an_election_leaves_no_node_ready(lab):
     received = []
     front = Front(start_nginx(lab, [start_stub(lab, is_ready=False, received=received) for _ in range(3)]))
+    for _ in range(2):
+        assert front.send(f"PUT /v1/files/{COLLECTION}/key", bytes(2 * MIB)).status == 502
+    assert received == ["PUT"] * 2
+
+
+def test_nginx_responds_with_503_if_no_node_has_received_the_write(lab):
+    front = Front(start_nginx(lab, [Listeners("", lab.new_address(), "") for _ in range(3)]))
     assert front.send(f"PUT /v1/records/{COLLECTION}/key", b"1").status == 503
-    assert not received
 
 
 def test_a_key_cannot_reach_another_application_on_the_host_of_nginx(lab):
