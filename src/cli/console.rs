@@ -18,8 +18,7 @@ Examples:
   ratoon cluster console
   ratoon cluster console --url https://ratoon.example.com --ttl 1h";
 
-/// The grants of a read-only access token. Access tokens work only over HTTP, where the grant
-/// `operate` is read-only.
+/// An access token that is restricted to these grants can change nothing.
 pub const READ_ONLY: [&str; 2] = ["operate", "*=read"];
 
 #[derive(Debug, Args)]

@@ -70,8 +70,8 @@ pub struct Target {
     pub examples: Vec<(&'static str, Vec<u8>)>,
     /// Tokens of a text format, which mutations insert.
     pub words: &'static [&'static str],
-    /// The examples are different in each run, for example because they contain new keys. They are not
-    /// stored in the corpus.
+    /// The examples are different in each run, for example because they contain new keys, or they
+    /// follow from the schema. They are not stored in the corpus.
     pub is_generated: bool,
 }
 

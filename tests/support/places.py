@@ -49,7 +49,7 @@ def with_code(status: dict, code: str) -> list[dict]:
 
 
 def console_data(cluster: Cluster) -> dict:
-    return json.loads(cluster.running()[0].call("GET /v1/status/details"))
+    return json.loads(cluster.running()[0].call("POST /ratoon.v1.Cluster/Status"))
 
 
 def assert_shown(cluster: Cluster, code: str) -> bool:

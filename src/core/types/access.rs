@@ -118,6 +118,20 @@ impl RegisteredClient {
         }
     }
 
+    /// Whether the request has an access token that permits only a part of what its client may do.
+    pub fn is_restricted(&self) -> bool {
+        self.credential.restriction().is_some()
+    }
+
+    /// Whether the request has an access token that is restricted to `read` and `operate`. It may
+    /// change nothing, not even what these grants let a client change, like a watch or the leader.
+    pub fn is_read_only(&self) -> bool {
+        self.credential.restriction().is_some_and(|grants| {
+            let mut permissions = grants.namespaces.values().chain(grants.prefixes.values());
+            !grants.admin && permissions.all(|it| *it == Permission::Read)
+        })
+    }
+
     /// The client that a new cluster begins with: the administrator `admin`.
     pub fn first(key: [u8; 32]) -> RegisteredClient {
         let name = Name::parse("client", "admin").expect("the constant is a name");
@@ -205,7 +219,7 @@ impl RegisteredClient {
     /// Fails unless the client has this name, or is an administrator. A restricted access token
     /// does not count as its client, or it could create an unrestricted token.
     pub fn require_self_or_admin(&self, name: &Name) -> Result<(), Failure> {
-        let is_self = self.name == *name && self.credential.restriction().is_none();
+        let is_self = self.name == *name && !self.is_restricted();
         if is_self { Ok(()) } else { self.require_admin() }
     }
 

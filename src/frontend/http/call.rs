@@ -162,27 +162,29 @@ impl Call {
         Ok(())
     }
 
-    /// Refuses a request with a precondition or encoding header that the route does not
-    /// honour. A write must not be executed without a precondition or an encoding that its
-    /// sender relies on.
-    pub fn refuse_other_headers(&self, honoured: &[Header]) -> Handled<()> {
+    /// Refuses a precondition that the request does not honour. A write must not be executed
+    /// without one that its sender relies on.
+    pub fn refuse_preconditions(&self, honoured: &[Header]) -> Handled<()> {
         let optional = [Header::IfMatch, Header::IfNoneMatch];
-        let unknown =
-            optional.into_iter().filter(|header| !honoured.contains(header)).map(Header::name);
-        let mut unsupported = unknown.chain(["If-Unmodified-Since", "Content-Range"]);
-        let is_encoded =
-            self.head.headers.get(CONTENT_ENCODING).is_some_and(|value| value != "identity");
-        match unsupported
-            .find(|name| self.head.headers.contains_key(*name))
-            .or(is_encoded.then_some("Content-Encoding"))
-        {
-            Some(name) => Err(Problem::invalid(
-                format!("this request does not support the header {name}"),
-                "/openapi.json lists the headers of each request",
-            )),
-            None => Ok(()),
+        let unknown = optional.into_iter().filter(|header| !honoured.contains(header));
+        let mut unsupported =
+            unknown.map(Header::name).chain(["If-Unmodified-Since", "Content-Range"]);
+        let found = unsupported.find(|name| self.head.headers.contains_key(*name));
+        found.map_or(Ok(()), |name| Err(unsupported_header(name)))
+    }
+
+    /// Refuses a compressed body, which a route would store as it is.
+    pub fn refuse_encoding(&self) -> Handled<()> {
+        match self.head.headers.get(CONTENT_ENCODING) {
+            Some(value) if value != "identity" => Err(unsupported_header("Content-Encoding")),
+            _ => Ok(()),
         }
     }
+}
+
+fn unsupported_header(name: &str) -> Problem {
+    let message = format!("this request does not support the header {name}");
+    Problem::invalid(message, "/openapi.json lists the headers of each route")
 }
 
 /// The ETag of a record is its version in quotes.

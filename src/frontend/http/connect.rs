@@ -10,15 +10,16 @@
 //! because browsers cannot call them.
 
 use std::convert::Infallible;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use data_encoding::BASE64_NOPAD;
+use flate2::read::MultiGzDecoder;
 use futures::{StreamExt, TryStreamExt, stream};
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use prost::Message;
@@ -32,11 +33,11 @@ use ratoon_net::shortened;
 use serde_json::{Value, json};
 
 use super::call::Call;
-use super::input::collect;
+use super::input::{collect, error_bytes};
 use super::output::write_json;
 use super::problem::Problem;
 use super::route::{Handled, lost_answer};
-use crate::grpc::framing::{self, Framed, PREFIX_BYTES};
+use crate::grpc::framing::{Framed, PREFIX_BYTES};
 use crate::grpc::{self, Dispatch, Messages, schema};
 use crate::methods;
 use crate::pipeline::{Budget, RequestBody};
@@ -49,7 +50,8 @@ const VALUE_BYTES: usize = 64;
 const OBJECTS_MAX: usize = 3 * BATCH_WRITES_MAX + 2;
 const VALUES_MAX: usize = 4 * OBJECTS_MAX;
 
-/// The flag of the last frame of a stream.
+/// The flags of a frame.
+const COMPRESSED: u8 = 1;
 const END_OF_STREAM: u8 = 2;
 
 /// How a request and its responses are encoded.
@@ -85,7 +87,7 @@ impl Encoding {
     /// The response to a call that has failed before its first message.
     pub fn refusal(self, problem: Problem) -> Response {
         let (code, status) = match problem.own_status() {
-            // The request is not a call of any method.
+            // The request is not a call that this node can serve.
             Some(status) => ("unimplemented", status),
             None if self.is_stream => {
                 return self.response(end_of_stream(Some(problem.failure())).into());
@@ -116,8 +118,7 @@ pub(super) fn find(head: &Parts) -> Handled<&'static rpc::Method> {
         return Err(Problem::method_not_allowed(&[&Method::POST]));
     }
 
-    let is_grpc =
-        |value: &hyper::header::HeaderValue| value.as_bytes().starts_with(b"application/grpc");
+    let is_grpc = |value: &HeaderValue| value.as_bytes().starts_with(b"application/grpc");
     if Encoding::of(head).is_stream != method.streams_responses
         || head.headers.get(CONTENT_TYPE).is_some_and(is_grpc)
     {
@@ -134,12 +135,17 @@ pub(super) async fn serve(
     call: Call,
     body: RequestBody,
 ) -> Handled<Response> {
-    call.refuse_other_headers(&[])?;
+    // Without the options that its sender has put there, a request could delete more than was meant.
+    if call.head.uri.query().is_some() {
+        return Err(Problem::invalid("a method takes no query", "put its fields into the body"));
+    }
+    call.refuse_preconditions(&[])?;
+
     let encoding = Encoding::of(&call.head);
     let budget = call.caller.budget.clone();
     let descriptor = method.descriptor();
 
-    let mut request = read_request(method, encoding, body, &budget).await?;
+    let mut request = read_request(method, &call.head, body, &budget).await?;
     if encoding.is_json {
         request = from_json(descriptor.input(), &request, &budget)?;
     }
@@ -168,25 +174,66 @@ pub(super) async fn serve(
 
 async fn read_request(
     method: &rpc::Method,
-    encoding: Encoding,
+    head: &Parts,
     body: RequestBody,
     budget: &Budget,
 ) -> Handled<Bytes> {
+    let encoding = Encoding::of(head);
     // JSON has bytes in base64.
     let bytes_max = methods::Method::of(method).message_bytes_max;
     let bytes_max =
         if encoding.is_json { HTTP_DOCUMENT_BYTES_MAX.min(2 * bytes_max) } else { bytes_max };
-    let too_large =
-        || Failure::new(Code::BatchTooLarge, "the request is too large for this method");
-    let bytes = collect(body, budget, bytes_max, too_large).await?;
-    if !encoding.is_stream {
-        return Ok(bytes);
-    }
+    let mut message = collect(body, budget, bytes_max, too_large).await?;
 
-    let frames = framing::split(stream::iter([Ok(bytes)]).boxed(), bytes_max, None);
-    let mut frames: Vec<Bytes> = frames.take(2).try_collect().await?;
-    let only = frames.pop().filter(|_| frames.is_empty());
-    Ok(only.ok_or_else(|| invalid("the request must have exactly one message"))?)
+    let header = if encoding.is_stream { "connect-content-encoding" } else { "content-encoding" };
+    let mut compression = head.headers.get(header).map(HeaderValue::as_bytes);
+    if encoding.is_stream {
+        let is_compressed;
+        (is_compressed, message) = only_frame(message)?;
+        compression = is_compressed.then_some(compression.unwrap_or_default());
+    }
+    match compression {
+        None | Some(b"identity") => Ok(message),
+        // Some official clients compress every request by default.
+        Some(b"gzip") => Ok(gunzip(&message, bytes_max, budget)?),
+        Some(_) => Err(Problem::invalid(
+            "the supported encodings are gzip and identity",
+            "use one of them",
+        )
+        .with_status(StatusCode::NOT_IMPLEMENTED)),
+    }
+}
+
+fn too_large() -> Failure {
+    Failure::new(Code::BatchTooLarge, "the request is too large for this method")
+}
+
+/// Returns whether the message of a streaming call is compressed, and the message.
+fn only_frame(body: Bytes) -> Result<(bool, Bytes), Failure> {
+    match body.split_first_chunk::<PREFIX_BYTES>() {
+        Some(([flags @ (0 | COMPRESSED), length @ ..], message))
+            if u32::from_be_bytes(*length) as usize == message.len() =>
+        {
+            Ok((*flags == COMPRESSED, body.slice(PREFIX_BYTES..)))
+        }
+        _ => Err(invalid(
+            "the body must be one frame: a byte 0, a length of 4 bytes, and the request",
+        )),
+    }
+}
+
+fn gunzip(compressed: &[u8], bytes_max: usize, budget: &Budget) -> Result<Bytes, Failure> {
+    const STEP_BYTES: u64 = 64 << 10;
+    let mut decoder = MultiGzDecoder::new(compressed);
+    let mut message = Vec::new();
+    loop {
+        let read = decoder.by_ref().take(STEP_BYTES).read_to_end(&mut message);
+        match read.map_err(|error| invalid(format!("the body is not valid gzip: {error}")))? {
+            0 => return Ok(message.into()),
+            _ if message.len() > bytes_max => return Err(too_large()),
+            count => budget.receive(count)?,
+        }
+    }
 }
 
 /// Converts a request to protobuf. An empty body is an empty message. Unknown fields are refused.
@@ -199,8 +246,8 @@ pub(super) fn from_json(
         return Ok(Bytes::new());
     }
     // Strings are in memory once as values, and once encoded.
-    budget.receive(json.len())?;
-    let _parsed = budget.hold(parsed_bytes(json)? + json.len())?;
+    let parsing =
+        budget.hold_for_conversion(parsed_bytes(json)? + 2 * json.len() + error_bytes(json))?;
 
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let message = DynamicMessage::deserialize(descriptor.clone(), &mut deserializer)
@@ -209,7 +256,10 @@ pub(super) fn from_json(
             invalid(format!("the body is not a {}: {}", descriptor.name(), shortened(&error)))
                 .hint("docs/reference/api.md lists its fields; bytes are written in base64")
         })?;
-    Ok(message.encode_to_vec().into())
+    let encoded = message.encode_to_vec();
+    drop((message, parsing));
+    budget.receive(encoded.len())?;
+    Ok(encoded.into())
 }
 
 /// The memory for the structure of a parsed document. Three bytes, `{},`, can become a message.
@@ -248,12 +298,15 @@ impl Writer {
     fn write(&self, response: Framed) -> Result<Bytes, Failure> {
         let Encoding { is_json, is_stream } = self.encoding;
         if !is_json {
-            return Ok(if is_stream { response.into_bytes() } else { response.into_message() });
+            let bytes = if is_stream { response.into_bytes() } else { response.into_message() };
+            // Later, a lack of memory could only abort the response.
+            self.budget.cover_answer(bytes.len())?;
+            return Ok(bytes);
         }
 
         let encoded = response.into_message();
         let messages = schema::count_messages(self.descriptor.name(), &encoded);
-        let _parsed = self.budget.hold(messages * MESSAGE_BYTES)?;
+        let _parsed = self.budget.hold_for_conversion(messages * MESSAGE_BYTES)?;
         let message = DynamicMessage::decode(self.descriptor.clone(), encoded);
         let message = Json::canonical(message.expect("this node has just encoded it"));
 

@@ -84,7 +84,8 @@ fn requests_in_json() {
         (method.name, format!("{}\n{json}", method.name).into_bytes())
     };
     let examples = rpc::METHODS.iter().map(example).collect();
-    let target = Target { words: WORDS, ..Target::new("connect-request", examples) };
+    let target =
+        Target { words: WORDS, is_generated: true, ..Target::new("connect-request", examples) };
     target.run(|input| {
         let mut lines = input.splitn(2, |byte| *byte == b'\n');
         let name = lines.next().unwrap_or_default();

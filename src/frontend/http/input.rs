@@ -67,7 +67,18 @@ async fn collect_document(body: RequestBody, budget: &Budget) -> Handled<Bytes> 
     let document = collect(body, budget, HTTP_DOCUMENT_BYTES_MAX, refusal).await?;
     // A list item may take ten times its size once it is parsed, but lists are limited.
     budget.receive((10 * document.len()).min(PARSED_LISTS_BYTES_MAX))?;
+    budget.receive(error_bytes(&document))?;
     Ok(document)
+}
+
+/// The memory by which the error for a document may exceed the document. serde quotes a string of
+/// the wrong type in full, with up to six characters for each byte, and copies that text.
+pub(super) fn error_bytes(json: &[u8]) -> usize {
+    if json.is_ascii() && !json.contains(&0x7f) {
+        return 0;
+    }
+    let unusual = json.utf8_chunks().flat_map(|it| it.valid().chars()).filter(|it| *it > '~');
+    3 * unusual.map(|it| it.escape_debug().len().saturating_sub(it.len_utf8())).sum::<usize>()
 }
 
 pub(super) fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Handled<T> {

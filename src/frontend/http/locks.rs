@@ -52,7 +52,8 @@ pub(super) async fn acquire(
     options: v1::AcquireLockRequest,
     (): (),
 ) -> Handled<Json<Acquired>> {
-    let ttl_ms = if options.ttl_ms == 0 { TTL_MS_DEFAULT } else { options.ttl_ms };
+    let ttl_ms =
+        if options.ttl_ms == 0 && options.fence == 0 { TTL_MS_DEFAULT } else { options.ttl_ms };
     let request = v1::AcquireLockRequest {
         collection: call.collection()?,
         key: call.key(),

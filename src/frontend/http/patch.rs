@@ -5,7 +5,7 @@ use futures::TryStreamExt;
 use ratoon_api::diff::{Patch, Side};
 use ratoon_core::limits::MIB;
 use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, CollectionName};
+use ratoon_core::types::{Code, CollectionName, Revision};
 use serde_json::{Value, json};
 
 use super::call::Call;
@@ -28,6 +28,9 @@ pub(super) async fn patch(call: Call, options: v1::GetRequest, (): ()) -> Handle
     let to: CollectionName = call.scope()?.to_string().parse()?;
     let from = call.query("from").map_or(Ok(to.clone()), |name| name.parse())?;
     let from_at = call.query("from_at").map(|text| parse_revision(&text)).transpose()?;
+    if let Some(Revision::Index(index)) = from_at {
+        call.require_reached(index).await?;
+    }
     let revision = (&from_at.unwrap_or_default()).into();
 
     let from = side(&call, &from, v1::GetRequest { revision, ..options.clone() }).await?;

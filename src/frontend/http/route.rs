@@ -123,7 +123,8 @@ impl Route {
 
     pub async fn run(&self, call: Call, body: RequestBody) -> Handled<Response> {
         if self.method != Method::GET {
-            call.refuse_other_headers(self.headers)?;
+            call.refuse_preconditions(self.headers)?;
+            call.refuse_encoding()?;
         }
         let query = Query::parse(&self.query, call.head.uri.query().unwrap_or_default())?;
         if query.highest_index > 0 {

@@ -55,7 +55,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::new("POST /v1/locks/{namespace}/{collection}/{key}", AcquireLockRequest::METHOD, locks::acquire)
             .named("acquireLock", "Acquire a lock, by default for 10s. It fails with 412 while the lock is held."),
         Route::new("PUT /v1/locks/{namespace}/{collection}/{key}", AcquireLockRequest::METHOD, locks::renew)
-            .named("renewLock", "Keep the lock with this `fence` for another ttl. It fails with 412 if the lock is lost."),
+            .named("renewLock", "Keep the lock with this `fence` for its original TTL. It fails with 412 if the lock is lost."),
         Route::new("DELETE /v1/locks/{namespace}/{collection}/{key}", ReleaseLockRequest::METHOD, locks::release)
             .named("releaseLock", "Release or break a lock. It fails with 412 if the lock is lost."),
         Route::new("GET /v1/locks/{namespace}/{collection}", ListLocksRequest::METHOD, locks::list)

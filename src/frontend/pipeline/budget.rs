@@ -78,6 +78,20 @@ impl Budget {
         self.try_take(Resource::RequestBytes, bytes).ok_or_else(exhausted)
     }
 
+    /// Like `hold`, but does not invite a retry of a request that can never fit.
+    pub fn hold_for_conversion(&self, bytes: usize) -> Result<Units, Failure> {
+        let own_bytes = {
+            let held = self.held.lock();
+            held.received.count() + held.kept.count()
+        };
+        if own_bytes + bytes > self.request.share().limit(Resource::RequestBytes) {
+            let message = "this JSON needs more memory than the node gives to one client";
+            return Err(Failure::new(Code::BatchTooLarge, message)
+                .hint("use smaller requests or application/proto, or raise memory.bytes_max"));
+        }
+        self.hold(bytes)
+    }
+
     /// Reserves request bytes until the client has read the response.
     pub fn keep(&self, bytes: usize) -> Result<(), Failure> {
         grow(&mut self.held.lock().kept, bytes)

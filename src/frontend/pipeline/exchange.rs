@@ -267,6 +267,14 @@ impl Admission {
             Access::Operator => client.require_operate()?,
             Access::Administrator | Access::Unspecified => client.require_admin()?,
         }
+        if client.is_read_only()
+            && method.effect != Effect::Read
+            && method.name != "RevokeAccessToken"
+        {
+            let message = "this access token is read-only";
+            return Err(Failure::new(Code::PermissionDenied, message).hint("use another one"));
+        }
+
         if method.working_bytes > 0 {
             budget.reserve_working(method.working_bytes).await;
         }

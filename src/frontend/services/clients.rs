@@ -12,6 +12,10 @@ use crate::pipeline::Caller;
 use ratoon_net::PublicKey;
 use ratoon_node::StateView;
 
+fn own_or_named(caller: &types::RegisteredClient, name: &str) -> Result<types::Name, Failure> {
+    if name.is_empty() { Ok(caller.name.clone()) } else { Ok(client_from(name)?) }
+}
+
 #[tonic::async_trait]
 impl Clients for Services {
     async fn create_client(
@@ -67,10 +71,7 @@ impl Clients for Services {
         caller: Caller,
         request: CreateAccessTokenRequest,
     ) -> Result<CreateAccessTokenResponse, Failure> {
-        let client = match &*request.client {
-            "" => caller.name.clone(),
-            name => client_from(name)?,
-        };
+        let client = own_or_named(&caller, &request.client)?;
         let token = BearerToken { client, secret: rand::random() };
         let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
         let (_, response) = self.propose(&caller, caller.session, command).await?;
@@ -97,7 +98,7 @@ impl Clients for Services {
         let consistency = request.consistency;
         self.reads
             .answer(caller, request, consistency, |request, state, caller| {
-                let client = client_from(&request.client)?;
+                let client = own_or_named(caller, &request.client)?;
                 caller.require_self_or_admin(&client)?;
                 let mut tokens = read::access_tokens(&*state.view, &client)?;
                 tokens.retain(|token| !token.has_expired(state.now));

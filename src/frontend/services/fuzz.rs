@@ -243,7 +243,8 @@ fn requests_of_every_method() {
     };
     // The first request builds the schema, which must not count as that request's memory.
     decode::<PutRequest>(&[]).unwrap();
-    Target::new("method-request", rpc::METHODS.iter().map(example).collect()).run(|input| {
+    let examples = rpc::METHODS.iter().map(example).collect();
+    Target { is_generated: true, ..Target::new("method-request", examples) }.run(|input| {
         let mut lines = input.splitn(2, |byte| *byte == b'\n');
         let name = lines.next().unwrap_or_default();
         let Some(method) = rpc::METHODS.iter().find(|method| method.name.as_bytes() == name) else {

@@ -20,10 +20,10 @@ mod snapshots;
 mod watch;
 
 use ratoon_api::rpc::WriteRequest;
-use ratoon_core::proto::session_from;
 use ratoon_core::proto::v1::SessionSequence;
+use ratoon_core::proto::{invalid, session_from};
 use ratoon_core::state::admit;
-use ratoon_core::types::{Command, EncodedResponse, Failure, Index, Request};
+use ratoon_core::types::{Code, Command, EncodedResponse, Failure, Index, Request};
 use ratoon_node::{Handle, MemoryPlan};
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +57,12 @@ impl Services {
         caller: &Caller,
         mut request: R,
     ) -> Result<R::Response, Failure> {
-        let session = request.session_mut().take().or(caller.session);
+        let session = match (request.session_mut().take(), caller.session) {
+            (Some(_), Some(_)) => {
+                return Err(invalid("the request has a session, and another in a header"));
+            }
+            (own, of_header) => own.or(of_header),
+        };
         let (_, response) = self.propose(caller, session, request.into()).await?;
         response.decode()
     }
@@ -75,6 +80,16 @@ impl Services {
         command: Command,
     ) -> Result<(Index, EncodedResponse), Failure> {
         let session = session_from(session)?;
+        // Sessions belong to the client. By using up their numbers, an access token for one
+        // namespace could fail the writes to another.
+        let is_in_session = session.is_some_and(|session| session.idempotency_key().is_none());
+        if caller.is_restricted() && (is_in_session || matches!(command, Command::OpenSession(_))) {
+            let message = "an access token with its own grants cannot use sessions";
+            return Err(
+                Failure::new(Code::PermissionDenied, message).hint("send an Idempotency-Key")
+            );
+        }
+
         let command = admit(command, caller)?;
         self.handle.execute(Request { session, client: Some(caller.principal()), command }).await
     }

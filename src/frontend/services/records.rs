@@ -65,7 +65,12 @@ impl Records for Services {
         // Each range deletion takes space until it is collected, so skip it if the range is empty.
         // A truncation is still useful then: it gets rid of the earlier range deletions.
         let is_truncation = request.start.is_empty() && request.end.is_empty();
-        if !is_truncation && let Some(index) = self.is_empty_since(client.clone(), &request).await?
+        // A key must be stored, or a late retry would delete what was written since.
+        let session = request.session.or(client.session);
+        let is_keyed = session.is_some_and(|session| session.idempotency_key().is_some());
+        if !is_truncation
+            && !is_keyed
+            && let Some(index) = self.is_empty_since(client.clone(), &request).await?
         {
             return Ok(DeleteRangeResponse { index, was_empty: true });
         }
@@ -77,6 +82,11 @@ impl Records for Services {
             let failure = Failure::new(Code::InvalidArgument, "the batch is empty");
             return Err(failure.hint("send at least one write"));
         }
+        // In the log, this would mean an action of a newer release.
+        if request.writes.iter().any(|write| write.action.is_none()) {
+            let failure = Failure::new(Code::InvalidArgument, "a write has no action");
+            return Err(failure.hint("set put, patch, increment, delete or check"));
+        }
         self.execute(&client, request).await
     }
 
@@ -85,6 +95,10 @@ impl Records for Services {
         mut client: Caller,
         mut request: AcquireLockRequest,
     ) -> Result<AcquireLockResponse, Failure> {
+        if request.fence != 0 && request.ttl_ms != 0 {
+            let failure = Failure::new(Code::InvalidArgument, "a renewal cannot change the TTL");
+            return Err(failure.hint("leave it out: a renewal keeps the lock for its original TTL"));
+        }
         // A cached response would confirm a renewal that has not extended the lock.
         if request.fence != 0 {
             request.session = None;

@@ -484,18 +484,26 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         version, _, _ = await run(self._native.write([write]))
         return version
 
-    async def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None) -> int:
+    async def increment(
+        self,
+        key: Key,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
+    ) -> int:
         """Adds to a 64-bit integer atomically, and returns the sum. An absent value counts as 0.
 
         If this creates the record, that expires after `ttl`. An existing record keeps its expiry.
         """
-        write = self._write("increment", key, by=by, ttl_ms=optional_milliseconds(ttl))
+        write = self._write("increment", key, if_version, if_exists, by=by, ttl_ms=optional_milliseconds(ttl))
         _, _, sums = await run(self._native.write([write]))
         return sums[0]
 
-    async def delete(self, key: Key, *, if_version: int | None = None) -> bool:
+    async def delete(self, key: Key, *, if_version: int | None = None, if_exists: bool | None = None) -> bool:
         """Deletes a value or a file. Returns whether it existed."""
-        _, existed, _ = await run(self._native.write([self._write("delete", key, if_version)]))
+        _, existed, _ = await run(self._native.write([self._write("delete", key, if_version, if_exists)]))
         return existed[0]
 
     async def update(self, key: Key, function: Callable[[Any], V]) -> V:
@@ -578,11 +586,13 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         begin = partial(self._native.scan, self.name, self._revision, (prefix, start, end), limit or 0, reverse, False)
         return AsyncRows(None if limit == 0 else begin, lambda fields: take(_types.record_of(fields, self._codec)))
 
-    def keys(self, prefix: Key = "") -> AsyncIterator[str]:
+    def keys(
+        self, prefix: Key = "", *, start: Key = "", end: Key = "", limit: int | None = None, reverse: bool = False
+    ) -> AsyncIterator[str]:
         """Like `scan`, without transferring the values."""
-        bounds = (encode_key(prefix), b"", b"")
-        begin = partial(self._native.scan, self.name, self._revision, bounds, 0, False, True)
-        return AsyncRows(begin, lambda fields: _types.decode_key(fields[0]))
+        bounds = (encode_key(prefix), encode_key(start), encode_key(end))
+        begin = partial(self._native.scan, self.name, self._revision, bounds, limit or 0, reverse, True)
+        return AsyncRows(None if limit == 0 else begin, lambda fields: _types.decode_key(fields[0]))
 
     def items(self, prefix: Key = "") -> AsyncIterator[tuple[str, V]]:
         """Like `scan`, as pairs of key and value."""
@@ -592,9 +602,10 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         """Like `scan`, only the values."""
         return self._scan((prefix, "", ""), lambda record: record.value)
 
-    async def count(self, prefix: Key = "") -> int:
-        """The number of records with a prefix. A node reads all of them."""
-        return await run(self._native.count(self.name, self._revision, (encode_key(prefix), b"", b"")))
+    async def count(self, prefix: Key = "", *, start: Key = "", end: Key = "") -> int:
+        """The number of records that `scan` would return. A node reads all of them."""
+        bounds = (encode_key(prefix), encode_key(start), encode_key(end))
+        return await run(self._native.count(self.name, self._revision, bounds))
 
     def history(self, key: Key) -> AsyncIterator[Version[V]]:
         """The versions of a key that the collection still keeps, the newest first."""
@@ -730,17 +741,36 @@ class AsyncBatch:
         """See the collection's `put`."""
         self._add(_put(collection, key, value, ttl, if_version, if_exists))
 
-    def patch(self, collection: Location[Any], key: Key, patch: Any, *, if_version: int | None = None) -> None:
+    def patch(
+        self,
+        collection: Location[Any],
+        key: Key,
+        patch: Any,
+        *,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
+    ) -> None:
         """See the collection's `patch`."""
-        self._add(collection._write("patch", key, if_version, value=JSON.encode(patch)))
+        self._add(collection._write("patch", key, if_version, if_exists, value=JSON.encode(patch)))
 
-    def increment(self, collection: Location[Any], key: Key, by: int = 1, *, ttl: Duration | None = None) -> None:
+    def increment(
+        self,
+        collection: Location[Any],
+        key: Key,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
+    ) -> None:
         """See the collection's `increment`."""
-        self._add(collection._write("increment", key, by=by, ttl_ms=optional_milliseconds(ttl)))
+        self._add(collection._write("increment", key, if_version, if_exists, by=by, ttl_ms=optional_milliseconds(ttl)))
 
-    def delete(self, collection: Location[Any], key: Key, *, if_version: int | None = None) -> None:
+    def delete(
+        self, collection: Location[Any], key: Key, *, if_version: int | None = None, if_exists: bool | None = None
+    ) -> None:
         """See the collection's `delete`."""
-        self._add(collection._write("delete", key, if_version))
+        self._add(collection._write("delete", key, if_version, if_exists))
 
     def check(
         self, collection: Location[Any], key: Key, *, if_version: int | None = None, if_exists: bool | None = None

@@ -6,6 +6,7 @@ refusal is raised as `Refused` with the code of docs/reference/errors.md.
 
 from __future__ import annotations
 
+import base64
 import copy
 import json
 import subprocess
@@ -162,6 +163,8 @@ class Grpc(Interface):
 
 
 class Rest(Interface):
+    """The routes of HTTP, and Connect for what has none."""
+
     def __init__(self, cluster: DevCluster):
         self.http = Http(cluster.url, cluster.token)
 
@@ -218,23 +221,29 @@ class Rest(Interface):
     def versions(self, key):
         return [shown["version"] for shown in self._call("GET history", key).json["versions"]]
 
+    def _rpc(self, method: str, **fields):
+        answer = self.http.post(method, fields)
+        if answer.status != 200:
+            raise Refused(answer.failure[1])
+        return answer.json
+
     def clone(self, name):
-        self._call("POST clone", to=self.of(name).scope)
+        self._rpc("Collections/CreateClone", source=self.scope, target=self.of(name).scope)
 
     def diff(self):
-        return [difference["key"] for difference in self._call("GET diff").json["differences"]]
+        return [base64.b64decode(found["key"]).decode() for found in self._rpc("Changes/Diff", to=self.scope)["differences"]]
 
     def merge(self):
-        return self._call("POST merge").json["changed"]
+        return int(self._rpc("Changes/Merge", clone=self.scope)["changed"])
 
     def restore(self, at):
-        return self._call("POST restore", at=at).json["changed"]
+        return int(self._rpc("Changes/Restore", scope=self.scope, revision={"index": at})["changed"])
 
     def revert(self, index):
-        return self._call("POST revert", index=index).json["changed"]
+        return int(self._rpc("Changes/Revert", scope=self.scope, index=index)["changed"])
 
     def cancel(self):
-        return self._call("POST cancel").json["cancelled"]
+        return self._rpc("Changes/CancelMerge", namespace=self.namespace, target=self.name)["cancelled"]
 
     def lock(self, key):
         return self._call("POST locks", key, ttl="10m").json["fence"]

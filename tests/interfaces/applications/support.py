@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import os
@@ -43,6 +44,14 @@ class Answer:
         assert self.json["status"] == self.status and self.json["detail"] and self.json["hint"], self
         return self.status, self.json["code"]
 
+    @property
+    def failure(self) -> tuple[int, str]:
+        """The same for an error of Connect."""
+        assert self.headers["Content-Type"] == "application/json", self
+        [detail] = self.json["details"]
+        assert self.json["message"] and detail["type"] == "ratoon.v1.Failure" and detail["debug"]["hint"], self
+        return self.status, detail["debug"]["code"]
+
 
 @dataclass
 class Http:
@@ -59,11 +68,11 @@ class Http:
         return http.client.HTTPConnection(address, timeout=DEADLINE_SECONDS)
 
     def open(self, request: str, body: Any = None, **headers: str) -> http.client.HTTPResponse:
-        """`request` is like ``GET /v1/status``. A dictionary is sent as JSON."""
+        """`request` is like ``GET /readyz``. A dictionary is sent as JSON, with bytes in base64."""
         if self.token:
             headers["Authorization"] = f"Bearer {self.token}"
         if isinstance(body, dict):
-            body = json.dumps(body)
+            body = json.dumps(body, default=lambda data: base64.b64encode(data).decode())
             headers.setdefault("Content_Type", "application/json")
         method, path = request.split(" ")
         connection = self.connect()
@@ -81,6 +90,14 @@ class Http:
         answer = self(request, body, **headers)
         assert answer.status == 200, answer
         return answer.json
+
+    def post(self, method: str, request: Any = None, **headers: str) -> Answer:
+        """Calls a method like ``Cluster/Status`` with Connect."""
+        return self(f"POST /ratoon.v1.{method}", request, **headers)
+
+    def rpc(self, method: str, /, **fields: Any) -> Any:
+        """Like `post`, but it must succeed. In the response, 64-bit integers are strings."""
+        return self.ok(f"POST /ratoon.v1.{method}", fields)
 
 
 class User:
@@ -121,6 +138,11 @@ def command(cluster: DevCluster, *arguments: str) -> Any:
     done = subprocess.run(line, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
     assert done.returncode == 0, done
     return json.loads(done.stdout)
+
+
+def collection_name(name: str) -> dict[str, str]:
+    """``NAMESPACE/NAME`` as a message."""
+    return dict(zip(["namespace", "name"], name.split("/")))
 
 
 def unique(prefix: str) -> str:

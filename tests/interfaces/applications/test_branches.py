@@ -1,7 +1,7 @@
 """Reviews, merges, updates and the commit history, in Python and by HTTP."""
 
 import pytest
-from support import command, unique
+from support import collection_name, command, unique
 
 import ratoon
 
@@ -47,22 +47,20 @@ def test_a_clone_takes_over_the_changes_of_its_source_by_field_or_by_choice(db, 
     assert (items["eu/1"], items["k"]) == ({"name": "Grace", "price": 2}, 2)
 
 
-def test_http_counts_a_diff_shows_a_patch_merges_and_resets(admin, db, items, branch):
+def test_http_shows_a_diff_and_a_patch_merges_and_restores(admin, db, items, branch):
     name = branch.namespace
     branch["items"].patch("eu/1", {"price": 2})
     items["k"], branch["items"]["k"] = 1, 2
-    stat = admin.ok(f"GET /v1/diffstat/{name}")
-    assert (stat["total"]["changed"], stat["total"]["conflicts"], stat["cursor"]) == (2, 1, None)
-    page = admin.ok(f"GET /v1/diff/{name}?prefix=eu/")
-    assert (page["from"], [found["key"] for found in page["differences"]]) == (items.name, ["eu/1"])
+    page = admin.rpc("Changes/Diff", to=name)
+    assert (page["from"], [found["conflict"] for found in page["differences"]]) == (collection_name(items.name), [False, True])
     patch = admin.ok(f"GET /v1/patch/{name}/items/eu/1?from={items.name}")
     assert patch["fields"] == [{"path": "/price", "from": "1", "to": "2"}]
-    assert admin(f"POST /v1/merge/{name}").problem == (409, "merge_conflict")
-    resolutions = {"resolutions": [{"collection": "items", "key": "k", "take": "ours"}]}
-    merged = admin.ok(f"POST /v1/merge/{name}?at={stat['to_index']}&message=why", resolutions)
-    assert (merged["target"], merged["changed"], items["k"]) == (db.namespace, 1, 1)
-    [entry] = admin.ok(f"GET /v1/log/{items.name}")["entries"]
-    assert admin.ok(f"POST /v1/restore/{items.name}?at={entry['undo_index']}")["changed"] == 1
+    assert admin.post("Changes/Merge", {"clone": name}).failure[1] == "merge_conflict"
+    rules = {"resolutions": [{"collection": "items", "key": b"k", "take": "ON_CONFLICT_OURS"}]}
+    merged = admin.rpc("Changes/Merge", clone=name, revision={"index": page["to_index"]}, rules=rules, note={"message": "why"})
+    assert (merged["target"], merged["changed"], items["k"]) == (db.namespace, "1", 1)
+    [entry] = admin.rpc("Changes/Log", scope=items.name)["entries"]
+    assert admin.rpc("Changes/Restore", scope=items.name, revision={"index": entry["undo_index"]})["changed"] == "1"
 
 
 def test_the_patch_of_a_file_compares_its_lines(admin, items):
@@ -97,7 +95,8 @@ def test_a_revert_restores_records_and_files_and_keeps_later_changes(ratoon_clus
         branch["gone"].drop()
         branch["items"]["k"] = "new"
         write_file(branch["items"], b"new")
-        assert admin.ok(f"GET /v1/diffstat/{branch.namespace}")["collections"] == [{"op": "delete", "collection": "gone"}]
+        page = admin.rpc("Changes/Diff", to=branch.namespace)
+        assert (page["from"], page.get("to")) == (collection_name(db["gone"].name), None)
         branch.merge()
     index = next(db.log()).index
     items["later"] = 1
@@ -106,7 +105,7 @@ def test_a_revert_restores_records_and_files_and_keeps_later_changes(ratoon_clus
     if interface == "python":
         db.revert(index)
     elif interface == "http":
-        admin.ok(f"POST /v1/revert/{db.namespace}?index={index}")
+        admin.rpc("Changes/Revert", scope=db.namespace, index=index)
     else:
         command(ratoon_cluster, "revert", f"{db.namespace}/@{index}")
     assert next(db.log()).reverted_index == index

@@ -43,11 +43,14 @@ def test_the_python_tutorial_runs_and_prints_what_it_shows():
 
 
 def test_the_plugin_gives_each_test_a_clone_and_leaves_none(ratoon_cluster, admin):
+    def namespaces():
+        return [namespace["name"] for namespace in admin.rpc("Collections/ListNamespaces")["namespaces"]]
+
     line = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", EXAMPLES / "test_users.py"]
     assert "2 passed" in output_of(*line)
-    before = admin.ok("GET /v1/namespaces")["namespaces"]
+    before = namespaces()
     assert "2 passed" in output_of(*line, "--ratoon-profile=default", RATOON_CONFIG_DIR=ratoon_cluster.config_dir)
-    assert admin.ok("GET /v1/namespaces")["namespaces"] == sorted([*before, "template"])
+    assert namespaces() == sorted([*before, "template"])
 
 
 def test_a_client_from_before_a_test_cannot_reach_the_real_data(ratoon_cluster, monkeypatch, request):

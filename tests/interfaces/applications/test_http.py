@@ -3,11 +3,14 @@
 import json
 import os
 import subprocess
+import time
+from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 import pytest
-from support import events
+from schema import message_type
+from support import collection_name, events
 
 import ratoon
 
@@ -82,19 +85,62 @@ def test_all_pages_of_a_scan_show_one_revision(admin, items):
 
 def test_clone_tag_diff_and_merge(admin, db, items):
     items["a"], trial = 1, f"{db.namespace}/trial"
-    admin.ok(f"PUT /v1/tags/{items.name}/v1")
-    admin.ok(f"POST /v1/clone/{items.name}?to={trial}")
+    admin.rpc("Collections/CreateTag", collection=collection_name(items.name), tag="v1")
+    admin.rpc("Collections/CreateClone", source=items.name, target=trial)
     db["trial"]["a"], items["a"] = 2, 3
-    [difference] = admin.ok(f"GET /v1/diff/{trial}")["differences"]
-    assert (difference["key"], difference["to"]["value"], difference["conflict"]) == ("a", "2", True)
-    assert admin(f"POST /v1/merge/{trial}").problem == (409, "merge_conflict")
-    assert admin.ok(f"POST /v1/merge/{trial}?on_conflict=theirs")["target"] == items.name
+    [difference] = admin.rpc("Changes/Diff", to=trial)["differences"]
+    assert (b64decode(difference["key"]), b64decode(difference["to"]["value"]), difference["conflict"]) == (b"a", b"2", True)
+    assert admin.post("Changes/Merge", {"clone": trial}).failure[1] == "merge_conflict"
+    assert admin.rpc("Changes/Merge", clone=trial, rules={"on_conflict": "ON_CONFLICT_THEIRS"})["target"] == items.name
     assert (items["a"], admin.ok(f"GET /v1/records/{items.name}/a?at=v1")) == (2, 1)
+
+
+def test_a_scan_counts_without_records(admin, items):
+    items["in/a"], items["in/b"], items["out"] = 1, 2, 3
+    page = admin.ok(f"GET /v1/records/{items.name}?prefix=in/&count_only=true")
+    assert (page["count"], page["records"]) == (2, [])
+
+
+def test_a_read_with_min_index_waits_for_that_write(admin, items):
+    version = items.put("k", 1)
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(admin.ok, f"GET /v1/records/{items.name}?min_index={version + 20}")
+        while version < items.put("k", 2) < version + 20:
+            time.sleep(0.01)
+        assert reading.result()["index"] >= version + 20
+
+
+@pytest.mark.parametrize("route", ["PUT /v1/records", "PUT /v1/files", "POST /v1/increment"])
+def test_a_record_expires_at_the_given_time(admin, items, route):
+    unix_ms = (int(time.time()) + 3600) * 1000
+    admin.ok(f"{route}/{items.name}/k?expires_unix_ms={unix_ms}", "1" if route.startswith("PUT") else None)
+    assert abs(items.record("k").expires.timestamp() * 1000 - unix_ms) < 1000
+
+
+def test_a_file_has_the_metadata_of_its_query_or_of_open(admin, db, items):
+    admin.ok(f"PUT /v1/files/{items.name}/http?metadata.by=ada&metadata.a.b=%C3%A9", "content")
+    with items.open("python", "w", metadata={"by": "ada", "a.b": "é"}) as file:
+        file.write("content")
+    for key in (b"http", b"python"):
+        record = db.api.get(collection=items.name, key=key)["record"]
+        assert message_type("ratoon.v1.File").FromString(record["value"]).metadata == {"by": "ada", "a.b": "é"}
+
+
+def test_a_watch_begins_with_the_content_or_skips_to_the_latest_value(admin, items):
+    start = items.put("first", 0)
+    for value in range(5):
+        items["k"] = value
+    with admin.open(f"GET /v1/watch/{items.name}?with_content=true") as response:
+        received = [(event["op"], event.get("value")) for _, event in islice(events(response), 4)]
+    assert received == [("enter", None), ("put", "0"), ("put", "4"), ("ready", None)]
+    with admin.open(f"GET /v1/watch/{items.name}?from={start}&latest=true") as response:
+        assert next(events(response))[1]["value"] == "4"
+    assert next(items.at(start).watch(latest=True)).record.value == 4
 
 
 def test_a_watch_continues_after_any_event_even_within_a_batch(admin, db, items):
     items["in/0"] = "old"
-    request = f"GET /v1/watch/{items.name}?prefix=in/&previous=true"
+    request = f"GET /v1/watch/{items.name}?prefix=in/&with_previous=true"
     with admin.open(request) as response:
         with db.batch() as batch:
             for key in ("in/0", "in/1", "out", "in/2"):
@@ -131,6 +177,8 @@ def test_a_small_json_object_is_the_same_record_through_grpc_http_and_s3(ratoon_
     [
         ("PUT /v1/records/{}/k?tll=1s", "1", {}, (400, "invalid_argument")),
         ("PUT /v1/records/{}/k?ttl=soon", "1", {}, (400, "invalid_argument")),
+        ("PUT /v1/records/{}/k?ttl=1h&expires_unix_ms=9999999999999", "1", {}, (400, "invalid_argument")),
+        ("PUT /v1/records/{}/k?metadata.by=ada", "1", {}, (400, "invalid_argument")),
         ("PUT /v1/records/{}/k", "1", {"If_Match": "1"}, (412, "condition_failed")),
         ("PUT /v1/records/{}/k", "1", {"Content_Encoding": "gzip"}, (400, "invalid_argument")),
         ("PUT /v1/records/{}/k", None, {"Content_Length": str(5 << 20)}, (413, "value_too_large")),

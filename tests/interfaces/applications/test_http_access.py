@@ -31,58 +31,19 @@ ROUTES = {
     "getFile": ("read", "GET /v1/files/N/items/k"),
     "putFile": ("write", "PUT /v1/files/N/items/f"),
     "deleteFile": ("write", "DELETE /v1/files/N/items/none"),
-    "listNamespaces": ("nothing", "GET /v1/namespaces"),
-    "createNamespace": ("own", "PUT /v1/namespaces/N"),
-    "dropNamespace": ("own", "DELETE /v1/namespaces/N"),
-    "listCollections": ("nothing", "GET /v1/collections"),
-    "describeCollection": ("read", "GET /v1/collections/N/items"),
-    "createCollection": ("own", "PUT /v1/collections/N/items"),
-    "dropCollection": ("own", "DELETE /v1/collections/N/none"),
-    "cloneCollection": ("own", "POST /v1/clone/N/items?to=N/trial"),
-    "cloneNamespace": ("admin", "POST /v1/clone/N?to=default"),
-    "expireCollection": ("own", "PUT /v1/expiry/N/trial?ttl=never"),
-    "expireNamespace": ("own", "PUT /v1/expiry/N?ttl=1h"),
-    "listTags": ("read", "GET /v1/tags/N/items"),
-    "createTag": ("own", "PUT /v1/tags/N/items/v1"),
-    "dropTag": ("own", "DELETE /v1/tags/N/items/none"),
-    "listNamespaceTags": ("read", "GET /v1/namespaces/N/tags"),
-    "createNamespaceTag": ("own", "PUT /v1/namespaces/N/tags/v2"),
-    "dropNamespaceTag": ("own", "DELETE /v1/namespaces/N/tags/none"),
-    "log": ("read", "GET /v1/log/N/items"),
-    "namespaceLog": ("read", "GET /v1/log/N"),
-    "status": ("operate", "GET /v1/status"),
-    "statusEvents": ("operate", "GET /v1/status/events"),
-    "statusDetails": ("operate", "GET /v1/status/details"),
-    "listMirrors": ("nothing", "GET /v1/mirrors"),
-    "usage": ("nothing", "GET /v1/usage"),
-    "diff": ("read", "GET /v1/diff/N/trial"),
-    "namespaceDiff": ("read", "GET /v1/diff/N?from=N"),
-    "diffStat": ("read", "GET /v1/diffstat/N/trial"),
-    "namespaceDiffStat": ("read", "GET /v1/diffstat/N?from=N"),
-    "patch": ("read", "GET /v1/patch/N/trial/k?from=N/items"),
-    "merge": ("own", "POST /v1/merge/N/trial"),
-    "mergeNamespace": ("admin", "POST /v1/merge/N?into=default"),
-    "restore": ("own", "POST /v1/restore/N/items?at=none"),
-    "restoreNamespace": ("own", "POST /v1/restore/N?at=none"),
-    "revert": ("own", "POST /v1/revert/N/items?index=1"),
-    "revertNamespace": ("own", "POST /v1/revert/N?index=1"),
-    "cancel": ("write", "POST /v1/cancel/N/items"),
+    "listNamespaceLocks": ("read", "GET /v1/locks/N"),
+    "patch": ("read", "GET /v1/patch/N/items/k"),
     "watchCollection": ("read", "GET /v1/watch/N/items"),
     "watchNamespace": ("read", "GET /v1/watch/N"),
-    # It revokes the access token, so it comes last.
-    "revokeToken": ("nothing", "DELETE /v1/token"),
 }
 PERMITS = {
-    "elsewhere=own": {"nothing"},
-    "N=read": {"nothing", "read"},
-    "N=write": {"nothing", "read", "write"},
-    "N=own": {"nothing", "read", "write", "own"},
-    "operate": {"nothing", "operate"},
-    "admin": {"nothing", "read", "write", "own", "operate", "admin"},
+    "elsewhere=own": set(),
+    "N=read": {"read"},
+    "N=write": {"read", "write"},
+    "N=own": {"read", "write"},
+    "operate": set(),
+    "admin": {"read", "write"},
 }
-# For each list that any client may request: the permissions with which it names the namespace,
-# which has no mirrors.
-LISTED_FOR = {"listNamespaces": {"read"}, "listCollections": {"read"}, "usage": {"read", "operate"}, "listMirrors": set()}
 
 
 def call_all_routes(caller, db):
@@ -100,23 +61,27 @@ def test_the_matrix_has_every_route(admin):
 
 @pytest.mark.parametrize("grant", PERMITS)
 def test_every_route_needs_exactly_its_grant(ratoon_cluster, db, grant):
-    db = db.clone(unique("clone"))  # Only clones can expire.
-    items = db["items"]
-    items["k"] = {}
-    items.clone("trial")
+    db["items"]["k"] = {}
     _, caller = new_client(ratoon_cluster, grant.replace("N", db.namespace))
     for name, needs, answer in call_all_routes(caller, db):
         assert answer.status < 500 and answer.status not in (400, 401), (name, answer)
         assert (answer.status != 403) == (needs in PERMITS[grant]), (name, answer)
-        if needs == "nothing" and name != "revokeToken":
-            assert (db.namespace.encode() in answer.body) == bool(LISTED_FOR[name] & PERMITS[grant]), name
+
+
+@pytest.mark.parametrize("grant", PERMITS)
+def test_a_list_names_only_what_its_caller_may_see(ratoon_cluster, db, grant):
+    _, caller = new_client(ratoon_cluster, grant.replace("N", db.namespace))
+    may_read = "read" in PERMITS[grant]
+    lists = {"ListNamespaces": may_read, "ListCollections": may_read, "MeasureUsage": may_read or grant == "operate"}
+    for method, is_listed in lists.items():
+        assert (db.namespace in str(caller.rpc(f"Collections/{method}"))) == is_listed, method
 
 
 def test_the_owner_of_a_namespace_and_its_clone_can_merge_them(ratoon_cluster, db, items):
     clone = db.clone(unique("clone"))
     clone["items"]["k"] = 1
     _, owner = new_client(ratoon_cluster, f"{db.namespace}=own", f"{clone.namespace}=own")
-    owner.ok(f"POST /v1/merge/{clone.namespace}")
+    owner.rpc("Changes/Merge", clone=clone.namespace)
     assert items["k"] == 1
 
 
@@ -136,11 +101,35 @@ def test_no_route_and_no_open_watch_accepts_a_token_that_has_ended(ratoon_cluste
             elif end != "expired":
                 words = {"disabled": ["set", name, "--disabled=true"], "dropped": ["drop", name]}[end]
                 command(ratoon_cluster, "client", *words)
-            wait_for(lambda: caller("GET /v1/status").status == 401)
+            wait_for(lambda: caller.post("Cluster/Status").status == 401)
             items["secret"] = 1
             assert [event.get("code") for _, event in events(watch)] == ["unauthenticated"]
     for route, _, answer in call_all_routes(caller, db):
         assert answer.problem == (401, "unauthenticated"), route
+    assert caller.post("Cluster/Status").failure == (401, "unauthenticated")
+
+
+def test_a_token_creates_only_tokens_that_it_outlives(ratoon_cluster):
+    _, caller = new_client(ratoon_cluster, "default=read")
+    caller.token = caller.rpc("Clients/CreateAccessToken", ttl_ms=600_000)["token"]
+    for ttl_ms in (600_001, 86_400_000):
+        assert caller.post("Clients/CreateAccessToken", {"ttl_ms": ttl_ms}).failure == (403, "permission_denied")
+    caller.token = caller.rpc("Clients/CreateAccessToken", ttl_ms=300_000)["token"]
+    caller.ok("GET /v1/records/default/demo")
+
+
+def test_a_restricted_token_creates_none_that_permits_more(ratoon_cluster, db, items):
+    name, caller = new_client(ratoon_cluster, f"{db.namespace}=write")
+    caller.token = caller.rpc("Clients/CreateAccessToken", ttl_ms=600_000, grants=[f"{db.namespace}=read"])["token"]
+    for wider in [{}, {"client": name}, {"client": "admin"}, {"grants": [f"{db.namespace}=write"]}]:
+        assert caller.post("Clients/CreateAccessToken", {"ttl_ms": 60_000} | wider).failure == (403, "permission_denied"), wider
+
+
+def test_an_empty_revocation_revokes_only_the_token_of_its_request(ratoon_cluster):
+    _, parent = new_client(ratoon_cluster, "default=read")
+    child = Http(parent.url, parent.rpc("Clients/CreateAccessToken", ttl_ms=600_000, grants=["default=read"])["token"])
+    child.rpc("Clients/RevokeAccessToken")
+    assert [caller("GET /v1/records/default/demo").status for caller in (parent, child)] == [200, 401]
 
 
 def test_neither_the_disk_nor_the_log_has_a_token(ratoon_cluster, items):
@@ -148,7 +137,8 @@ def test_neither_the_disk_nor_the_log_has_a_token(ratoon_cluster, items):
     token, caller.token = caller.token, None
     assert caller(f"GET /v1/watch/{items.name}?access_token={token}").status == 200
     assert caller(f"GET /v1/watch/{items.name}-absent?access_token={token}").status == 404
-    assert caller(f"GET /v1/status?access_token={token}").status == 401
+    assert caller(f"GET /v1/records/{items.name}?access_token={token}").status == 401
+    assert caller.post(f"Cluster/Status?access_token={token}").status == 401
     files = [path for path in Path(ratoon_cluster.config_dir).parent.rglob("*") if path.is_file()]
     assert Path(ratoon_cluster.nodes[0]["log"]) in files
     for path in files:
@@ -175,7 +165,7 @@ def test_anonymous_connections_and_garbage_do_not_displace_a_client(admin, items
         for number in range(800):
             held.enter_context(raw(admin.url)).sendall(openings[number % len(openings)])
         put()
-        admin.ok("GET /v1/status")
+        admin.rpc("Cluster/Status")
 
 
 @pytest.mark.parametrize("kind", ["records", "files"])
@@ -196,16 +186,22 @@ def test_a_stored_page_cannot_run_as_the_origin_of_the_api(admin, items):
 
 
 def test_only_listed_origins_get_cors_headers(admin):
-    def allowed(caller, origin):
-        preflight = caller("OPTIONS /v1/batch", Origin=origin, Access_Control_Request_Method="POST")
-        refusal = caller("GET /v1/status", Origin=origin)
-        return {answer.headers["Access-Control-Allow-Origin"] for answer in (preflight, refusal)}
+    def preflight(caller, path, origin):
+        return caller(f"OPTIONS {path}", Origin=origin, Access_Control_Request_Method="POST", Access_Control_Request_Headers=sent)
 
+    def allowed(caller, origin):
+        answers = [preflight(caller, path, origin) for path in paths] + [caller(f"POST {path}", Origin=origin) for path in paths]
+        return {answer.headers["Access-Control-Allow-Origin"] for answer in answers}
+
+    paths = ["/v1/batch", "/ratoon.v1.Cluster/Status"]
+    sent = "authorization,connect-protocol-version,connect-timeout-ms,content-type,idempotency-key"
     listed = "https://shop.example"
     assert allowed(admin, listed) == {None}
     with ratoon.dev.cluster(settings={"http.cors_origins": listed}) as cluster:
         assert allowed(Http(cluster.url, None), listed) == {listed}
         assert allowed(Http(cluster.url, None), f"{listed}.evil") == {None}
+        answer = preflight(Http(cluster.url, None), paths[1], listed)
+        assert answer.status == 200 and set(sent.split(",")) <= set(answer.headers["Access-Control-Allow-Headers"].split(","))
 
 
 def test_a_new_certificate_is_served_without_a_restart_and_metrics_then_need_a_token(tmp_path):
@@ -217,7 +213,7 @@ def test_a_new_certificate_is_served_without_a_restart_and_metrics_then_need_a_t
 
     def is_trusted(caller):
         with contextlib.suppress(ssl.SSLCertVerificationError):
-            return caller.ok("GET /v1/status")
+            return caller.rpc("Cluster/Status")
 
     trust = issue()
     settings = {"http.certificate_file": str(tmp_path / "chain"), "http.key_file": str(tmp_path / "key")}

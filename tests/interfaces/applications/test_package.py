@@ -6,6 +6,7 @@ import io
 import multiprocessing
 import os
 import pickle
+import re
 import signal
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support import ROOT, command, new_client, wait_for
+from support import ROOT, collection_name, command, new_client, wait_for
 
 import ratoon
 import ratoon.aio
@@ -88,6 +89,7 @@ def test_scans_history_and_revisions(db, items):
     del items["0001"]
     assert len(list(items.keys())) == 2999 and items.at(batch.version).count() == 3000
     assert [record.key for record in items.scan("000", reverse=True, limit=2)] == ["0009", "0008"]
+    assert list(items.keys(end="0009", reverse=True, limit=2)) == ["0008", "0007"] and items.count(start="0002", end="0009") == 7
     assert [version.record is None for version in items.history("0001")] == [True, False]
 
 
@@ -212,6 +214,72 @@ def test_the_package_and_the_typed_examples_pass_mypy(tmp_path):
     for target in (["-p", "ratoon"], [ROOT / "docs/examples/shop.py", ROOT / "docs/examples/dataset.py"]):
         done = subprocess.run([*mypy, *target], capture_output=True, text=True)
         assert done.returncode == 0, done.stdout
+
+
+def test_mypy_knows_the_requests_and_responses_of_the_api(tmp_path):
+    (tmp_path / "program.py").write_text("""import ratoon, ratoon.aio
+api = ratoon.connect().api
+page: ratoon.v1.ScanResponse = api.scan(collection="a/b", revision={"tag": "v1"})
+key: bytes = page["records"][0]["key"]
+async def leader() -> int: return (await ratoon.aio.connect().api.status())["leader"]
+api.scan(limit="1")  # wrong
+api.scan(revision={"name": "v1"})  # wrong
+api.drop_collection(dependants="DETACH")  # wrong
+page["absent"]  # wrong
+""")
+    done = subprocess.run([sys.executable, "-m", "mypy", "--strict", "program.py"], cwd=tmp_path, capture_output=True, text=True)
+    assert re.findall(r":(\d+): error", done.stdout) == ["6", "7", "8", "9"], done.stdout
+
+
+def test_the_api_takes_and_returns_plain_values(ratoon_cluster, db, items):
+    version = db.api.put(collection=items.name, key=b"\xff", value=b"1", condition={"absent": True})["version"]
+    record = {"key": b"\xff", "value": b"1", "version": version, "content_type": "", "expires_unix_ms": None}
+    assert db.api.multi_get(collection=collection_name(items.name), keys=[b"\xff"])["records"] == [record]
+    db.api.rename_collection(from_=items.name, to=f"{db.namespace}/renamed")
+    assert db.collections() == ["renamed"]
+    assert "NODE_ROLE_LEADER" in [node["role"] for node in db.api.list_nodes()["nodes"]]
+
+    api = ratoon.aio.connect(config_dir=ratoon_cluster.config_dir).api
+    assert asyncio.run(api.get(collection=db["renamed"].name, key=b"\xff"))["record"] == record
+    with pytest.raises(ratoon.NotFound):
+        asyncio.run(api.get(collection=items.name, key=b"\xff"))
+
+
+@pytest.mark.parametrize(
+    "fields, kind, words",
+    [
+        ({"key": "text"}, TypeError, "PutRequest.key"),
+        ({"vaule": b""}, TypeError, "vaule"),
+        ({"expiry": 5}, TypeError, "PutRequest.expiry"),
+        ({"expiry": {"after": 5}}, TypeError, "Expiry.after: there is no such field"),
+        ({"expiry": {"after_ms": -1}}, OverflowError, None),
+        ({"condition": {"absent": True, "version": 1}}, TypeError, "excludes another field"),
+        ({"condition": {"version": 0, "absent": True}}, TypeError, "excludes another field"),
+        ({"collection": "No Such/x"}, ratoon.InvalidArgument, None),
+        ({"condition": {"present": True}}, ratoon.ConditionFailed, None),
+    ],
+    ids=str,
+)
+def test_the_api_refuses_a_wrong_request_and_writes_nothing(db, items, fields, kind, words):
+    with pytest.raises(kind, match=words):
+        db.api.put(**{"collection": items.name, "key": b"k", "value": b"1"} | fields)
+    assert not items
+
+
+def test_a_collection_is_created_with_its_settings(db):
+    created = db["small"].create(history=60, undo=120, value_bytes_max=10, content_type="a/b", schema_label="v1")
+    settings = {"history_ms": 60_000, "undo_ms": 120_000, "value_bytes_max": 10, "content_type": "a/b", "schema_label": "v1"}
+    assert db.api.describe_collection(collection=created.name)["collection"]["settings"] == settings
+
+
+@pytest.mark.parametrize("action, arguments", [("patch", [{}]), ("increment", []), ("delete", [])])
+def test_every_write_takes_both_conditions(db, items, action, arguments):
+    version = items.put("k", 1)
+    for condition in [{"if_exists": False}, {"if_version": version + 1}]:
+        with pytest.raises(ratoon.ConditionFailed):
+            getattr(items, action)("k", *arguments, **condition)
+        with pytest.raises(ratoon.ConditionFailed), db.batch() as batch:
+            getattr(batch, action)(items, "k", *arguments, **condition)
 
 
 def test_an_increment_creates_its_record_with_a_ttl_in_every_interface(ratoon_cluster, admin, db, items):

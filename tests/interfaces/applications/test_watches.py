@@ -25,7 +25,7 @@ def test_a_cursor_of_any_interface_resumes_a_watch_in_every_other(ratoon_cluster
         return take(items.watch("in/", cursor=cursor), count)
 
     def by_http(cursor, count):
-        with admin.open(f"GET /v1/watch/{items.name}?prefix=in/&after={cursor}") as response:
+        with admin.open(f"GET /v1/watch/{items.name}?prefix=in/&cursor={cursor}") as response:
             return [(id, f"{event['op']} {event['key']}") for id, event in islice(events(response), count)]
 
     def by_command(cursor, _count):

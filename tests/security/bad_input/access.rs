@@ -2,7 +2,7 @@
 //! and their requests all come from the schema.
 
 use prost::Message;
-use ratoon_api::rpc::{Access, Json, METHODS, Method};
+use ratoon_api::rpc::{Access, Effect, Json, METHODS, Method};
 use ratoon_api::testing::example;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Client, Profile, ScanOptions};
@@ -112,6 +112,23 @@ fn every_method_needs_exactly_the_grants_of_its_rule() {
         }
     });
     assert!(wrong.is_empty(), "{} cells are wrong:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn a_token_that_is_restricted_to_reading_can_call_no_method_that_changes_anything() {
+    let cluster = Cluster::of_one(&[]);
+    cluster.ok(&["collection", "create", "default/records"]);
+    let created = cluster
+        .ok(&["client", "token", "create", "admin", "--grant", "operate", "--grant", "*=read"]);
+    let token = created["token"].as_str().expect("it is text");
+
+    runtime().block_on(async {
+        for method in METHODS.iter().filter(|it| it.effect != Effect::Read && !it.streams_requests)
+        {
+            let body = connect(&cluster, token, method, "default").await;
+            assert!(body.contains(r#""code":"permission_denied""#), "{}: {body}", method.name);
+        }
+    });
 }
 
 #[test]

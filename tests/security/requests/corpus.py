@@ -1,10 +1,11 @@
-"""A request for every method of gRPC, HTTP and S3, and the data that they name.
+"""A request for every method of gRPC, Connect, HTTP and S3, and the data that they name.
 
 The lists of methods come from the node and its source, so a new method is covered without a change
-here. Fields get their values by their names. Reads go to `data/`, which makes their responses as
-large as they can be, and changes to `scratch/`.
+here. Fields get their values by their names and types. Reads go to `data/`, which makes their
+responses as large as they can be, and changes to `scratch/`.
 """
 
+import base64
 import json
 import os
 import re
@@ -12,15 +13,41 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from blake3 import blake3
-from google.protobuf import descriptor_pb2, wrappers_pb2
+from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescriptor
+from google.protobuf.json_format import MessageToDict
+from schema import METHODS, is_read, message_type, path_of
 from target import Target
-from wire import S3, Grpc, Http, Message, ask, encode, unsigned_chunks
+from wire import S3, Connect, Grpc, Http, Message, ask, encode, unsigned_chunks
 
 SOURCE = Path(__file__).parents[3]
-Field = descriptor_pb2.FieldDescriptorProto
-READS = re.compile(r"Get|MultiGet|Scan|History|List|Describe|Measure|Read|Share|Diff|Log$|Watch|Pull|Multiplex|Find")
 # The node refuses more list items in one message.
 ITEMS_MAX = 100_000
+# The same for objects in JSON, and for the writes of a batch.
+OBJECTS_MAX = 30_002
+WRITES_MAX = 10_000
+
+OTHER_COLLECTION = [(1, b"scratch"), (2, b"d")]
+FILE = [(1, [(1, b"data"), (2, b"c")]), (2, b"file")]
+# For the fields whose usual value would be refused early, or would not be the worst case. None leaves one out.
+OVERRIDES = {
+    "AcquireLockRequest.key": "grpc-lock",
+    "CancelMergeRequest.target": "c",
+    "Collection.name": OTHER_COLLECTION,
+    "CollectionName.name": "c",
+    "ConfigureCollectionRequest.ttl_ms": None,
+    "CreateCloneRequest.source": "scratch",
+    "CreateCloneRequest.target": "scratch-2",
+    "ReadFileRequest.record": FILE,
+    "ReadPagesRequest.answers_ahead": 63,
+    "ReadPagesRequest.request": [(1, b"data/c"), (2, b"replication-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
+    "RenameCollectionRequest.to": OTHER_COLLECTION,
+    "RestoreRequest.revision": [(4, 1)],
+    # It is refused, and so the certificates stay valid.
+    "RotateAuthorityRequest.grace_ms": 1 << 60,
+    "ShareFileRequest.record": FILE,
+    "StartReplicationRequest.scope": "scratch/d",
+    "StartReplicationRequest.source": "a/b",
+}
 
 
 class Corpus:
@@ -32,118 +59,137 @@ class Corpus:
         self.value = b"\1" * value_bytes
         self.content = os.urandom(2 * value_bytes + 100_000)
         self.count = max(3, value_bytes >> 12)
-        self.files = [self._describe(path.name) for path in sorted(SOURCE.glob("proto/ratoon/v1/*.proto"))]
-        self.types = {f".ratoon.v1.{kind.name}": kind for file in self.files for kind in file.message_type}
+        self.chunk = self.content[: 1 << 20]
+        self.writes = min(WRITES_MAX, 10 * self.count)
         self._write_data()
         self.restore_scratch()
 
-    def _describe(self, name: str) -> descriptor_pb2.FileDescriptorProto:
-        body = ask(reflection("v1", name), self.target.honest).body
-        # The response repeats the request, and ends with one descriptor in two nested fields.
-        request = encode([(2, reflection("v1", name).messages[0])])
-        nested = b"\x0a" + body[5:].removeprefix(request)[1:]
-        for _ in range(2):
-            nested = wrappers_pb2.BytesValue.FromString(nested).value
-        return descriptor_pb2.FileDescriptorProto.FromString(nested)
-
     def _write_data(self) -> None:
-        def send(line: str, body: bytes = b"", **query: str) -> None:
-            self.target.ok(Http("", *line.split(), query, body=body))
+        def send(line: str, body: bytes) -> None:
+            self.target.ok(Http("", *line.split(), body=body))
 
         def document(items: int) -> bytes:
             return json.dumps({"k" * 40 * self.count: [0] * items}).encode()
 
-        send("PUT /v1/namespaces/base")
-        send("PUT /v1/collections/base/c")
+        def call(method: str, **fields) -> None:
+            self.target.ok(Connect(method, fields))
+
+        def put_all(collection: str, keys: list[str]) -> None:
+            writes = [{"op": "put", "collection": collection, "key": key, "value": ""} for key in keys]
+            send("POST /v1/batch", json.dumps({"writes": writes}).encode())
+
+        call("CreateNamespace", name="base")
+        for name in ["c", "many"]:
+            call("CreateCollection", collection={"namespace": "base", "name": name})
         for key, value in [("a", self.value), ("fields", document(0)), ("lines", b"a\n" * 25 * self.count)]:
             send(f"PUT /v1/records/base/c/{key}", value)
-        send("POST /v1/clone/base", to="data")
+        call("CreateClone", source="base", target="data")
         for key, value in [("a", self.value[1:]), ("fields", document(6 * self.count)), ("lines", b"\n" * 25 * self.count)]:
             send(f"PUT /v1/records/data/c/{key}", value)
         send("PUT /v1/files/data/c/file", self.content)
-        keys = [f"long{number}{'&' * 3 * self.count}/k" for number in range(self.count)]
-        writes = [{"op": "put", "collection": "data/c", "key": key, "value": ""} for key in keys]
-        send("POST /v1/batch", json.dumps({"writes": writes}).encode())
+        put_all("data/c", [f"long{number}{'&' * 3 * self.count}/k" for number in range(self.count)])
+        put_all("data/many", [str(number) for number in range(self.writes)])
+        note = {"message": '"' * 4 * self.count}
         for number in range(self.count // 3):
-            send(f"PUT /v1/tags/data/c/t{number}", message='"' * 4 * self.count)
+            call("CreateTag", collection={"namespace": "data", "name": "c"}, tag=f"t{number}", note=note)
 
     def restore_scratch(self) -> None:
         """Undoes what the requests have done."""
         for namespace in ["scratch-2", "scratch", "scratch-0"]:
-            query = {"recursive": "true", "purge": "true"}
-            ask(Http("", "DELETE", f"/v1/namespaces/{namespace}", query), self.target.honest)
+            ask(Connect("DropNamespace", {"name": namespace, "recursive": True, "purge": True}), self.target.honest)
         for source, clone in [("data", "scratch-0"), ("scratch-0", "scratch")]:
-            ask(Http("", "POST", f"/v1/clone/{source}", {"to": clone}), self.target.honest)
+            ask(Connect("CreateClone", {"source": source, "target": clone}), self.target.honest)
+
+    # Messages
+
+    def _request(self, method: MethodDescriptor) -> Message:
+        return self._message(method.input_type, "data" if is_read(method) else "scratch")
+
+    def _message(self, kind: Descriptor, namespace: str) -> Message:
+        values = [(field.number, self._value(field, namespace)) for field in kind.fields]
+        return [(number, value.encode() if isinstance(value, str) else value) for number, value in values if value is not None]
+
+    def _value(self, field: FieldDescriptor, namespace: str) -> int | str | bytes | Message | None:
+        """Chooses by the name of the field, because the API has one name for each thing."""
+        owner = field.containing_type
+        if f"{owner.name}.{field.name}" in OVERRIDES:
+            return OVERRIDES[f"{owner.name}.{field.name}"]
+        match field.name, field.type:
+            case name, field.TYPE_MESSAGE:
+                parts = "collection record records writes put get piece chunks note replication".split()
+                is_needed = name in parts or field.message_type.name == "CollectionName"
+                return self._message(field.message_type, namespace) if is_needed else None
+            case "namespace", field.TYPE_STRING:
+                return None if "collection" in owner.fields_by_name else namespace
+            case "scope" | "clone" | "collection" | "to", field.TYPE_STRING:
+                return f"{namespace}/c"
+            case "name" | "client", field.TYPE_STRING:
+                return "scratch-2"
+            case "id", field.TYPE_STRING:
+                return "01" * 8
+            case name, field.TYPE_STRING:
+                return "t" if name.endswith(("name", "tag", "message")) else None
+            case name, field.TYPE_BYTES:
+                values = {"key": "a", "keys": "a", "value": self.value, "patch": '{"a":1}', "data": self.chunk}
+                return blake3(self.chunk).digest() if name == "digest" else values.get(name)
+            case name, field.TYPE_BOOL:
+                return 1 if name == "last" or name.startswith("with_") else None
+            case name, _:
+                # No node has this id.
+                return {"size": len(self.chunk), "ttl_ms": 60_000, "id": 9, "to": 9, "receiver": 9}.get(name)
 
     # gRPC
 
-    def _methods(self) -> Iterator[tuple[str, descriptor_pb2.MethodDescriptorProto]]:
-        for file in self.files:
-            for service in file.service:
-                for method in service.method:
-                    yield f"/ratoon.v1.{service.name}/{method.name}", method
-
     def grpc(self) -> Iterator[Grpc]:
-        for path, method in self._methods():
-            values = self._values("data" if READS.match(method.name) else "scratch")
-            yield Grpc(method.name, path, [self._message(method.input_type, values)])
+        yield from (Grpc(name, path_of(method), [self._request(method)]) for name, method in METHODS.items())
         yield from (Grpc(name, f"/grpc.health.v1.Health/{name}", [[]]) for name in ["Check", "Watch"])
-        yield from (reflection(version, "cluster.proto") for version in ["v1", "v1alpha"])
+        for version in ["v1", "v1alpha"]:
+            path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+            yield Grpc(f"reflection {version}", path, [[(3, b"ratoon/v1/cluster.proto")]])
 
     def grpc_lists(self) -> Iterator[Grpc]:
         """For each list in a request, one request with as many empty items as it may have."""
-        for path, method in self._methods():
-            for name, message in self._lists(method.input_type):
-                yield Grpc(f"{method.name}.{name}", path, [message])
+        for name, method in METHODS.items():
+            for fields in lists_in(method.input_type):
+                message = encode([(fields[-1].number, b"")]) * ITEMS_MAX
+                for outer in reversed(fields[:-1]):
+                    message = encode([(outer.number, message)])
+                yield Grpc(f"{name} {'.'.join(field.name for field in fields)}", path_of(method), [message])
 
-    def _lists(self, type_name: str) -> Iterator[tuple[str, bytes]]:
-        for field in self.types[type_name].field:
-            if field.label == Field.LABEL_REPEATED:
-                yield field.name, encode([(field.number, b"")]) * ITEMS_MAX
-            elif field.type_name in self.types:
-                for name, inner in self._lists(field.type_name):
-                    yield f"{field.name}.{name}", encode([(field.number, inner)])
+    # Connect
 
-    def fields_of(self, path: str) -> list[int]:
-        """The numbers of the fields in the request of a method."""
-        types = [self.types[method.input_type] for known, method in self._methods() if known == path]
-        return [field.number for kind in types for field in kind.field]
+    def connect(self) -> Iterator[Connect]:
+        for name, method in METHODS.items():
+            if not method.client_streaming:
+                message = self._request(method)
+                parsed = message_type(method.input_type.full_name).FromString(encode(message))
+                yield Connect(f"{name} proto", message)
+                yield Connect(f"{name} json", MessageToDict(parsed, preserving_proto_field_name=True))
 
-    def _values(self, namespace: str) -> dict:
-        """By `Message.field` or by `field`. True fills a nested message in the same way."""
-        chunk = self.content[: 1 << 20]
-        other = [(1, b"scratch"), (2, b"d")]
-        nested = "collection writes put get piece chunks records note source replication merge".split()
-        return dict.fromkeys(nested, True) | {
-            "namespace": namespace, "scope": f"{namespace}/c", "clone": f"{namespace}/c", "name": "scratch-2",
-            "CollectionName.name": "c", "Collection.name": other, "target": other, "to": other, "MergeRequest.target": None,
-            "CreateCloneRequest.source": "scratch", "CreateCloneRequest.target": "scratch-2",
-            "ConfigureCollectionRequest.ttl_ms": None,
-            "RenameCollectionRequest.from": True, "DiffRequest.to": "data/c", "TransferLeaderRequest.to": 9,
-            "StartReplicationRequest.scope": "scratch/d", "StartReplicationRequest.source": "a/b", "ScrubRequest.collection": "scratch/c",
-            "CreateTagRequest.namespace": None, "DropTagRequest.namespace": None, "ListTagsRequest.namespace": None,
-            "ReadFileRequest.record": [(1, [(1, b"data"), (2, b"c")]), (2, b"file")],
-            "ReadPagesRequest.request": [(1, b"data/c"), (2, b"replication-1"), (3, 1), (10, 1 << 20), (11, 100_000)],
-            "RestoreRequest.revision": [(4, 1)], "RestoreRequest.source": None,
-            "LoadRequest.keys": None, "CancelMergeRequest.target": "c",
-            "AcquireLockRequest.key": "grpc-lock", "AcquireLockRequest.fence": None,
-            "key": "a", "keys": "a", "value": self.value, "PatchRequest.patch": '{"a":1}', "tag": "t", "message": "m",
-            "data": chunk, "digest": blake3(chunk).digest(), "size": len(chunk), "last": 1, "with_content": 1,
-            "with_previous": 1, "ttl_ms": 60_000, "answers_ahead": 63, "client": "scratch-2",
-            # It is refused, and so the certificates stay valid.
-            "grace_ms": 1 << 60,
-        }  # fmt: skip
+    def connect_lists(self) -> Iterator[Connect]:
+        """Like `grpc_lists`, in JSON."""
+        for name, method in METHODS.items():
+            for fields in [] if method.client_streaming else lists_in(method.input_type):
+                count = OBJECTS_MAX - len(fields)
+                value = [{}] * count if fields[-1].message_type else [""] * 4 * count
+                for field in reversed(fields):
+                    value = {field.name: value}
+                yield Connect(f"{name} json {'.'.join(field.name for field in fields)}", value)
 
-    def _message(self, type_name: str, values: dict) -> Message:
-        kind = self.types[type_name]
-        message = []
-        for field in kind.field:
-            value = values.get(f"{kind.name}.{field.name}", values.get(field.name))
-            if value is True:
-                value = self._message(field.type_name, values) if field.type_name in self.types else None
-            if value is not None:
-                message.append((field.number, value.encode() if isinstance(value, str) else value))
-        return message
+    def connect_extremes(self) -> list[Connect]:
+        """The requests and responses that grow most when they are converted from or to JSON."""
+        many = {"namespace": "data", "name": "many"}
+        keys = [base64.b64encode(b"%d" % number).decode() for number in range(self.writes)]
+        put = {"collection": {"namespace": "scratch", "name": "c"}, "put": {"value": "dnZ2" * 260}}
+        return [
+            Connect("Batch json largest", json.dumps({"writes": [put | {"key": key} for key in keys]})),
+            Connect("Batch json most objects", '{"writes":[%s]}' % ",".join(["{}"] * (3 * self.writes + 1))),
+            Connect("Batch json too many objects", '{"writes":[%s]}' % ",".join(["{}"] * 300 * self.writes)),
+            Connect("Batch json nested", '{"writes":' + "[" * 800 * self.writes),
+            Connect("Scan json most records", {"collection": many, "limit": self.writes}),
+            Connect("Scan json largest", {"collection": {"namespace": "data", "name": "c"}}),
+            Connect("Watch json most events", {"scope": "data/many", "with_content": True}),
+        ]
 
     # HTTP
 
@@ -154,24 +200,17 @@ class Corpus:
 
     def http(self) -> Iterator[Http]:
         writes = [{"op": "put", "collection": "scratch/c", "key": str(key), "value": "v" * 800} for key in range(9 * self.count)]
-        resolutions = json.dumps({"resolutions": [{"key": "k", "take": "ours"}] * 100 * self.count}).encode()
-        bodies = {"putRecord": self.value, "putFile": self.content, "patchRecord": b'{"a":1}', "merge": resolutions}
+        bodies = {"putRecord": self.value, "putFile": self.content, "patchRecord": b'{"a":1}'}
         bodies["batch"] = json.dumps({"writes": writes}).encode()
-        queries = {"cloneCollection": {"to": "scratch/d"}, "cloneNamespace": {"to": "scratch-2"}}
-        queries |= dict.fromkeys(["restore", "restoreNamespace"], {"at": "-1ms"})
-        queries |= dict.fromkeys(["expireCollection", "expireNamespace"], {"ttl": "1h"})
-        queries |= dict.fromkeys(["revert", "revertNamespace"], {"index": "1"})
-        queries |= dict.fromkeys(["watchCollection", "watchNamespace"], {"content": "true"})
+        queries = dict.fromkeys(["watchCollection", "watchNamespace"], {"with_content": "true"})
         queries |= dict.fromkeys(["renewLock", "releaseLock"], {"fence": "1"})
         queries["patch"] = {"from": "base/c"}
         keys = {"getFile": ["file"], "patch": ["fields", "lines"], "patchRecord": ["fields"], "increment": ["n"]}
         keys["acquireLock"] = ["lock"]
         for method, path, operation in self.operations():
             name = operation["operationId"]
-            if name == "revokeToken":  # All other requests need the access token.
-                continue
             for key in keys.get(name, ["a"]):
-                filled = path.format(namespace="data" if method == "GET" else "scratch", collection="c", key=key, tag="t")
+                filled = path.format(namespace="data" if method == "GET" else "scratch", collection="c", key=key)
                 yield Http(name, method, filled, queries.get(name, {}), body=bodies.get(name, b""))
         yield from (Http(page, "GET", page) for page in ["/", "/metrics", "/healthz", "/readyz", "/openapi.json", "/console/"])
 
@@ -220,6 +259,10 @@ class Corpus:
         return requests
 
 
-def reflection(version: str, file: str) -> Grpc:
-    path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
-    return Grpc(f"reflection {version}", path, [[(3, f"ratoon/v1/{file}".encode())]])
+def lists_in(kind: Descriptor) -> Iterator[list[FieldDescriptor]]:
+    """For each list in a message, the fields that lead to it."""
+    for field in kind.fields:
+        if field.is_repeated:
+            yield [field]
+        elif field.message_type:
+            yield from ([field, *inner] for inner in lists_in(field.message_type))

@@ -6,7 +6,7 @@ import tomllib
 from pathlib import Path
 
 from nodes import MIB, Lab, host_and_port
-from wire import Answer, Http, Identity, ask
+from wire import Answer, Connect, Http, Identity, ask
 
 MEMORY_BYTES = 512 * MIB
 
@@ -32,9 +32,9 @@ class Target:
         secret = re.search(r"AWS_SECRET_ACCESS_KEY=(\S+)", self.cluster.ok(f"client s3-key {name}"))[1]
         return Identity(name, self.addresses, tls, self.cluster.new_token(name), secret)
 
-    def ok(self, request: Http) -> Answer:
+    def ok(self, request: Connect | Http) -> Answer:
         answer = ask(request, self.honest)
-        assert answer.status in (200, 204), (request.method, request.path, answer)
+        assert answer.status in (200, 204), (request.path, answer)
         return answer
 
     def take_peak_bytes(self) -> int:

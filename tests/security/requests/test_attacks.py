@@ -23,6 +23,7 @@ from target import Target
 from wire import S3, Call, Grpc, GrpcCall, Http, ask, begin_http2, connect, sign, unsigned_chunks
 
 SIGNED_CHUNKS = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}
+LIST_NAMESPACES = "/ratoon.v1.Collections/ListNamespaces"
 # Types of HTTP/2 frames.
 DATA = 0
 RESET = 3
@@ -95,7 +96,7 @@ def test_bodies_of_waiting_calls_stay_within_the_share_of_their_client(lab, fill
 
 def test_an_http2_connection_gets_its_window_only_with_a_credential(lab):
     target = Target(lab)
-    head = [(":method", "GET"), (":scheme", "http"), (":authority", "localhost"), (":path", "/v1/namespaces")]
+    head = [(":method", "POST"), (":scheme", "http"), (":authority", "localhost"), (":path", LIST_NAMESPACES)]
     for identity, window_bytes in [(target.stranger, 65_535), (target.honest, MIB)]:
         call = GrpcCall(connect(target.addresses["http"]), [*head, ("authorization", f"Bearer {identity.token}")], b"")
         with contextlib.closing(call):
@@ -147,7 +148,7 @@ def test_a_burst_of_small_http2_frames_is_a_valid_upload(lab):
 
 def test_too_many_http2_headers_get_the_same_status_as_in_http1(lab):
     target = Target(lab)
-    connection = begin_http2(http2_head("GET", "/v1/namespaces", target.honest) + [("cookie", "a=b")] * 101)
+    connection = begin_http2(http2_head("POST", LIST_NAMESPACES, target.honest) + [("cookie", "a=b")] * 101)
     with connect(target.addresses["http"]) as opened:
         opened.sendall(connection.data_to_send())
         response = next_event(opened, connection, h2.events.ResponseReceived)
@@ -156,7 +157,7 @@ def test_too_many_http2_headers_get_the_same_status_as_in_http1(lab):
 
 def test_a_disabled_client_cannot_keep_its_http2_connection_by_ignoring_the_shutdown(lab):
     target = Target(lab)
-    connection = begin_http2(http2_head("GET", "/v1/namespaces", target.client("thief")))
+    connection = begin_http2(http2_head("POST", LIST_NAMESPACES, target.client("thief")))
     connection.end_stream(1)
     with connect(target.addresses["http"]) as opened:
         opened.sendall(connection.data_to_send())

@@ -6,6 +6,7 @@ bytes on the wire. FUZZ_SECONDS is the time for each listener, and FUZZ_SEED sel
 
 import contextlib
 import dataclasses
+import json
 import os
 import socket
 import time
@@ -15,8 +16,9 @@ from random import Random
 import pytest
 from corpus import Corpus
 from nodes import LONG, MIB
+from schema import METHODS, path_of
 from target import MEMORY_BYTES, Target
-from wire import BROKEN, Call, Grpc, Http, Identity, Message, ask
+from wire import BROKEN, Call, Connect, Grpc, Identity, Message, Request, ask
 
 pytestmark = pytest.mark.heavy
 
@@ -40,18 +42,19 @@ HEADERS = """range if-range if-match if-none-match if-modified-since if-unmodifi
     content-type content-md5 content-encoding content-disposition expires accept origin x-amz-meta-a x-amz-copy-source
     x-amz-copy-source-range x-amz-copy-source-if-modified-since x-amz-checksum-crc32 x-amz-checksum-algorithm
     x-amz-checksum-mode x-amz-checksum-type x-amz-metadata-directive x-amz-max-parts x-amz-part-number-marker
-    x-amz-mp-object-size x-amz-decoded-content-length x-amz-trailer x-amz-date""".split()
+    x-amz-mp-object-size x-amz-decoded-content-length x-amz-trailer x-amz-date connect-timeout-ms
+    connect-protocol-version connect-content-encoding""".split()
 S3_PARAMETERS = """prefix delimiter marker key-marker upload-id-marker version-id-marker part-number-marker start-after
     continuation-token max-keys max-parts max-uploads max-buckets encoding-type versionId partNumber uploadId
     response-expires response-content-type x-amz-meta-a policy lifecycle restore select""".split()
 # They would invalidate the credentials of the test, or slow the node permanently.
 NOT_AS_ADMINISTRATOR = {"RotateAuthority", "ConfigureNamespace", "SetBackup"}
+FIELDS = {path_of(method): method.input_type.fields for method in METHODS.values()}
 
 
 class Mutator(Random):
     def __init__(self, corpus: Corpus):
         super().__init__(SEED)
-        self.corpus = corpus
         self.parameters = {
             operation["operationId"]: [known["name"] for known in operation["parameters"] if known["in"] == "query"]
             for _, _, operation in corpus.operations()
@@ -84,10 +87,31 @@ class Mutator(Random):
             return self.choice([self.data(value), self.choice(WORDS).encode()])
         return self.message(value, [])
 
-    def request(self, request: Grpc | Http) -> Grpc | Http:
-        if isinstance(request, Grpc):
-            changed = self.message(request.messages[-1], self.corpus.fields_of(request.path))
-            return dataclasses.replace(request, messages=[*request.messages[: self.random() < 0.05], changed])
+    def document(self, value: object, names: list[str]) -> object:
+        """Changes one value in JSON, or adds one of these fields."""
+        if isinstance(value, dict) and (value or names) and self.random() < 0.95:
+            name = self.choice([*value, *value, *names])
+            return value | {name: self.document(value.get(name), [])}
+        if isinstance(value, list) and value and self.random() < 0.8:
+            return [self.document(value[0], []), *value[1:]] * self.choice([1, 1, 3])
+        text = self.text(value if isinstance(value, str) else "")
+        nested = {self.choice(["index", "tag", "after_ms", "min_index", "version", "sequence"]): self.choice(NUMBERS)}
+        return self.choice([text, text, self.choice(NUMBERS), self.choice([None, True, -1, 0.5, [], {}, [{}], [text]]), nested])
+
+    def request(self, request: Request) -> Request:
+        fields = FIELDS.get(request.path, [])
+        numbers = [field.number for field in fields]
+        match request:
+            case Grpc():
+                changed = self.message(request.messages[-1], numbers)
+                return dataclasses.replace(request, messages=[*request.messages[: self.random() < 0.05], changed])
+            case Connect(message=list()) if self.random() < 0.7:
+                return Connect(request.name, self.message(request.message, numbers))
+            case Connect(message=dict()) if self.random() < 0.7:
+                document = self.document(request.message, [field.name for field in fields])
+                return Connect(request.name, document if isinstance(document, dict) else json.dumps(document))
+            case Connect():
+                request = request.http()
         match self.choice(["path", "query", "query", "headers", "headers", "body" if request.body else "query"]):
             case "path":
                 return dataclasses.replace(request, path=self.data(request.path.encode()).decode(errors="replace"))
@@ -101,7 +125,7 @@ class Mutator(Random):
                 return dataclasses.replace(request, headers=request.headers | {name: self.text(request.headers.get(name, ""))})
 
 
-@pytest.mark.parametrize("protocol", ["grpc", "http", "s3"])
+@pytest.mark.parametrize("protocol", ["grpc", "connect", "http", "s3"])
 def test_no_request_causes_a_panic(lab, protocol):
     target = Target(lab)
     corpus = Corpus(target, value_bytes=100)
@@ -113,17 +137,18 @@ def test_no_request_causes_a_panic(lab, protocol):
     statuses = Counter()
     end = time.monotonic() + SECONDS
     while time.monotonic() < end:
-        for number in range(REQUESTS_PER_ROUND):
+        for number in range(max(REQUESTS_PER_ROUND, len(pools))):
             pool = pools[number] if number < len(pools) else mutator.choice(pools)
             request = mutator.request(mutator.choice(pool))
             identity = mutator.choice([administrator, tenant, tenant, tenant, target.stranger])
-            if request.name in NOT_AS_ADMINISTRATOR and identity is administrator:
+            method = request.name.split()[0]
+            if method in NOT_AS_ADMINISTRATOR and identity is administrator:
                 identity = tenant
             if mutator.random() < 0.15:
                 send_bytes(request, identity, mutator.data(request.serialized(identity)))
                 statuses["bytes"] += 1
                 continue
-            answer = ask(request, identity, seconds=ANSWER_SECONDS, head_only=request.name in ["Watch", "ReadPages"])
+            answer = ask(request, identity, seconds=ANSWER_SECONDS, head_only=method in ["Watch", "ReadPages"])
             assert "caused a panic" not in f"{answer.headers}{answer.body[:999]}".replace("%20", " "), (request, answer)
             assert "state is corrupt" not in f"{answer.headers}{answer.body[:999]}".replace("%20", " "), (request, answer)
             statuses[answer.status] += 1
@@ -131,12 +156,16 @@ def test_no_request_causes_a_panic(lab, protocol):
                 pool[1:] = [request]
         target.assert_no_panic()
         corpus.restore_scratch()
+        for identity in [administrator, tenant]:
+            # An empty RevokeAccessToken revokes its own token.
+            if ask(Connect("ListNodes", {}), identity).status == 401:
+                identity.token = target.cluster.new_token(identity.name)
     peak_bytes = target.take_peak_bytes()
     lab.measurements.append(f"{statuses.total()} requests for {len(pools)} examples, {peak_bytes // MIB} MiB: {dict(statuses)}")
     assert peak_bytes < MEMORY_BYTES
 
 
-def send_bytes(request: Grpc | Http, identity: Identity, data: bytes) -> None:
+def send_bytes(request: Request, identity: Identity, data: bytes) -> None:
     with contextlib.suppress(*BROKEN), request.connect(identity) as opened:
         Call(opened, data).read(seconds=0.02, head_only=True)
         opened.shutdown(socket.SHUT_RDWR)

@@ -1,6 +1,7 @@
 """Every method of every protocol, with the largest request and response, from 16 callers at once.
 
-METHODS is a regular expression for their names. Without METHODS or LONG, only a sample runs.
+METHODS is a regular expression for their names. Without METHODS or LONG, only a sample runs, and the
+extremes of JSON.
 """
 
 import os
@@ -9,14 +10,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
-from corpus import Corpus
-from nodes import LONG, MIB, wait_for
+from corpus import WRITES_MAX, Corpus
+from nodes import COLLECTION, LONG, MIB, wait_for
 from target import MEMORY_BYTES, Target
-from wire import S3, Answer, Call, Grpc, Http, Identity
+from wire import S3, Answer, Call, Connect, Identity, Request, ask
 
 pytestmark = pytest.mark.heavy
 
-SAMPLE = 1 if LONG or "METHODS" in os.environ else 5
+SAMPLE = 1 if LONG or "METHODS" in os.environ else 11
 CALLERS = 16
 # A client gets half of each budget. These callers of a second client take the rest, until the peak is reached.
 ACCOMPLICES = 8
@@ -29,10 +30,10 @@ def test_no_method_takes_a_node_beyond_its_memory_or_excludes_another_client(lab
     target = Target(lab)
     corpus = Corpus(target, value_bytes=4 * MIB)
     hostile = [target.client("mallory", "admin")] * CALLERS + [target.client("trudy", "admin")] * ACCOMPLICES
-    requests = [*corpus.grpc(), *corpus.grpc_lists(), *corpus.http(), *corpus.s3()]
+    requests = [*corpus.grpc(), *corpus.grpc_lists(), *corpus.connect(), *corpus.connect_lists(), *corpus.http(), *corpus.s3()]
     peaks = []
     with ThreadPoolExecutor(len(hostile)) as pool:
-        for request in requests[::SAMPLE]:
+        for request in [*requests[::SAMPLE], *corpus.connect_extremes()]:
             if not re.search(os.environ.get("METHODS", ""), request.name):
                 continue
             began = time.monotonic()
@@ -46,7 +47,16 @@ def test_no_method_takes_a_node_beyond_its_memory_or_excludes_another_client(lab
     target.assert_no_panic()
 
 
-def attack(pool: ThreadPoolExecutor, target: Target, request: Grpc | Http, hostile: list[Identity]) -> set:
+def test_an_idle_node_does_not_ask_to_retry_a_batch_that_it_never_has_room_for(lab):
+    target = Target(lab)
+    collection = dict(zip(["namespace", "name"], COLLECTION.split("/")))
+    for value in ["", "dnZ2" * 60, "dnZ2" * 260]:
+        writes = [{"collection": collection, "key": f"{key:04}", "put": {"value": value}} for key in range(WRITES_MAX)]
+        answer = ask(Connect("Batch", {"writes": writes}), target.honest)
+        assert answer.status == 200 or (value and b"batch_too_large" in answer.body), (len(value), answer)
+
+
+def attack(pool: ThreadPoolExecutor, target: Target, request: Request, hostile: list[Identity]) -> set:
     """Leaves all responses unread. Returns their statuses."""
 
     def begin(caller: Identity) -> tuple[Call, Answer]:

@@ -1,4 +1,4 @@
-"""Requests of gRPC, HTTP and S3 as plain data, and clients that send them however malformed they are.
+"""Requests of gRPC, Connect, HTTP and S3 as plain data, and clients that send them however malformed they are.
 
 A request begins with `send`, which returns a `Call`. The node holds the response until `Call.read`
 or `Call.close`.
@@ -8,6 +8,7 @@ import contextlib
 import hashlib
 import hmac
 import http.client
+import json
 import socket
 import ssl
 import time
@@ -19,6 +20,7 @@ import h2.connection
 import h2.events
 import h2.exceptions
 import h2.settings
+from schema import METHODS, path_of
 
 TIMEOUT_SECONDS = 60
 # What a client sees when the node closes the connection, or does not respond.
@@ -221,6 +223,37 @@ class Http:
         return Call(self.connect(identity), self.serialized(identity))
 
 
+@dataclass
+class Connect:
+    """`name` is that of the method, and may go on after a space."""
+
+    name: str
+    # A dictionary is sent as JSON, and a message as protobuf. A string is JSON that is already encoded.
+    message: dict | str | Message
+
+    @property
+    def path(self) -> str:
+        return path_of(METHODS[self.name.split()[0]])
+
+    def http(self) -> Http:
+        if isinstance(self.message, list):
+            encoding, body = "proto", encode(self.message)
+        else:
+            encoding, body = "json", (self.message if isinstance(self.message, str) else json.dumps(self.message)).encode()
+        if METHODS[self.name.split()[0]].server_streaming:
+            encoding, body = f"connect+{encoding}", len(body).to_bytes(5) + body
+        return Http(self.name, "POST", self.path, headers={"content-type": f"application/{encoding}"}, body=body)
+
+    def connect(self, identity: Identity) -> socket.socket:
+        return connect(identity.addresses["http"])
+
+    def serialized(self, identity: Identity) -> bytes:
+        return self.http().serialized(identity)
+
+    def send(self, identity: Identity) -> Call:
+        return self.http().send(identity)
+
+
 class S3(Http):
     PROTOCOL = "s3"
 
@@ -257,6 +290,9 @@ def sign(identity: Identity, now: str, algorithm: str, *lines: str) -> str:
     return key.hex()
 
 
-def ask(request: Grpc | Http, identity: Identity, **options) -> Answer:
+Request = Grpc | Connect | Http
+
+
+def ask(request: Request, identity: Identity, **options) -> Answer:
     with contextlib.closing(request.send(identity)) as call:
         return call.read(**options)

@@ -242,13 +242,15 @@ fn every_command_has_the_permissions_and_the_audit_line_of_the_table() {
 #[test]
 fn commands_that_may_change_nothing_are_audited_only_if_they_do() {
     let mut replica = Replica::new();
+    replica.enrol("two");
     let repair = v1::Repair {
         node: 2,
         event: "began".into(),
         reason: "corruption".into(),
         ..Default::default()
     };
-    let raise = internal::RaiseFeatureLevel { level: crate::types::TEST_LEVEL, confirmed: vec![1] };
+    let raise =
+        internal::RaiseFeatureLevel { level: crate::types::TEST_LEVEL, confirmed: vec![1, 2] };
     for command in [
         raise.into(),
         ScrubCommand::Repair(repair).into(),
@@ -258,13 +260,12 @@ fn commands_that_may_change_nothing_are_audited_only_if_they_do() {
         replica.run(command.clone()).unwrap();
         replica.run(command).unwrap();
     }
-    replica.enrol("two");
 
     let entries = crate::state::read::audit(&replica.view(), Index::MAX).unwrap().entries;
     let actions = Vec::from_iter(entries.iter().map(|entry| entry.action.as_str()));
     assert_eq!(
         actions,
-        ["join node", "create token", "start scrub", "repair node", "finalize upgrade"]
+        ["start scrub", "repair node", "finalize upgrade", "join node", "create token"]
     );
 }
 

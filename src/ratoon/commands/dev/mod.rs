@@ -25,7 +25,7 @@ use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::{DevArguments, DevVerb};
 use ratoon_client::{Client, Profile};
 use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use ratoon_core::proto::v1::{CreateAccessTokenRequest, };
+use ratoon_core::proto::v1::CreateAccessTokenRequest;
 use ratoon_core::types::{Code, Failure, Name};
 use ratoon_harness::{ClusterOptions, Launcher};
 use ratoon_runner::{ChaosCluster, Timeline};
