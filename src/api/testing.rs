@@ -1,5 +1,5 @@
 //! A plausible request for any method, built from the schema. The tests that walk over all methods
-//! use it, so a new method is tested without an entry in any list.
+//! use it, so a new method needs no entry in any list, unless it requires a field of a new kind.
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
@@ -41,11 +41,7 @@ fn value_of(field: &FieldDescriptor, namespace: &str) -> Option<Value> {
         ("CreateCloneRequest", "source" | "target", _) | ("DiffRequest", "from", _) => text(&scope),
         ("StartReplicationRequest", "source", _) => text(&scope),
         ("MergeRequest" | "CancelMergeRequest", "target", _) => None,
-        ("ConfigureNamespaceRequest" | "ConfigureCollectionRequest", "ttl_ms", _) => {
-            Some(Value::U64(0))
-        }
-        ("AcquireLockRequest" | "CreateAccessTokenRequest", "ttl_ms", _) => Some(Value::U64(1_000)),
-        ("CancelMergeRequest", "began_index", _) | (_, "idle_ms", _) => Some(Value::U64(1)),
+        ("CancelMergeRequest", "began_index", _) => Some(Value::U64(1)),
         // It would replace the certificate authority of the test.
         ("RotateAuthorityRequest", "grace_ms", _) => Some(Value::U64(u64::MAX)),
         // An encoded `PageRequest`, whose first field is the scope.
@@ -58,6 +54,7 @@ fn value_of(field: &FieldDescriptor, namespace: &str) -> Option<Value> {
         (_, "id", Kind::String) => text(&"01".repeat(8)),
         (_, name, Kind::String) if name.ends_with("name") || name.ends_with("tag") => text("other"),
         (_, "id" | "to" | "receiver", Kind::Uint64) => Some(Value::U64(NO_NODE)),
+        (_, "ttl_ms" | "idle_ms", Kind::Uint64) => Some(Value::U64(1_000)),
         (_, "key" | "keys", Kind::Bytes) => Some(Value::Bytes("k".into())),
         (_, "patch", Kind::Bytes) => Some(Value::Bytes("{}".into())),
         (_, name, Kind::Message(nested)) => {

@@ -106,8 +106,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             output.response(&listed, &table)
         }
         Verb::Drop { target: Location { profile, what, .. }, tag } => {
-            let index = context.client_of(profile.as_deref())?.drop_tag(what.scope(), &tag).await?;
-            output.response(&v1::DropTagResponse { index }, &format!("dropped tag {what}@{tag}"))
+            let (collection, namespace) = scope_fields(&what.scope());
+            let request =
+                v1::DropTagRequest { collection, namespace, tag: tag.to_string(), session: None };
+            let response = context.client_of(profile.as_deref())?.call(request).await?;
+            output.response(&response, &format!("dropped tag {what}@{tag}"))
         }
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, Failure, Index, KeyBounds, MergeOptions, MergeRules, Name, Note, Retry, Revision, Scope,
+    Code, Consistency, Failure, Index, KeyBounds, MergeOptions, MergeRules, Name, Note, Retry,
+    Revision, Scope,
 };
 use tonic::Streaming;
 
@@ -391,7 +392,7 @@ impl Client {
             let request = v1::DescribeMergeRequest {
                 namespace: namespace.to_string(),
                 began_index: began,
-                consistency: None,
+                consistency: Some(Consistency::Linearizable.into()),
             };
             let described = self.call(request).await;
             status = described.map_err(|failure| unknown(&failure.message))?;

@@ -18,6 +18,25 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::data::merges::script;
 use crate::support::{Cluster, DEADLINE};
 
+/// Commands that destroy no records, files, history or backups. `undo.rs` lists the others.
+pub const HARMLESS: &str = "
+    dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
+    dev check, dev chaos, init, start, status, du, completions
+    get, scan, increment, watch, clone, diff, log, lock, lock list, lock break
+    cluster console, cluster digest, cluster scrub, cluster ca rotate, cluster clock confirm
+    cluster upgrade, cluster storage, cluster corrupt
+    cluster snapshot list, cluster snapshot create, cluster snapshot verify
+    cluster transfer list, cluster transfer cancel, cluster transfer limit
+    backup key, backup list, backup verify, backup forget, backup repair
+    node add, node list, node set, node replace, node transfer-leader
+    client create, client list, client set, client renew
+    client s3-key, client drop, client token create, client token list, client token revoke
+    namespace create, namespace list
+    collection create, collection list, collection describe, collection rename
+    collection cancel, collection materialize, tag create, tag list
+    remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
+    profile create, profile list, profile renew";
+
 /// Commands that call a cluster. Commas and line ends separate them.
 pub const CALLING: &str = "
     start --data started --join-file token, init --data joined --join-file token
@@ -201,7 +220,7 @@ fn every_command_has_an_example() {
     for example in all {
         missing.retain(|name| !is_example_of(example, name));
     }
-    assert!(missing.is_empty(), "add examples for {missing:?}");
+    assert!(missing.is_empty(), "add examples for {missing:?} to CALLING or LOCAL");
 }
 
 pub fn is_example_of(example: &str, name: &str) -> bool {

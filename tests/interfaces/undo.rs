@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::command_line_rules::{CALLING, LOCAL, examples, is_example_of, names};
+use super::command_line_rules::{CALLING, HARMLESS, LOCAL, examples, is_example_of, names};
 use crate::data::merges::{FUNCTIONS, script};
 use crate::support::Cluster;
 
@@ -53,25 +53,6 @@ const FINAL: &[(&str, &str)] = &[
 /// The tests of each command show that.
 const GUARDED: &str = "
     export, fetch, push, mirror create, mirror drop, node remove, cluster recover";
-
-/// All other commands. None of them destroys records, files, history or backups.
-const HARMLESS: &str = "
-    dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
-    dev check, dev chaos, init, start, status, du, completions
-    get, scan, increment, watch, clone, diff, log, lock, lock list, lock break
-    cluster console, cluster digest, cluster scrub, cluster ca rotate, cluster clock confirm
-    cluster upgrade, cluster storage, cluster corrupt
-    cluster snapshot list, cluster snapshot create, cluster snapshot verify
-    cluster transfer list, cluster transfer cancel, cluster transfer limit
-    backup key, backup list, backup verify, backup forget, backup repair
-    node add, node list, node set, node replace, node transfer-leader
-    client create, client list, client set, client renew
-    client s3-key, client drop, client token create, client token list, client token revoke
-    namespace create, namespace list
-    collection create, collection list, collection describe, collection rename
-    collection cancel, collection materialize, tag create, tag list
-    remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
-    profile create, profile list, profile renew";
 
 /// Gives every destructive command something to destroy, in a new namespace `a`.
 const SETUP: &str = r#"
@@ -132,7 +113,7 @@ fn every_command_is_in_one_list_and_only_those_with_a_preview_take_a_dry_run() {
     for name in &names(&ratoon_cli::grammar()) {
         let is_destructive = previewed().chain(examples(GUARDED)).any(|it| is_example_of(it, name));
         let is_harmless = examples(HARMLESS).any(|harmless| harmless == name);
-        assert!(is_destructive != is_harmless, "add `{name}` to one of the lists");
+        assert!(is_destructive != is_harmless, "add `{name}` to HARMLESS, or to a list of undo.rs");
     }
 
     let cluster = Cluster::of_one(&[]);

@@ -12,6 +12,7 @@ import threading
 import time
 import tomllib
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import boto3
 import botocore.config
@@ -34,7 +35,8 @@ def generated_grpc() -> list:
     """The modules that protoc generates for the service Records."""
     with tempfile.TemporaryDirectory() as directory:
         files = map(str, (ROOT / "proto/ratoon/v1").glob("*.proto"))
-        flags = [f"-I{ROOT}/proto", f"--python_out={directory}", f"--grpc_python_out={directory}"]
+        standard = Path(protoc.__file__).with_name("_proto")
+        flags = [f"-I{ROOT}/proto", f"-I{standard}", f"--python_out={directory}", f"--grpc_python_out={directory}"]
         assert protoc.main(["protoc", *flags, *files]) == 0
 
         # The generated package has the name of ratoon's own.

@@ -6,7 +6,7 @@ use ratoon_api::rpc::{Access, Effect, Json, METHODS, Method};
 use ratoon_api::testing::example;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Client, Profile, ScanOptions};
-use ratoon_core::types::{Code, CollectionName as Collection};
+use ratoon_core::types::{Code, CollectionName as Collection, Name};
 
 use super::callers::{Api, runtime};
 use crate::support::Cluster;
@@ -58,6 +58,10 @@ async fn connect(cluster: &Cluster, token: &str, method: &Method, namespace: &st
     String::from_utf8_lossy(&first).into_owned()
 }
 
+fn is_denied(body: &str) -> bool {
+    body.contains(r#""debug":{"code":"permission_denied""#)
+}
+
 fn create_client(cluster: &Cluster, name: &str, grants: &[&str]) -> Profile {
     let path = cluster.launcher.directory.join(format!("{name}.toml"));
     let path = path.to_str().expect("the path is text");
@@ -87,13 +91,19 @@ fn every_method_needs_exactly_the_grants_of_its_rule() {
 
     let mut wrong = Vec::new();
     runtime().block_on(async {
+        let admin = cluster.client(1);
+        let name = |text| Name::parse("name", text).expect("it is a name");
         for ((client, key_pair), token) in clients.iter().zip(&tokens) {
             let api = Api::with(&cluster, 1, Some(key_pair.clone()));
             let token = token.as_str().expect("it is text");
             for (method, namespace) in METHODS.iter().flat_map(|it| [(it, "a"), (it, "b")]) {
+                // What an earlier client has created would be its own.
+                if method.name == "SetWatch" {
+                    let _absent = admin.drop_watch(&name(namespace), &name("none")).await;
+                }
                 let is_permitted = may(client, method, namespace);
                 let request = example(&method.descriptor().input(), namespace).encode_to_vec();
-                let answer = api.raw(method.path, request).await;
+                let answer = api.begin(method.path, request).await;
                 let code = answer.err().and_then(|it| failure_in_status(&it)).map(|it| it.code);
                 if (code == Some(Code::PermissionDenied)) == is_permitted {
                     wrong.push(format!("{client} {} in {namespace}: {code:?}", method.name));
@@ -103,8 +113,7 @@ fn every_method_needs_exactly_the_grants_of_its_rule() {
                     let body = connect(&cluster, token, method, namespace).await;
                     let is_unserved =
                         body.contains("unimplemented") || body.contains("the body is not");
-                    if is_unserved || body.contains(r#""code":"permission_denied""#) == is_permitted
-                    {
+                    if is_unserved || is_denied(&body) == is_permitted {
                         wrong.push(format!("{client} {} in {namespace}: {body}", method.name));
                     }
                 }
@@ -126,7 +135,7 @@ fn a_token_that_is_restricted_to_reading_can_call_no_method_that_changes_anythin
         for method in METHODS.iter().filter(|it| it.effect != Effect::Read && !it.streams_requests)
         {
             let body = connect(&cluster, token, method, "default").await;
-            assert!(body.contains(r#""code":"permission_denied""#), "{}: {body}", method.name);
+            assert!(is_denied(&body), "{}: {body}", method.name);
         }
     });
 }

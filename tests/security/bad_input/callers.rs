@@ -120,6 +120,15 @@ impl Api {
         grpc.ready().await.expect("the node accepts connections");
         grpc.unary(Request::new(bytes), PathAndQuery::from_static(path), RawCodec).await
     }
+
+    /// Like `raw`, but returns after the first response, because a stream may be endless.
+    pub async fn begin(&self, path: &'static str, bytes: Vec<u8>) -> Result<(), Status> {
+        let mut grpc = Grpc::new(self.channel.clone());
+        grpc.ready().await.expect("the node accepts connections");
+        let path = PathAndQuery::from_static(path);
+        let responses = grpc.server_streaming(Request::new(bytes), path, RawCodec).await?;
+        responses.into_inner().message().await.map(drop)
+    }
 }
 
 /// A codec that passes bytes unchanged.
