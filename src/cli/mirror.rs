@@ -9,7 +9,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::output::document;
 use super::{fetch, parse, text};
-use ratoon_api::types::ReplicationAction;
+use ratoon_api::types::{Code, ReplicationAction};
 use ratoon_api::v1::{self, ReplicationState};
 
 const CREATE_EXAMPLES: &str = "\
@@ -124,8 +124,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     };
     let client = context.client_of(target.prefix.as_deref())?;
     let scope = &target.scope;
-    // A source has no replication state before it is fenced.
-    let before = client.replication(scope).await.unwrap_or_default();
+    let before = match client.replication(scope).await {
+        // A source has no replication state before it is fenced.
+        Err(failure) if failure.code == Code::ReplicationNotFound => v1::Replication::default(),
+        before => before?,
+    };
     client.change_replication(scope, action).await?;
     let replication = match action {
         ReplicationAction::Promote => {

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
-use prost::{Message, Name};
+use prost::Name;
 use ratoon_api::rpc::Json;
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ impl Output {
     }
 
     /// Prints the result of a command that is one call: its response with --json, otherwise `text`.
-    pub fn response(&self, response: &(impl Message + Name), text: &str) -> Result<(), CliError> {
+    pub fn response(&self, response: &impl Name, text: &str) -> Result<(), CliError> {
         self.result(document(response), text)
     }
 
@@ -129,17 +129,17 @@ impl Output {
 }
 
 /// A message of the API in the JSON mapping of protobuf.
-pub fn document(message: &(impl Message + Name)) -> Value {
+pub fn document(message: &impl Name) -> Value {
     json!(Json::of(message))
 }
 
-pub fn documents(messages: &[impl Message + Name]) -> Value {
+pub fn documents(messages: &[impl Name]) -> Value {
     messages.iter().map(document).collect()
 }
 
 /// A message, and beside its fields those of the object `extra`: what scripts need and only the
 /// command knows.
-pub fn extended(message: &(impl Message + Name), extra: Value) -> Value {
+pub fn extended(message: &impl Name, extra: Value) -> Value {
     let mut document = document(message);
     if let (Value::Object(fields), Value::Object(extra)) = (&mut document, extra) {
         fields.extend(extra);

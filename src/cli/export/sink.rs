@@ -136,10 +136,11 @@ impl Sink {
                     return Ok(false);
                 }
                 if let Some(directory) = directory_of_marker(&record.key) {
-                    match record.content_bytes() {
-                        0 => tree.create_directory(directory)?,
-                        _ => tree.skip(&record.key, "ends with a slash, but has content"),
+                    if record.content_bytes() > 0 {
+                        tree.skip(&record.key, "ends with a slash, but has content");
+                        return Ok(false);
                     }
+                    tree.create_directory(directory)?;
                     return Ok(true);
                 }
                 match file {

@@ -232,6 +232,9 @@ impl Bucket {
             .map_or_else(Vec::new, |key| successor(upload_key(key, after_id).as_bytes()));
         let mut page =
             ListMultipartUploadsOutput { is_truncated: Some(false), ..Default::default() };
+        if query.count == 0 {
+            return Ok(page);
+        }
         let mut count = 0;
         let mut bytes = 0;
         while let Some(record) =

@@ -114,6 +114,7 @@ async fn uploads_are_listed_by_key_in_pages() {
     for key in ["c/b", "c/a", "c/a", "d"] {
         create(&s3, key, "").await;
     }
+    assert_eq!(s3.ok("GET /media?uploads&max-uploads=0", "").await.one("IsTruncated"), "false");
     let first = s3.ok("GET /media?uploads&max-uploads=1", "").await;
     assert_eq!(first.all("Key"), ["c/a"]);
     assert_eq!(first.one("IsTruncated"), "true");
