@@ -25,6 +25,7 @@ fn request(rpc: &Rpc) -> String {
     let request = rpc.request();
     let rules =
         ["idempotent", "unordered", "working_mib"].map(|it| format!("{it}: {}", rpc.rule(it)));
+
     let mut code = format!(
         "impl Rpc for {request} {{
             type Response = {response};
@@ -47,6 +48,7 @@ fn request(rpc: &Rpc) -> String {
         session = rpc.field_of("SessionSequence"),
         consistency = rpc.field_of("Consistency"),
     );
+
     if rpc.field_of("SessionSequence").is_some() {
         code += &format!(
             "impl WriteRequest for {request} {{
@@ -54,5 +56,6 @@ fn request(rpc: &Rpc) -> String {
             }}\n"
         );
     }
+
     code
 }

@@ -120,6 +120,7 @@ pub fn revision(text: &str) -> Result<Revision, String> {
     if text.is_empty() {
         return wrong("is empty");
     }
+
     if let Some(ago) = text.strip_prefix('-') {
         return match age_ms(ago) {
             Some(age_ms) => Ok(Revision::Ago(age_ms)),
@@ -132,6 +133,7 @@ pub fn revision(text: &str) -> Result<Revision, String> {
     if let Some(index) = text.strip_prefix("source=") {
         return index.parse().map(Revision::SourceIndex).or_else(|_| wrong("has no log index"));
     }
+
     if is_index(text) {
         return match text.parse() {
             Ok(0) | Err(_) => wrong("is not a log index"),
@@ -144,6 +146,7 @@ pub fn revision(text: &str) -> Result<Revision, String> {
             Err(_) => wrong("is not a time"),
         };
     }
+
     match Name::parse("tag", text) {
         Ok(tag) => Ok(Revision::Tag(tag)),
         Err(_) => wrong("is neither a revision nor the name of a tag"),

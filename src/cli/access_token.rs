@@ -61,6 +61,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 grants: Grants::parse(&grants)?.to_texts(),
             };
             let created = cluster.call(request).await?;
+
             let expires = text::time(created.expires_unix_ms);
             context.output.note(&format!("token {} expires {expires}", created.id));
             context.output.response(&created, &created.token)
@@ -69,6 +70,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let client = client.to_string();
             let listed =
                 cluster.call(v1::ListAccessTokensRequest { client, consistency: None }).await?;
+
             let rows = listed.tokens.iter().map(|token| {
                 vec![token.id.clone(), text::time(token.expires_unix_ms), token.grants.join(" ")]
             });
@@ -82,6 +84,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 let hint = format!("`ratoon client token list {client}` shows the ids");
                 CliError::usage("this is neither an access token nor its id", hint)
             })?;
+
             let client = client.to_string();
             let request =
                 v1::RevokeAccessTokenRequest { client, id: id.to_string(), session: None };

@@ -144,6 +144,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             });
             let shown = file.display().to_string();
             written.map_err(CliError::file(format!("could not create {shown}")))?;
+
             context.output.result(
                 json!({"key_file": shown}),
                 &format!("wrote {shown}; keep a copy away from the cluster and its backups"),

@@ -312,6 +312,7 @@ impl NewProfile {
             CliError::usage("the profile has no certificate of a client", "use another --profile")
         })?;
         let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
+
         let is_printed = output.is_printed();
         let loaded_from = profile.file.take();
         let replaced = if own == subject { loaded_from } else { None };
@@ -321,6 +322,7 @@ impl NewProfile {
             Some(path) => path,
             None => Profile::path_in(&directory, name.as_str())?,
         };
+
         let is_its_own = |old: Profile| subject_of(&old.certificate_pem).as_ref() == Some(&subject);
         let is_taken = path.metadata().is_ok_and(|found| !found.is_file() || found.len() > 0);
         if is_taken && !(replaces && Profile::read(&path).is_ok_and(is_its_own)) {
@@ -331,12 +333,15 @@ impl NewProfile {
                 hint,
             ));
         }
+
         let mut endpoints = api_endpoints(client).await?;
         endpoints.retain(|endpoint| !profile.endpoints.contains(endpoint));
         profile.endpoints.extend(endpoints);
+
         let key = ClientKey::generate(&subject)?;
         profile.key_pem = key.key_pem;
         profile.certificate_pem = key.certificate_pem;
+
         let staged = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
         profile.save_as(&staged)?;
         Ok(NewProfile { profile, request: key.request, staged, path, is_printed })

@@ -209,6 +209,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let client = context.client(&from)?;
             let from = from.collection;
             let to = to.collection;
+
             let request = v1::RenameCollectionRequest {
                 from: Some((&from).into()),
                 to: Some((&to).into()),

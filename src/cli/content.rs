@@ -122,6 +122,7 @@ fn checked(content: Content, expected: ExpectedDigest) -> Content {
                 }
                 return Ok(Some((data, (content, expected, sha256, blake3))));
             }
+
             let found = if expected.is_sha256 {
                 sha256.finish().as_ref().to_vec()
             } else {
@@ -150,11 +151,13 @@ async fn request(url: &str, offset: u64, is_checked: bool) -> Result<Answer, Fai
     if !url.starts_with("http") {
         return Store::open(url)?.download(offset).await;
     }
+
     let failure = |code, problem: String| {
         Failure::new(code, format!("the download has failed: {problem}")).hint("check the URL")
     };
     let failed =
         move |error: reqwest::Error| failure(Code::Unavailable, causes(&error.without_url()));
+
     let client = reqwest::Client::builder()
         .user_agent("ratoon")
         .read_timeout(SILENCE_MAX)
@@ -164,10 +167,12 @@ async fn request(url: &str, offset: u64, is_checked: bool) -> Result<Answer, Fai
         request = request.header(header::RANGE, format!("bytes={offset}-"));
     }
     let response = request.send().await.map_err(failed)?;
+
     let text = |name| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
     let version = text(header::ETAG).or(text(header::LAST_MODIFIED));
     let continues =
         text(header::CONTENT_RANGE).is_some_and(|it| it.starts_with(&format!("bytes {offset}-")));
+
     match response.status() {
         StatusCode::OK if offset == 0 => {}
         StatusCode::PARTIAL_CONTENT if continues => {}
@@ -182,6 +187,7 @@ async fn request(url: &str, offset: u64, is_checked: bool) -> Result<Answer, Fai
         }
         status => return Err(failure(Code::InvalidArgument, status.to_string())),
     }
+
     let marks_its_end = response.version() >= reqwest::Version::HTTP_2
         || text(header::CONTENT_LENGTH).or(text(header::TRANSFER_ENCODING)).is_some();
     if !marks_its_end && !is_checked {
@@ -190,6 +196,7 @@ async fn request(url: &str, offset: u64, is_checked: bool) -> Result<Answer, Fai
             failure(Code::InvalidArgument, problem).hint("pass its --digest, or download it first")
         );
     }
+
     Ok((version, response.bytes_stream().map_err(failed).boxed()))
 }
 

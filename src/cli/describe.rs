@@ -82,6 +82,7 @@ pub fn details_text(found: &v1::DescribeCollectionResponse) -> String {
             }
         }
     };
+
     let mut lines = vec![
         ("collection", name),
         ("id", collection.collection_id.to_string()),
@@ -97,6 +98,7 @@ pub fn details_text(found: &v1::DescribeCollectionResponse) -> String {
         ("readable from", revision(collection.gc_horizon_index, collection.gc_horizon_unix_ms)),
         ("tags", found.tags.to_string()),
     ];
+
     lines.extend(found.watches.iter().map(|watch| ("watch", watch_text(watch))));
     lines.extend(found.lineage.iter().map(|from| {
         let revision = revision(from.index, from.unix_ms);
@@ -110,6 +112,7 @@ pub fn details_text(found: &v1::DescribeCollectionResponse) -> String {
         lines.push(("materializing", format!("{records} copied, {}", text::size(bytes))));
     }
     lines.extend(found.clones.iter().map(|clone| ("cloned by", full_name(Some(clone)))));
+
     // A label or type that is not set.
     lines.retain(|(_, text)| !text.is_empty());
     // Escape line breaks, so that a label cannot forge another field.

@@ -200,6 +200,7 @@ fn exit_code(failure: &Failure) -> u8 {
         Retry::Unknown => return EXIT_UNKNOWN,
         Retry::Never => {}
     }
+
     match failure.code {
         Code::NamespaceNotFound
         | Code::CollectionNotFound

@@ -263,11 +263,13 @@ async fn follow_by(
     let began = Instant::now();
     let mut display = Display { context, bar: None, waits_for: None };
     let mut progress = ((None, None), began);
+
     loop {
         let replication = read_replication().await?;
         if (replication.received, replication.awaited) != progress.0 {
             progress = ((replication.received, replication.awaited), Instant::now());
         }
+
         match replication.failure.clone().map(failure_from_proto) {
             Some(failure) if failure.retry == Retry::Never => return Err(failure),
             _ if is_done(&replication) => return Ok(replication),
@@ -284,6 +286,7 @@ async fn follow_by(
             }
             _ => display.show(&replication),
         }
+
         tokio::time::sleep((began.elapsed() / 8).clamp(POLL_MIN, POLL_MAX)).await;
     }
 }
@@ -326,6 +329,7 @@ pub async fn start_pushing(
         Err(failure) if failure.code == Code::ReplicationNotFound => true,
         found => found.map(|_| false)?,
     };
+
     // A --keep-deleted mirror may already hold the only copy of records that were deleted since its
     // start.
     let holds_history = request.keep_deleted;
@@ -336,6 +340,7 @@ pub async fn start_pushing(
         session: None,
     };
     client.call(start).await?;
+
     let client = context.patient(client);
     let read_replication = async || find_push(&client, &remote, &scope).await;
     match follow_by(context, read_replication, is_done).await {

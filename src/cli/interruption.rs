@@ -89,5 +89,6 @@ pub fn hint(verb: &Verb) -> Option<String> {
         Verb::Backup(backup::Verb::Prune(_)) => ("pruning", "`ratoon backup list` shows it"),
         _ => return None,
     };
+
     Some(format!("if the {job} has started, it continues in the cluster; {more}"))
 }

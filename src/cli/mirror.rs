@@ -122,11 +122,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Fence(target) => (target, ReplicationAction::Fence),
         Verb::Verify(target) => (target, ReplicationAction::Verify),
     };
+
     let client = context.client_of(target.prefix.as_deref())?;
     let scope = &target.scope;
     // A source has no replication state before it is fenced.
     let before = client.replication(scope).await.unwrap_or_default();
     client.change_replication(scope, action).await?;
+
     let replication = match action {
         ReplicationAction::Promote => {
             fetch::follow(context, &client, scope, |it| {
@@ -140,6 +142,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         _ => client.replication(scope).await?,
     };
+
     let source = match replication.remote.as_str() {
         "" => format!("its source {}", replication.source),
         remote => format!("{remote}:{}", replication.source),
@@ -151,6 +154,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     };
     let repaired =
         |replication: &v1::Replication| replication.received.unwrap_or_default().repaired_ranges;
+
     let shown = match action {
         ReplicationAction::Promote if replication.state() != ReplicationState::Promoted => {
             return Err(CliError::refused("cancelled", "the promotion was cancelled", "try again"));
@@ -185,6 +189,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         }
         _ => format!("the state of {scope} is {}", replication.state().name()),
     };
+
     context.output.response(&replication, &shown)
 }
 
@@ -243,6 +248,7 @@ async fn create(
         let has_received = replication.received.is_some_and(|received| received.wire_bytes > 0);
         no_wait || (replication.state() == ReplicationState::Following && has_received)
     };
+
     let v1::StartReplicationRequest { remote, scope, source, .. } = request.clone();
     let (replication, what) = if arguments.is_outgoing() {
         let replication = fetch::start_pushing(
@@ -259,6 +265,7 @@ async fn create(
         let replication = fetch::start(context, &client, request, is_done).await?;
         (replication, format!("{scope} mirrors {remote}:{source}"))
     };
+
     let mut shown = format!("{what}: {}", replication.state().name());
     if !replication.lost.is_empty() {
         shown +=
@@ -341,6 +348,7 @@ fn notes(replication: &v1::Replication) -> impl Iterator<Item = String> {
     let awaited = replication.awaited.unwrap_or_default();
     let what = if awaited.is_files { "the content of files" } else { "records" };
     let failure = replication.failure.clone().unwrap_or_default();
+
     let notes = [
         (replication.keep_deleted && replication.is_mirror, "keeps deleted records".to_owned()),
         (replication.without_files, "leaves files out".to_owned()),
@@ -375,6 +383,7 @@ fn notes(replication: &v1::Replication) -> impl Iterator<Item = String> {
             format!("{} repaired", text::counted(received.repaired_ranges, "range")),
         ),
     ];
+
     notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
 }
 

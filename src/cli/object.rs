@@ -37,11 +37,13 @@ pub async fn write<T>(
     let calls = Calls::new(context, url);
     let upload = calls.run(Upload::begin(url, mode)).await?;
     let mut writer = Writer { upload, calls };
+
     let writing = async {
         let outcome = fill(&mut writer).await?;
         writer.calls.run(writer.upload.finish()).await?;
         Ok(outcome)
     };
+
     // Keep listening until the upload is aborted: otherwise, a signal would kill the process
     // immediately.
     let mut interruption = pin!(interrupted("run the same command again"));
@@ -50,6 +52,7 @@ pub async fn write<T>(
         error = &mut interruption => Err(error),
         written = writing => written,
     };
+
     if written.is_err() {
         let aborted = tokio::time::timeout(ABORT_TIME_MAX, writer.upload.abort()).await;
         if !matches!(aborted, Ok(Ok(()))) {

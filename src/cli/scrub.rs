@@ -54,6 +54,7 @@ pub struct Arguments {
 pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError> {
     let client = context.patient(&context.default_client()?);
     let before = client.status(true).await?.scrub.unwrap_or_default().repairs;
+
     if let Some(trusted) = arguments.trust {
         let trust =
             async || client.call(v1::TrustNodeRequest { id: trusted }).await.map(|it| it.nodes);
@@ -68,6 +69,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         // A node that needs a snapshot gets it only after the scrub has cleared the alarm.
         await_repairs(context, &client, &others).await?;
     }
+
     let now = arguments.now || arguments.trust.is_some();
     let collection = arguments.collection.map(|it| it.to_string()).unwrap_or_default();
     let started = client.call(v1::ScrubRequest { collection: collection.clone(), now }).await?;
@@ -75,15 +77,18 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         let text = "the scrub runs in the background; `ratoon status` shows its progress";
         return context.output.response(&started, text);
     }
+
     let scrub = await_end(context, &client, &collection, started.index).await?;
     let status = await_repairs(context, &client, &scrub.corrupt_nodes).await?;
     let mut repairs = status.scrub.clone().unwrap_or_default().repairs;
     repairs.retain(|it| it.event == REPAIR_COMPLETED && !before.contains(it));
+
     let mut lines =
         vec![format!("read {} on each node: {}", text::size(scrub.bytes), scrub.outcome())];
     lines.extend(repairs.iter().map(repair_text));
     let outcome = json!({"scrub": document(&scrub), "repairs": documents(&repairs)});
     context.output.result(outcome, &lines.join("\n"))?;
+
     if !scrub.disputed.is_empty() {
         return Err(CliError::negative("replicas_differ", scrub.disputed, PAGE));
     }
@@ -91,6 +96,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     if let Some(lost) = status.files.as_ref().and_then(super::storage::corruption) {
         return Err(CliError::negative("not_repaired", lost, PAGE));
     }
+
     if scrub.unread_packs > 0 {
         let failure = Failure::new(Code::Unavailable, "an object store could not be read");
         return Err(failure

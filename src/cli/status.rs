@@ -71,15 +71,18 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let client = context.default_client()?;
     let witness =
         async || if arguments.local { Ok(client.clone()) } else { best_informed(&client).await };
+
     if arguments.events {
         let request = v1::StatusRequest { local: arguments.local, events: true };
         let status = witness().await?.call(request).await?;
         return context.output.response(&status, &events_table(&status.events));
     }
+
     let shown = |status: &v1::StatusResponse| match arguments.jobs {
         true => jobs::table(status),
         false => status_text(status, arguments.channels),
     };
+
     let Some(every) = arguments.watch else {
         let status = witness().await?.status(arguments.local).await?;
         let mut report = shown(&status);
@@ -94,6 +97,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             Ok(())
         };
     };
+
     loop {
         match async { witness().await?.status(arguments.local).await }.await {
             Ok(status) => {

@@ -77,6 +77,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 session: None,
             };
             let response = client.call(request).await?;
+
             let made = response.tag.clone().unwrap_or_default();
             require_note(&made, &note)?;
             let shown =
@@ -87,6 +88,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
             let (collection, namespace) = scope_fields(&target.what.scope());
             let request = v1::ListTagsRequest { collection, namespace, consistency: None };
             let listed = context.client_of(target.profile.as_deref())?.call(request).await?;
+
             let rows = listed.tags.iter().map(|tag| {
                 let subject =
                     text::printable(tag.message.lines().next().unwrap_or_default().as_bytes());
@@ -101,6 +103,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                     subject,
                 ]
             });
+
             let header = ["TAG", "INDEX", "TIME", "CLIENT", "EXPIRES", "MESSAGE"];
             let table = text::table(&header, &[1], rows.collect());
             output.response(&listed, &table)

@@ -187,6 +187,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     let key = text::escape(&record.key);
     let end = text::escape(&event.end);
     let previous = format!("{namespace}/{}", event.previous_name);
+
     if !as_json {
         let rest = match kind {
             Kind::Put => format!("\t{key}\t{}", text::value(&record, text::escape)),
@@ -199,6 +200,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
         let replaced = replaced.map(|value| format!("\t{value}")).unwrap_or_default();
         return format!("{}\t{op}\t{collection}{rest}{replaced}", event.index);
     }
+
     let mut document =
         if kind == Kind::Put { record_json::encode(&record, true) } else { json!({}) };
     match kind {
@@ -213,6 +215,7 @@ fn event_line(event: &v1::Event, namespace: &Name, as_json: bool) -> String {
     if let Some(replaced) = &event.previous {
         document["previous"] = record_json::encode(replaced, true);
     }
+
     document["index"] = event.index.into();
     document["cursor"] = watch_cursor_text(&event.cursor).into();
     document["op"] = op.into();

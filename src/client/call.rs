@@ -315,12 +315,14 @@ impl Client {
         let mut foreign = 0;
         let mut may_have_run = false;
         let mut troubles = Troubles::default();
+
         loop {
             let endpoints = self.endpoints.count();
             let choice = self
                 .endpoints
                 .choose()
                 .map_err(|failure| Failed { failure, earlier_may_have_run: may_have_run })?;
+
             let left = times.end.saturating_duration_since(Instant::now());
             // A large value on a slow connection needs more time, once every endpoint has been too slow.
             let limit =
@@ -329,12 +331,14 @@ impl Client {
             let end = if kind == Kind::Read { sent + limit } else { times.end };
             let mut request = Request::new(());
             request.set_timeout(end.saturating_duration_since(sent));
+
             *is_in_doubt = true;
             let answer = await_answer(start(choice.clone(), request), &choice, limit, end);
             let answer = match attempts {
                 0 if self.on_wait.is_some() => self.report_silence(&choice, answer).await,
                 _ => answer.await,
             };
+
             let attempt = match answer {
                 Some(Ok(response)) => {
                     if kind != Kind::Read {
@@ -352,6 +356,7 @@ impl Client {
                 },
                 None => timed_out(kind, &choice, sent.elapsed()),
             };
+
             if attempt.try_next {
                 self.endpoints.failed(choice.position);
             }
@@ -359,9 +364,11 @@ impl Client {
             if sent.elapsed() >= limit && attempt.source != Source::Node {
                 timeouts += 1;
             }
+
             let earlier_may_have_run = may_have_run;
             may_have_run |= attempt.may_have_run;
             *is_in_doubt = may_have_run;
+
             let is_foreign = attempt.try_next && attempt.failure.retry == Retry::Never;
             foreign = if is_foreign { foreign + 1 } else { 0 };
             let may_go_on = match is_foreign {
@@ -372,6 +379,7 @@ impl Client {
                 let failure = final_failure(kind, attempt.failure, earlier_may_have_run);
                 return Err(Failed { failure, earlier_may_have_run });
             }
+
             troubles.add(choice.position, attempts, &attempt);
             let pause = retry::pause(attempts, endpoints, rand::random());
             // An overloaded cluster would execute a late attempt after its caller has given up.
@@ -379,6 +387,7 @@ impl Client {
                 Code::Overloaded if kind != Kind::Read => self.time_for_write(sent.elapsed()),
                 _ => Duration::ZERO,
             };
+
             let is_outage = troubles.is_outage(endpoints);
             let is_over = is_outage && began.elapsed() + pause >= self.options.outage_timeout;
             if !is_over && times.permit_another(began, attempts, endpoints, pause + needed) {
@@ -391,6 +400,7 @@ impl Client {
                     continue;
                 }
             }
+
             let failure = final_failure(kind, troubles.explain(), may_have_run);
             return Err(Failed { failure, earlier_may_have_run });
         }
@@ -556,6 +566,7 @@ fn classify_transport(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
     let message = format!("{}: {text}", choice.address);
     let definite =
         |code: Code, hint: &str| lost(Failure::new(code, message.clone()).hint(hint), false, false);
+
     if text.contains(OTHER_AUTHORITY) {
         let failure =
             Failure::new(Code::Unavailable, format!("{}: {OTHER_AUTHORITY}", choice.address));
@@ -564,6 +575,7 @@ fn classify_transport(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
     if let Some(attempt) = refused_by_tls(&message) {
         return attempt;
     }
+
     match status.code() {
         tonic::Code::Unimplemented => definite(
             Code::InvalidArgument,

@@ -147,12 +147,14 @@ impl Client {
         if !self.options.multiplexes || request.get_ref().encoded_len() > MULTIPLEXED_BYTES_MAX {
             return M::call(channel, request).await;
         }
+
         let _permit =
             multiplexer.in_progress.acquire().await.expect("the semaphore is never closed");
         let (mut ticket, spare) = match multiplexer.enqueue(&channel, request) {
             Ok(queued) => queued,
             Err(request) => return M::call(channel, *request).await,
         };
+
         match ((&mut ticket.reply).await, spare) {
             (Ok(Reply::Answered(response, headers)), _) => {
                 if let Some(age_ms) = response.data_age_ms {
@@ -324,6 +326,7 @@ impl Running {
         let requests = futures::stream::unfold(stream, |stream| async move {
             stream.next_unsent().await.map(|request| (request, stream))
         });
+
         let (mut headers, mut responses, _) =
             match rpc::streaming(channel, Request::new(requests)).await {
                 Ok(accepted) => accepted.into_parts(),
@@ -332,6 +335,7 @@ impl Running {
                 Err(status) => return state.lock().end(|| Reply::Broken(status.clone())),
             };
         state.lock().is_accepted = true;
+
         loop {
             match responses.message().await {
                 Ok(Some(response)) => {

@@ -48,6 +48,7 @@ impl Pages {
         if self.ended {
             return Ok(self.last_page.take());
         }
+
         // The bound makes the conversion lossless.
         self.options.limit = records_max.min(SCAN_PAGE_RECORDS_MAX as u64) as u32;
         let page = loop {
@@ -56,6 +57,7 @@ impl Pages {
             if is_last || self.tag.is_some() {
                 break page;
             }
+
             let revision = Revision::Index(page.index);
             match ReadTag::open(&self.client, &self.collection, revision).await {
                 Ok(tag) => {
@@ -69,8 +71,10 @@ impl Pages {
                 Err(failure) => return Err(failure),
             }
         };
+
         // The next page may come from another node, whose state must not be older.
         self.client.consistency = self.client.consistency.not_before(page.index);
+
         for record in &page.records {
             let in_order = |last: &Bytes| match self.options.reverse {
                 false => *last < record.key,
@@ -82,6 +86,7 @@ impl Pages {
             }
             self.last_key = Some(record.key.clone());
         }
+
         self.ended = page.cursor.is_empty();
         self.options.cursor = page.cursor.clone();
         if self.ended {

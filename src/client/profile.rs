@@ -123,16 +123,19 @@ impl Profile {
             }
             Err(error) => return Err(unreadable(path, &error)),
         };
+
         if metadata.len() > FILE_BYTES_MAX {
             return Err(refused(
                 format!("the profile {shown} has {} bytes", metadata.len()),
                 "this is not a profile; remove or replace the file",
             ));
         }
+
         let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
         ratoon_api::parse::require_shallow_toml(&text).map_err(|problem| {
             refused(format!("the profile {shown} is malformed: {problem}"), "replace the file")
         })?;
+
         let profile = toml::from_str(&text).map_err(|error| {
             refused(
                 // Only the parser's message: the full error quotes the line, which may contain the

@@ -140,6 +140,7 @@ impl Client {
         if callers.is_empty() {
             return;
         }
+
         let client = &self;
         let callers_ref = &callers;
         let attempt = |choice, request| async move {
@@ -149,6 +150,7 @@ impl Client {
                 _ => Err(failure_to_status(&Failure::new(Code::Internal, "no caller waits"))),
             }
         };
+
         let request = v1::BatchRequest { writes, session: None };
         let limit = self.attempt_max(Kind::Session);
         let answer = self
@@ -156,6 +158,7 @@ impl Client {
                 Box::pin(attempt(choice, request))
             })
             .await;
+
         // Release the places before responding, so that no caller mistakes its put for an orphan.
         drop(places);
         let count = callers.len();

@@ -313,11 +313,13 @@ impl MultiGet {
             digests_only: self.digests_only,
         };
         let answer = self.client.call(request).await?;
+
         let answered = answer.answered as usize;
         if !(1..=keys.len()).contains(&answered) {
             let message = "the node answered for a wrong number of keys";
             return Err(Failure::new(Code::Internal, message));
         }
+
         let shown = match &self.revision {
             Revision::Now => Revision::Index(answer.index),
             revision => revision.clone(),
@@ -330,6 +332,7 @@ impl MultiGet {
                 Err(failure) => return Err(failure),
             }
         }
+
         self.client.consistency = self.client.consistency.not_before(answer.index);
         self.revision = shown;
         self.keys.by_ref().take(answered).for_each(drop);

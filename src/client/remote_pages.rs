@@ -175,6 +175,7 @@ impl PageWriter {
         let mut offset = 0;
         let poll = v1::PollPushRequest { scope, progress: None, digest: digest.clone() };
         self.transfer.meter.begin(v1::Awaited::pages(pages.len(), 0));
+
         loop {
             if is_repeated {
                 let state = self.transfer.call_at_home(poll.clone(), rpc::unary).await?;
@@ -185,11 +186,13 @@ impl PageWriter {
                 offset = pages.len().min(state.offset as usize);
                 self.transfer.meter.begin(v1::Awaited::pages(pages.len(), offset));
             }
+
             remainder.set((pages.len() - offset) as u64);
             let messages = pieces(digest.clone(), pages.clone(), offset).map(|piece| {
                 v1::WritePagesRequest { scope: self.scope.clone(), step, piece: Some(piece) }
             });
             let messages = messages.collect();
+
             let sent = CancellationToken::new();
             let writing = async {
                 let receipts = self.transfer.send(messages, sent, rpc::streaming);
@@ -199,6 +202,7 @@ impl PageWriter {
                 Ok(receipt) => return receipt.push.ok_or_else(|| missing("state of the push")),
                 Err(interruption) => self.transfer.tolerate(interruption, &mut retries)?,
             }
+
             sleep(RESEND_PAUSE).await;
             is_repeated = true;
         }

@@ -182,6 +182,7 @@ impl Transfer {
         let open = |choice: Choice, request: Request<Vec<Sent>>| {
             method(choice.channel, request.map(paced))
         };
+
         self.go_home();
         self.state().home = Some(self.client.endpoints.preferred());
         // The first piece may wait behind the pieces of the last call. That is no reason to report
@@ -220,12 +221,15 @@ impl Transfer {
                 (failure, *retries.refused_since.get_or_insert(since), false)
             }
         };
+
         if is_final(&failure) {
             return Err(failure);
         }
+
         if !stays && let Some(home) = &mut self.state().home {
             *home = (*home + 1) % self.client.endpoints.count();
         }
+
         if since.elapsed() < self.client.options.timeout {
             self.client.report(&failure.message);
             return Ok(());

@@ -186,6 +186,7 @@ impl Upload {
         self.meter.begin(Awaited::files(content_bytes(roots)));
         let mut steps = vec![self.plan(roots).await?];
         let mut opened = BTreeSet::new();
+
         while let Some(step) = steps.pop() {
             let mut wanted = match step {
                 CopyStep::Read(wanted) if wanted.is_empty() => continue,
@@ -195,6 +196,7 @@ impl Upload {
                     continue;
                 }
             };
+
             if wanted[0].is_list() {
                 let mut lists: Vec<_> = wanted.drain(..lists_to_open(&wanted)).collect();
                 // Lists that share their entries would otherwise take exponential time.
@@ -203,6 +205,7 @@ impl Upload {
                     Ok(lists) => lists,
                     Err(failure) => return self.flush().await.and(Err(failure)),
                 };
+
                 let children: Vec<_> = lists.iter().flat_map(Chunk::children).collect();
                 steps.push(CopyStep::Read(wanted));
                 steps.extend(lists.into_iter().map(CopyStep::AddList));
@@ -213,17 +216,20 @@ impl Upload {
                     Ok(chunks) => chunks,
                     Err(failure) => return self.flush().await.and(Err(failure)),
                 };
+
                 wanted.drain(..chunks.len());
                 steps.push(CopyStep::Read(wanted));
                 for chunk in chunks {
                     self.add(chunk).await?;
                 }
             }
+
             self.renew(|| {
                 steps.iter().flat_map(CopyStep::children).chain(roots.to_vec()).collect()
             })
             .await;
         }
+
         self.flush().await
     }
 

@@ -60,6 +60,7 @@ impl FromStr for JoinToken {
             Failure::new(Code::InvalidArgument, format!("the join token {problem}"))
                 .hint("paste the whole token that `ratoon node add` printed")
         };
+
         let fields: Vec<&str> = text.trim().split('.').collect();
         let [prefix, cluster, fingerprint, secret, endpoints] = fields[..] else {
             return Err(bad("does not have five fields"));
@@ -67,12 +68,14 @@ impl FromStr for JoinToken {
         if prefix != PREFIX {
             return Err(bad("does not start with 'ratoon1'"));
         }
+
         let decode = |field: &str| {
             BASE64URL_NOPAD.decode(field.as_bytes()).map_err(|_| bad("is corrupt (base64url)"))
         };
         let fixed = |field: &str| -> Result<[u8; 32], Failure> {
             decode(field)?.as_slice().try_into().map_err(|_| bad("is truncated"))
         };
+
         let cluster = decode(cluster)?.as_slice().try_into().map_err(|_| bad("is truncated"))?;
         let endpoints = String::from_utf8(decode(endpoints)?)
             .map_err(|_| bad("has endpoints that are not text"))?;
@@ -81,6 +84,7 @@ impl FromStr for JoinToken {
         if endpoints.is_empty() {
             return Err(bad("has no endpoint"));
         }
+
         Ok(JoinToken {
             cluster: ClusterId(cluster),
             ca_fingerprint: fixed(fingerprint)?,

@@ -163,6 +163,7 @@ async fn with_copy(
     let name = Name::temporary(rand::random());
     let target = CollectionName { namespace: name.clone(), name };
     client.create_namespace(&target.namespace).await?;
+
     let work = async {
         let overwrite = temporary_clone(&client, local, &target).await?;
         let request = v1::StartReplicationRequest {
@@ -177,10 +178,12 @@ async fn with_copy(
         let what = Named::Collection(target.clone());
         compare(&client, &Location { profile: None, what, revision: Revision::Now }).await
     };
+
     let result = tokio::select! {
         result = work => result,
         error = interrupted("run the same command again") => Err(error),
     };
+
     // The replication and the clone may not exist. If left behind, they block dropping the namespace.
     let _unlinked = client.change_replication(&(&target).into(), ReplicationAction::Drop).await;
     let _dropped = client.drop_collection(&target).await;

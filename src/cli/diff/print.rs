@@ -88,11 +88,13 @@ impl Printer {
         let mut printed = Printed::default();
         let mut changes = CollectionChanges::default();
         let mut collections = Vec::new();
+
         while let Some(mut page) = diff.next().await? {
             printed.to_index = page.to_index;
             if scope.name.is_none() {
                 qualify_keys(&mut page);
             }
+
             if let Some(change) = changes.in_page(&page)
                 && (change.is_conflict() || self.form != Form::Conflicts)
             {
@@ -107,6 +109,7 @@ impl Printer {
                     _ => self.print(&mut screen, &[self.collection_line(&change)])?,
                 }
             }
+
             page.differences.retain(|found| found.conflict || self.form != Form::Conflicts);
             printed.count += page.differences.len() as u64;
             printed.conflicts +=
@@ -117,6 +120,7 @@ impl Printer {
             }
         }
         drop(screen);
+
         if self.form == Form::Stat {
             let mut document = stat.json();
             document["to_index"] = printed.to_index.into();
@@ -125,6 +129,7 @@ impl Printer {
             lines.push(text::table(&Stat::HEADER, &[1, 2, 3, 4, 5], stat.rows()));
             self.output.result(document, &lines.join("\n"))?;
         }
+
         if stat.folder_markers > 0 && !self.output.json {
             let markers = text::counted(stat.folder_markers, "folder marker");
             self.output.note(&format!("not shown: {markers}"));

@@ -351,9 +351,11 @@ async fn copy(
     let Source { client, collection, prefix, revision } = source.clone();
     let stop = tokio_util::sync::CancellationToken::new();
     let stopped = stop.clone();
+
     let mut writing = tokio::task::spawn_blocking(move || -> Result<Counts, CliError> {
         let mut counts = Counts::default();
         let mut sink = open()?;
+
         // None marks the end. If the sender is dropped without it, the scan has failed and the
         // export is incomplete.
         let mut complete = false;
@@ -363,10 +365,12 @@ async fn copy(
                 break;
             };
             counts.index = page.index;
+
             for mut record in page.records {
                 if stopped.is_cancelled() {
                     return Ok(counts);
                 }
+
                 let bytes = record.key.len() as u64 + record.content_bytes();
                 let file = record
                     .file()
@@ -378,11 +382,13 @@ async fn copy(
                     }
                     record.key = record.key.slice_ref(strip(&record.key, &prefix)?);
                 }
+
                 let was_written =
                     sink.write(&record, file.map(|file| RemoteFile(file, stopped.clone())))?;
                 if !was_written {
                     counts.unchanged += 1;
                 }
+
                 counts.records += 1;
                 if record.expires_unix_ms.is_some() {
                     counts.expiring += 1;
@@ -391,11 +397,13 @@ async fn copy(
                 progress.add(bytes);
             }
         }
+
         if complete {
             sink.finish()?;
         }
         Ok(counts)
     });
+
     // Keep listening until the writer has stopped: otherwise, a signal would leave the temporary
     // file behind.
     let mut interrupted = pin!(interruption);
@@ -409,6 +417,7 @@ async fn copy(
         }
         both = async { (send_pages(source, sender).await, (&mut writing).await) } => both,
     };
+
     let written = written.map_err(CliError::defect)?;
     match (read, written) {
         (Ok(()), written) => written,

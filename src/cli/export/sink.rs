@@ -135,6 +135,7 @@ impl Sink {
                     tree.skip(&record.key, problem);
                     return Ok(false);
                 }
+
                 if let Some(directory) = directory_of_marker(&record.key) {
                     match record.content_bytes() {
                         0 => tree.create_directory(directory)?,
@@ -142,6 +143,7 @@ impl Sink {
                     }
                     return Ok(true);
                 }
+
                 match file {
                     Some(file) => tree.write(&record.key, file),
                     None => tree.write(&record.key, &record.value),
@@ -234,6 +236,7 @@ pub fn line(record: &Record, format: Format, columns: &Columns) -> Result<Vec<u8
             "the formats jsonl and tree support files",
         ));
     }
+
     let mut line = match format {
         Format::Csv => return columns.row(record),
         Format::Jsonl => record_json::encode(record, true).to_string().into_bytes(),
@@ -258,6 +261,7 @@ pub fn line(record: &Record, format: Format, columns: &Columns) -> Result<Vec<u8
             record.value.to_vec()
         }
     };
+
     line.push(b'\n');
     Ok(line)
 }

@@ -167,6 +167,7 @@ impl<'a> Documents<'a> {
             Reader::Rows(rows) => rows.next_row(),
         };
         let line = line.map_err(CliError::file(format_args!("could not read {}", self.source)))?;
+
         let line = match line {
             Some(Line::Broken(problem)) => {
                 let line = self.position(0).line;
@@ -179,12 +180,14 @@ impl<'a> Documents<'a> {
             None if !self.marks.are_paired() => return Err(truncated(self.source)),
             line => line,
         };
+
         let mapping =
             Mapping { keys: self.columns.as_ref().unwrap_or(self.mapping.keys), ..self.mapping };
         let is_export = matches!(mapping.keys, Keys::Exported);
         if let Some(Line::Whole(text)) = &line {
             self.marks.count(text);
         }
+
         Ok(line.map(|line| match line {
             Line::Bad(problem) | Line::Broken(problem) => Err(problem),
             Line::TooLong(bytes) => {

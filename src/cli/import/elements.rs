@@ -98,6 +98,7 @@ impl Document {
             self.keep(byte);
             return Step::Inside;
         }
+
         match byte {
             b' ' | b'\t' | b'\r' | b'\n' => {
                 self.gap = self.length > 0;
@@ -109,6 +110,7 @@ impl Document {
             b'"' => self.in_string = true,
             _ => {}
         }
+
         // `1 2` must not become `12`.
         let is_word = |byte: u8| !b"{}[],:\"".contains(&byte);
         if self.gap && is_word(byte) && self.text.last().is_some_and(|&last| is_word(last)) {
@@ -116,6 +118,7 @@ impl Document {
         }
         self.gap = false;
         self.keep(byte);
+
         match byte {
             b']' | b'}' if self.depth == 0 => Step::Complete,
             _ => Step::Inside,
@@ -210,6 +213,7 @@ impl<R: BufRead> ElementReader<R> {
                 }
                 Position::End => return Ok(None),
             }
+
             let ending = self.read_document()?;
             let closing = self.container.map(Container::closing);
             let is_empty = self.document.length == 0;
@@ -237,6 +241,7 @@ impl<R: BufRead> ElementReader<R> {
                     return Ok(Some(self.give_up(problem.into())));
                 }
             }
+
             return Ok(Some(self.document.line()));
         }
     }

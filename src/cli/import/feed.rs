@@ -26,6 +26,7 @@ impl Checked {
             feed_first_of_each_key(feed, sorted)?;
             return Ok(Listing::default());
         }
+
         let mut records = 0;
         let mut unread_files = Vec::new();
         let mut result = Ok(());
@@ -37,18 +38,22 @@ impl Checked {
             result.is_ok()
         });
         result?;
+
         for problem in unread_files {
             unread.push(|| problem);
         }
+
         if matches!(self.input, Input::Tree(_)) && !replaces {
             return Ok(unread);
         }
+
         let planned = self.plan.records;
         if unread.count == 0 && records < planned {
             unread.push(|| {
                 format!("it has shrunk from {planned} to {records} records since it was checked")
             });
         }
+
         if unread.count > 0 {
             let message = format!("could not read the whole input:\n{}", unread.text());
             return Err(CliError::refused(

@@ -127,6 +127,7 @@ impl Input {
     pub fn choose(wanted: Wanted<'_>) -> Result<Input, CliError> {
         let directories = wanted.paths.iter().map(|path| is_directory(path));
         let directories: Vec<bool> = directories.collect::<Result<_, _>>()?;
+
         let keys = match wanted.key {
             _ if wanted.is_object => Some(Keys::Members),
             [] => None,
@@ -144,6 +145,7 @@ impl Input {
                 ));
             }
         };
+
         let mismatch = directories.iter().position(|&found| found != (format == Format::Tree));
         if let Some(at) = mismatch {
             let (is, needs) = match format {
@@ -155,6 +157,7 @@ impl Input {
                 format!("this format requires {needs}"),
             ));
         }
+
         let keys = match (format, keys) {
             (Format::Tree, None) => {
                 return Ok(Input::Tree(tree::roots(
@@ -178,6 +181,7 @@ impl Input {
                 ));
             }
         };
+
         if wanted.paths.iter().filter(|path| is_stdin(path)).count() > 1 {
             return Err(CliError::usage("stdin can be read only once", "write `-` once"));
         }
@@ -323,6 +327,7 @@ fn read_tree(roots: &[Root], skip: Skip, each: &mut dyn FnMut(Item) -> bool, unr
                 (TreeKind::File(_), None) => read_file(&entry.path)?,
                 (TreeKind::File(_), Some(_)) => None,
             };
+
             match value {
                 Some(value) => Ok(Item::Record(Record {
                     key: entry.key.into(),
@@ -333,6 +338,7 @@ fn read_tree(roots: &[Root], skip: Skip, each: &mut dyn FnMut(Item) -> bool, unr
                 None => Err(changed(&name)),
             }
         });
+
         match item {
             Ok(item) => {
                 if !each(item) {
@@ -353,6 +359,7 @@ fn plan_documents(
     let mut plan = Plan::default();
     let mut finder = DuplicateFinder::new();
     let shown = |at: LineNumber| format!("{}:{}", sources[at.file as usize], at.line);
+
     for (number, source) in sources.iter().enumerate() {
         plan.files.push(source.state());
         let mut documents = Documents::open(source, mapping)?;
@@ -372,11 +379,13 @@ fn plan_documents(
                 Err(problem) => plan.bad_lines.push(|| format!("{} {problem}", shown(at))),
             }
         }
+
         plan.may_be_truncated |= source.is_pipe() && !documents.marks_its_end();
         if documents.ends_within_field() {
             plan.unterminated.push(|| source.to_string());
         }
     }
+
     let Plan { records, bad_lines, duplicates, .. } = &mut plan;
     finder
         .finish(|first, later| {
@@ -387,6 +396,7 @@ fn plan_documents(
             }
         })
         .map_err(CliError::temporary)?;
+
     if plan.duplicates.len() > IMPORT_DUPLICATES_SKIPPED_MAX {
         return Err(CliError::refused(
             "bad_lines",

@@ -51,6 +51,7 @@ impl<R: BufRead> LineReader<R> {
         let mut length: u64 = 0;
         let mut any = false;
         let mut last = None;
+
         loop {
             let available = match self.input.fill_buf() {
                 Ok(available) => available,
@@ -61,6 +62,7 @@ impl<R: BufRead> LineReader<R> {
                 break;
             }
             any = true;
+
             let newline = memchr::memchr(b'\n', available);
             let part = &available[..newline.unwrap_or(available.len())];
             // One more byte than the limit, which may be a CR.
@@ -68,6 +70,7 @@ impl<R: BufRead> LineReader<R> {
             self.buffer.extend_from_slice(&part[..kept]);
             length += part.len() as u64;
             last = part.last().copied().or(last);
+
             let used = part.len() + usize::from(newline.is_some());
             self.input.consume(used);
             if newline.is_some() {
@@ -78,6 +81,7 @@ impl<R: BufRead> LineReader<R> {
                 break;
             }
         }
+
         if !any {
             return Ok(None);
         }

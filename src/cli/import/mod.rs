@@ -231,11 +231,13 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
         options.idle_timeout =
             timeout.clamp(options.idle_timeout, Duration::from_millis(LOAD_IDLE_MS_MAX));
     }
+
     let (input, _downloads) = open(context, arguments, prefix.clone()).await?;
     let client = context.client(&arguments.target)?;
     let found = describe(&client, &arguments.target.collection, arguments.create).await?;
     let exists = found.is_some();
     let settings = found.and_then(|found| found.collection?.settings).unwrap_or_default();
+
     let skip = Skip {
         too_large: arguments.skip_too_large,
         bad_lines: arguments.skip_bad_lines,
@@ -246,6 +248,7 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
     if arguments.digest.is_none() {
         doubt_unterminated(context, &checked.plan.unterminated, arguments.replace)?;
     }
+
     if arguments.replace {
         let default_max = checked.plan.may_be_truncated.then_some(RemovedMax::Records(0));
         let removed_max = arguments.max_removed.or(default_max);
@@ -253,6 +256,7 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
         replacement.check_input(checked.plan.records)?;
         options.replace = Some(replacement);
     }
+
     Ok(Prepared { client, checked, options, exists, _downloads })
 }
 
@@ -282,9 +286,11 @@ impl Prepared {
         if !self.exists {
             create(&self.client, collection).await?;
         }
+
         let upload = context.patient(&self.client).upload(&collection.namespace);
         let uploading = files::upload_exported(&self.checked.input, upload);
         context.cancellation.run_until_cancelled(uploading).await.ok_or_else(cancelled)??;
+
         let mode = self.options.mode;
         if mode == Mode::Batches
             && let Some(replacement) = &self.options.replace
@@ -295,6 +301,7 @@ impl Prepared {
             let (counts, _) = self.import(context, collection, Mode::DryRun).await?;
             counts.check(replacement)?;
         }
+
         let imported = self.import(context, collection, mode).await;
         match &imported {
             Ok(_) => {}
@@ -367,6 +374,7 @@ async fn open(
             }
         }
     }
+
     let Arguments { format, object, follow_links, .. } = *arguments;
     let key = arguments.key.clone();
     // This blocks until stdin reaches EOF.
@@ -381,6 +389,7 @@ async fn open(
         })
     });
     let input = choosing.await.map_err(CliError::defect)??;
+
     if arguments.replace && arguments.skip_too_large && !matches!(input, Input::Tree(_)) {
         return Err(CliError::usage(
             "--replace cannot skip lines: it would remove their records",

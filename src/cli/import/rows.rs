@@ -69,6 +69,7 @@ impl RowReader {
         self.rows.get_mut().left = RECORD_LINE_BYTES_MAX;
         self.number = self.line();
         let read = self.rows.read_byte_record(&mut self.row);
+
         if let Some(problem) = self.take_quote_problem() {
             return Ok(Some(Line::Broken(problem.into())));
         }
@@ -85,11 +86,13 @@ impl RowReader {
                 };
             }
         }
+
         self.json.clear();
         if self.row.iter().all(<[u8]>::is_empty) {
             // Spreadsheets write such rows below a table.
             return Ok(Some(Line::Whole(b"")));
         }
+
         for (column, value) in self.columns.iter().zip(&self.row) {
             let Ok(value) = str::from_utf8(value) else {
                 return Ok(Some(Line::Bad(NOT_UTF8.into())));

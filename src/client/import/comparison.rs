@@ -48,11 +48,13 @@ impl Target {
         let mut differences = Run::default();
         let mut counts = Counts::default();
         let horizon_unix_ms = self.horizon_unix_ms();
+
         for (key, action) in input.writes() {
             let old = existing.next_if(|old| old.key == key);
             let LoadedAction::Put { value, content_type, expiry } = action else {
                 unreachable!("a feed takes no deletions");
             };
+
             if expires_by(action, horizon_unix_ms) {
                 counts.expired_records += 1;
                 if old.is_some_and(|old| self.is_equal(old, value, content_type, expiry)) {
@@ -61,6 +63,7 @@ impl Target {
                 }
                 continue;
             }
+
             let bytes =
                 key.len() as u64 + file_bytes(content_type, value).unwrap_or(value.len() as u64);
             match old {
@@ -76,6 +79,7 @@ impl Target {
             counts.written_bytes += bytes;
             differences.put(key, value, content_type, expiry);
         }
+
         for key in input.kept_keys() {
             differences.keep(key);
         }

@@ -53,6 +53,7 @@ impl Importer {
         if let Some(replacement) = &options.replace {
             replacement.validate()?;
         }
+
         let sink = match options.mode {
             Mode::DryRun => Sink::Nowhere,
             Mode::Batches => Sink::Batches,
@@ -67,6 +68,7 @@ impl Importer {
                 Sink::Load(Box::new(begin.await?))
             }
         };
+
         // Describe the collection only now, because the load may have waited for another load.
         let described = match client.describe_collection(collection).await {
             Err(failure) if options.mode == Mode::DryRun && is_missing(&failure) => {
@@ -75,6 +77,7 @@ impl Importer {
             described => described?,
         };
         let target = Target::new(described);
+
         // The cluster finds the removals of a load.
         let finds_removals = options.replace.is_some() && options.mode != Mode::Atomic;
         let named_keys = (finds_removals && !target.is_empty).then(Mutex::default);

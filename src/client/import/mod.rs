@@ -197,12 +197,14 @@ impl Client {
         let beginning = Box::pin(Importer::begin(self, collection, options));
         let importer =
             self.until_cancelled(beginning).await.ok_or_else(crate::cancel::cancelled)??;
+
         let (mut feed, runs) = Feed::new(&importer);
         let reading = tokio::task::spawn_blocking(move || -> Result<T, E> {
             let result = source(&mut feed)?;
             feed.finish()?;
             Ok(result)
         });
+
         let sending = Box::pin(async {
             let mut counts = importer.send_all(runs).await?;
             let result = reading
@@ -211,6 +213,7 @@ impl Client {
             importer.remove_others(&mut counts).await?;
             Ok::<_, E>((counts, result))
         });
+
         let sent = self.until_cancelled(sending).await;
         match sent.unwrap_or_else(|| Err(cancelled(mode).into())) {
             Ok((counts, result)) => Ok((Box::pin(importer.publish(counts)).await?, result)),

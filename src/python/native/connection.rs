@@ -148,6 +148,7 @@ impl Connection {
             })?;
             // The process may change its directory before it forks.
             let profile_path = std::path::absolute(&profile_path).unwrap_or(profile_path);
+
             let timeout = Duration::from_millis(timeout_ms);
             let consistency = if is_stale {
                 Consistency::Stale { min_index: 0 }
@@ -161,6 +162,7 @@ impl Connection {
                 consistency,
             })
         };
+
         open().map_err(|failure| exception(py, &failure))
     }
 

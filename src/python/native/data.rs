@@ -253,6 +253,7 @@ impl WriteArgument {
             "check" => Action::Check,
             other => return Err(unknown("action", other)),
         };
+
         let condition = match (self.if_version, self.if_exists) {
             (None, None) => Condition::Always,
             (Some(version), None) => Condition::Version(version),
@@ -265,6 +266,7 @@ impl WriteArgument {
                 ));
             }
         };
+
         Ok(Write {
             collection: self.collection.parse()?,
             key: Bytes::copy_from_slice(&self.key),

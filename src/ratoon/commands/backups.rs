@@ -99,18 +99,22 @@ pub(super) async fn with_state(
     let key = read_key(&source.key_file)?;
     let bar = Progress::unbounded(context.output, "reading the backup");
     let mut interruption = std::pin::pin!(interrupted("run the same command again"));
+
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let directory =
         tempfile::Builder::new().prefix("ratoon-restore-").permissions(private).tempdir();
     let directory = directory.map_err(CliError::temporary)?;
+
     let working = async {
         let progress = |step: Download| bar.add(step.done_bytes());
         let mut reader = BackupReader::open(&source.url, &key, &progress)?;
         reader.allows_missing = allows_missing;
         let at = absolute(source.at.clone());
         let mut plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
+
         let state = directory.path().join("state");
         let db = reader.state(&mut plan, &state, &ratoon_storage::Options::default()).await?;
+
         let result = async {
             let lost_packs = match allows_missing {
                 true => reader.lost_packs(&plan, &*db.view()).await?,
@@ -122,10 +126,12 @@ pub(super) async fn with_state(
             }
             work(&plan, db.view(), &bar).await.map(|()| losses)
         };
+
         let result = result.await;
         db.discard();
         result.map(|losses| Restored { point: plan.point, losses })
     };
+
     tokio::select! {
         result = working => Ok(result?),
         error = &mut interruption => Err(error),
@@ -149,6 +155,7 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
                 format!("the backup is corrupt: {name} is lost, though this point can be restored");
             return Err(Failure::new(Code::Corrupt, message));
         }
+
         files::check_references(&*view)?;
         let packs = plan.packs(&*view)?;
         packs.require_complete()?;
@@ -158,6 +165,7 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
             return Err(Failure::new(Code::ChunkMissing, message)
                 .hint("upload these files again, or delete them"));
         }
+
         let mut all = plan.read(plan.objects());
         while let Some(object) = all.try_next().await? {
             objects += 1;
@@ -166,6 +174,7 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
         }
         Ok(())
     };
+
     let verified = with_state(context, &source, false, check).await;
     let has_failed = |code: Code| verified.as_ref().is_err_and(|error| error.code == code.as_str());
     // With a wrong key, not even a manifest can be read.
@@ -180,10 +189,12 @@ pub async fn verify(context: &Context, source: BackupSource) -> Result<(), CliEr
             "the cluster now reads the backup, and heals it if it can; verify it again later",
         );
     }
+
     let BackupPoint { index, unix_ms, .. } = verified?.point;
     if source.at.is_none() {
         tell_cluster(context, &source.url, BackupAction::NoteVerified).await;
     }
+
     let shown = format!(
         "{} can be restored; {objects} objects with {} are intact",
         describe::revision(index, unix_ms),

@@ -26,6 +26,7 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
         let message = "the undo of an earlier recovery was interrupted";
         return Err(Failure::new(Code::NotReady, message).hint("complete it with --undo").into());
     }
+
     let options = InitOptions {
         profile: context.global.profile.clone(),
         config_directory: context.config_directory()?,
@@ -34,6 +35,7 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
         true => Succession::TakeOver { is_forced: force },
         false => Succession::NewCluster { keeps_stores: false },
     };
+
     if ratoon_storage::is_swap_due(&config.data) {
         if dry_run {
             let text = "a recovery was interrupted after it had built the new node; run it again";
@@ -42,6 +44,7 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
         context.output.note("completing a recovery that was interrupted");
         return complete(context, (&config, &options), succession, Value::Null, None);
     }
+
     let recovery = Recovery::inspect(&config).await?;
     let document = findings_json(&recovery.findings);
     let text = findings_text(&recovery.findings);
@@ -51,6 +54,7 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
             json!({"dry_run": true, "survivor": document, "lost_time": lost_time_json(&lost_time)});
         return context.output.result(document, &(text + &lost_time_text(&lost_time)));
     }
+
     context.output.note(&format!("{text}\n"));
     if recovery.findings.state_corruption.is_some() && !force {
         let failure = Failure::new(Code::Corrupt, "the state of this node is corrupt");
@@ -61,6 +65,7 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
         let hint = "recover a node of that cluster, or pass --force if all of them are lost";
         return Err(Failure::new(Code::MembershipRefused, message).hint(hint).into());
     }
+
     let built = recovery.build(&config, &options, succession).await;
     let lost_time = built.map_err(|failure| match failure.code {
         Code::AlreadyExists if !take_over => failure.hint(
@@ -97,18 +102,21 @@ fn complete(
         (None, Succession::TakeOver { .. }) => service::lost_time(config)?,
         (known, _) => known.unwrap_or_default(),
     };
+
     let data = config.data.display().to_string();
     let old = old.display().to_string();
     let next = format!("ratoon start --data {}", quoted(&data));
     let cluster = made.cluster;
     let node = made.node;
     let path = made.profile_path.display().to_string();
+
     let text = format!(
         "recovered cluster {cluster}, with node {node} as its only voter\n  data      {data}\n  \
          old node  {old}\n  profile   {} ({path})\n\nstart the node:\n\n  {next}{}",
         options.profile,
         next_steps(succession, &administrators) + &lost_time_text(&lost_time),
     );
+
     let document = json!({
         "survivor": survivor,
         "lost_time": lost_time_json(&lost_time),
@@ -155,6 +163,7 @@ fn findings_text(found: &Findings) -> String {
         ),
         "  may lack  all that was acknowledged after that".to_owned(),
     ];
+
     if found.epoch > 0 {
         lines.push(format!("  epoch     {}", found.epoch));
     }
@@ -166,11 +175,13 @@ fn findings_text(found: &Findings) -> String {
             "  in doubt  all after index {committed}: it is applied, but may never have been acknowledged"
         ));
     }
+
     lines.extend(found.later_backups.iter().map(|LaterBackup { url, index, unix_ms, .. }| {
         let reached = describe::revision(*index, *unix_ms);
         let has = if *index > found.index { "has" } else { "may have" };
         format!("  backup    {url} {has} more: all writes up to {reached}")
     }));
+
     if let Some(corruption) = &found.log_corruption {
         lines.push(format!(
             "  log       is readable up to index {index}; any later entry is lost: {corruption}"
@@ -181,6 +192,7 @@ fn findings_text(found: &Findings) -> String {
     );
     lines.extend(found.unchecked_stores.iter().map(|why| format!("  unchecked {why}")));
     lines.push(format!("  files     {}", files_finding(found)));
+
     lines.join("\n")
 }
 

@@ -39,6 +39,7 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
     let client = client
         .with_timeout(context.global.timeout.unwrap_or(Duration::from_millis(API_REQUEST_MS_MAX)));
     client.check_packs().await?;
+
     let mut repaired_bytes = 0;
     let mut corrupt_packs = 0;
     for at in revisions_to_try(context, &source).await? {
@@ -49,6 +50,7 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
             break;
         }
     }
+
     let repaired = format!("repaired {} of files", text::size(repaired_bytes));
     if corrupt_packs > 0 {
         let message = format!(
@@ -59,6 +61,7 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
             "try another backup, or --at; `ratoon cluster corrupt` lists the files to upload again";
         return Err(CliError::negative("not_repaired", message, hint));
     }
+
     context.output.result(
         json!({"repaired_bytes": repaired_bytes}),
         &format!("{repaired}; no pack is corrupt"),

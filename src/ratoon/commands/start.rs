@@ -33,14 +33,17 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
     // Dropped last, to write the remaining log messages.
     let (logger, guard) = logging::logger(&config.log);
     warn_of_unknown_environment(&logger);
+
     let shutdown = CancellationToken::new();
     // The join token's file need not exist any more after the node has joined.
     let has_joined = config.data.join("identity").exists();
     let file = if has_joined { None } else { arguments.token.join_file };
     // Reading may block, so do it before signals start to wait for a graceful shutdown.
     let token = read_token(arguments.token.join.as_deref(), file.as_deref())?;
+
     let stopping = stop_on_signal(first_signal(), shutdown.clone(), logger.clone());
     let stopping = tokio::spawn(stopping);
+
     let run = async {
         if let Some(token) = token {
             let joined = tokio::select! {
@@ -49,10 +52,12 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
             };
             info!(logger, "enrolled"; "node" => joined.0);
         }
+
         match shutdown.run_until_cancelled(take_place(context, &config, &logger)).await {
             Some(placed) => placed?,
             None => return Ok(Ended::Stopped),
         }
+
         let backup = backups::first_backup(&arguments.backup).unwrap_or_else(|(url, error)| {
             warn!(logger, "{}", FirstBackup::news(url, Err(error)));
             None
@@ -60,10 +65,12 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
         let ended = service::start(config, arguments.peers, backup, logger, shutdown.clone());
         Ok::<_, CliError>(ended.await?)
     };
+
     if run.await? == Ended::MustRestart && !shutdown.is_cancelled() {
         drop(guard);
         return Err(restart());
     }
+
     // SIGTERM is how a service is stopped. Ctrl-C must also abort a shell loop that runs the command.
     match stopping.await {
         Ok(Some(signal)) if signal != EXIT_TERMINATED => Err(CliError::silent(signal)),

@@ -122,6 +122,7 @@ impl Config {
             value: shown.chars().take(200).collect(),
             problem: format!("{problem}. {key}: {}", setting.meaning.trim()),
         };
+
         let value = match value.as_str().and_then(|text| setting.number_with_unit(text)) {
             Some(number) => {
                 let number = i64::try_from(number.map_err(bad)?);
@@ -129,6 +130,7 @@ impl Config {
             }
             None => value,
         };
+
         if let (Some(range), Some(number)) = (&setting.range, value.as_integer())
             && !u64::try_from(number).is_ok_and(|number| range.contains(&number))
         {
@@ -140,6 +142,7 @@ impl Config {
         {
             check_address(address).map_err(bad)?;
         }
+
         let mut table = self.table();
         *setting.value_mut(&mut table) = value;
         let changed: Config = table.try_into().map_err(|error: toml::de::Error| {
@@ -342,6 +345,7 @@ impl Config {
         let conflict = |text: String| Err(ConfigError::Conflict(text));
         let raft = &self.raft;
         let listen = &self.listen;
+
         if raft.heartbeat_ticks * 2 >= raft.election_ticks {
             return conflict(format!(
                 "raft.election_ticks ({}) must be more than twice raft.heartbeat_ticks ({}), or \
@@ -349,6 +353,7 @@ impl Config {
                 raft.election_ticks, raft.heartbeat_ticks
             ));
         }
+
         if listen.raft == listen.bulk && listen.raft.port() != 0 {
             let address = listen.raft;
             return conflict(format!(
@@ -367,9 +372,11 @@ impl Config {
                 self.s3.listen
             ));
         }
+
         self.validate_paths()?;
         self.validate_web()?;
         self.validate_bootstrap()?;
+
         let rate = self.bulk.bytes_per_second_max;
         let least = limits::BULK_RATE_MIN;
         if (1..least).contains(&rate) {
@@ -378,6 +385,7 @@ impl Config {
                  limit"
             ));
         }
+
         let advertise = &self.advertise;
         let addresses = self.addresses();
         for (name, chosen, address) in [

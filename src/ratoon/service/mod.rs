@@ -123,15 +123,18 @@ async fn create_cluster(
     Profile::refuse_existing(&options.config_directory, &options.profile)?;
     let feature_level = config.bootstrap.first_level()?;
     let data = begin_first_node(config)?;
+
     let cluster = ClusterId(rand::random());
     let identity = Identity::first(cluster).map_err(of_net)?;
     let node = identity.node();
     let authority = CertificateAuthority::create(&identity).map_err(of_net)?;
+
     let addresses = advertised(config.addresses(), &[], None);
     let endpoints = endpoints(config, &addresses);
     let key = PrivateKey::generate().map_err(of_net)?;
     let client = RegisteredClient::first(key.public().hash());
     let profile = profile::issue(&authority, cluster, endpoints, &client.name, &key)?;
+
     let genesis = Genesis {
         cluster,
         node: EnrolledNode { id: node, addresses, learner: false, lacks_packs: false, priority: 0 },
@@ -140,6 +143,7 @@ async fn create_cluster(
         client,
         feature_level,
     };
+
     // Write the profile first, so that there is never a cluster without a usable key.
     profile.stage_in(&options.config_directory, cluster)?;
     save_settings(&data, config)?;
@@ -147,6 +151,7 @@ async fn create_cluster(
     data.end_init().map_err(of_storage)?;
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
+
     // Publish the profile last, so that no command finds a profile of a cluster that does not
     // exist.
     let profile_path = Profile::publish_in(&options.config_directory, &options.profile, cluster)?;
@@ -225,6 +230,7 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
     } else {
         open_data(config)?
     };
+
     if data.identity().exists() {
         let identity = Identity::load(&data.identity()).map_err(of_net)?;
         if identity.cluster() != token.cluster {
@@ -240,19 +246,23 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
         data.remove_join_key().map_err(of_storage)?;
         return Ok(identity.node());
     }
+
     // Do this before redeeming the token: an unusable directory must not consume the token.
     create_joiner(&data, &storage_options(config), &Logger::root(Discard, o!()))
         .map_err(of_node)?;
     save_settings(&data, config)?;
+
     let key = join_key(&data, token)?;
     let answer = ask_to_join(config, token, &key).await?;
     fault::point(Point::JoinAdmitted);
+
     let keys = decode_join_register(&answer.register)?;
     let chain = answer.certificates_der.iter().map(|der| der.to_vec()).collect();
     let identity = Identity::new(chain, key).map_err(of_net)?;
     if identity.cluster() != token.cluster || identity.node() != NodeId(answer.node_id) {
         return Err(Failure::new(Code::WrongCluster, "the answer came from another cluster"));
     }
+
     let seeds: Vec<EnrolledNode> = answer
         .nodes
         .into_iter()
@@ -269,9 +279,11 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
         })
         .collect();
     data.save_seeds(&seeds, &keys).map_err(of_storage)?;
+
     // A sponsor that cannot read its state reports 0.
     let level = answer.feature_level.max(Release::THIS.levels.lowest);
     data.set_feature_level(level).map_err(of_storage)?;
+
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
     data.remove_join_key().map_err(of_storage)?;
@@ -315,6 +327,7 @@ async fn ask_to_join(
                 continue;
             }
         };
+
         let profile = Profile {
             endpoints: vec![endpoint.clone()],
             server_name: token.cluster.server_name(),
@@ -334,12 +347,14 @@ async fn ask_to_join(
             attempt_timeout: JOIN_TIMEOUT,
             ..ClientOptions::default()
         };
+
         match Client::connect_with(&profile, options)?.join(request).await {
             Ok(answer) => return Ok(answer),
             Err(failure) if failure.retry != Retry::Never => last = failure,
             Err(failure) => return Err(failure),
         }
     }
+
     Err(last)
 }
 
@@ -368,6 +383,7 @@ pub async fn start(
             "create a cluster with `ratoon init`, or join one with `ratoon start --join-file FILE`",
         ));
     }
+
     let identity = Identity::load(&data.identity()).map_err(of_net)?;
     let logger = logger.new(o!("node" => identity.node().0));
     if let Some(path) = Identity::exposed_file(&data.identity()) {
@@ -376,18 +392,21 @@ pub async fn start(
     }
     info!(logger, "starting"; "version" => env!("CARGO_PKG_VERSION"),
         "cluster" => %identity.cluster(), "data" => %config.data.display());
+
     let open_files_max = ratoon_storage::raise_open_files_max();
     if open_files_max < OPEN_FILES_ADVISED {
         warn!(logger, "a large state needs more open files than this process may have: raise the \
              hard limit (`ulimit -Hn`, or LimitNOFILE of systemd)";
             "limit" => open_files_max, "advised" => OPEN_FILES_ADVISED);
     }
+
     let backup = backup.filter(|_| restore::lacks_state(&data));
     let mut options = Options { peers, ..node_options(&config, &data)? };
     options.jobs.ranges.has_backup = backup.is_some();
     if options.memory.is_tight() {
         allocators::return_freed_memory();
     }
+
     let runtimes = ChannelRuntimes::start()?;
     let result = match Node::start(options, data.clone(), identity, &runtimes, logger.clone()).await
     {
@@ -419,14 +438,17 @@ async fn serve(
     let serving = ratoon_frontend::serve(options, node.handle(), logger.clone(), listeners.clone());
     let Listeners { grpc, http, task } = serving.await.map_err(of_listener)?;
     info!(logger, "serving"; "api" => %grpc, "http" => %http);
+
     let failed = tokio::select! {
         failed = shutdown.run_until_cancelled(node.failed()) => failed,
         never = beside.then(|()| pending()) => never,
     };
+
     if failed.is_none() {
         node.announce_stop().await;
     }
     listeners.cancel();
+
     match failed {
         Some(NodeError::MustRestart) => {
             node.save_lost_files().await.map(|()| Ended::MustRestart).map_err(of_node)
@@ -463,6 +485,7 @@ fn frontend_options(
     let issuer = handle.clone();
     // There is no certificate only for a node that was removed, and that is about to stop.
     let grpc_tls = api_tls(move || issuer.api_certificate().ok()).map_err(of_net)?;
+
     let tls = |section: &str, chain: &str, key: &str, protocols: &[&[u8]]| {
         let Some(files) = CertificateFiles::of(chain, key) else { return Ok(None) };
         let certificate = files.load(logger.clone()).map_err(|problem| {
@@ -473,6 +496,7 @@ fn frontend_options(
         Ok::<_, Failure>(Some(certificate.server_tls(protocols)))
     };
     let http_tls = tls("http", &http.certificate_file, &http.key_file, &[b"h2", b"http/1.1"])?;
+
     // The setting is an address, or empty.
     let s3 = match s3.listen.parse() {
         Ok(address) => {
@@ -480,6 +504,7 @@ fn frontend_options(
         }
         Err(_) => None,
     };
+
     Ok(ratoon_frontend::Options {
         grpc: Endpoint { address: listen.api, tls: Some(grpc_tls) },
         http: Endpoint { address: listen.http, tls: http_tls },
@@ -496,6 +521,7 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
         Err(_) if data.current_generation().is_ok_and(|it| it.is_some()) => Default::default(),
         loaded => loaded.map_err(of_storage)?,
     };
+
     let raft = &config.raft;
     Ok(Options {
         data: config.data.clone(),

@@ -209,11 +209,13 @@ impl Recovery {
         if !config.data.join("state").exists() {
             return Err(unusable(&format!("{} contains no node", config.data.display())));
         }
+
         let locked = open_data(config)?;
         let options = storage_options(config);
         let identity = load_identity(&locked)?;
         let work = RecoveryDirectory::begin(&locked).map_err(of_storage)?;
         let old = DataDir::open(&work.old()).map_err(of_storage)?;
+
         let databases = ratoon_storage::Shared::new(&options, Logger::root(Discard, o!()));
         databases.stop_waiting();
         ratoon_storage::raise_open_files_max();
@@ -225,6 +227,7 @@ impl Recovery {
         })?;
         let Remains { generation, db, state_corruption, log, log_corruption } =
             remains.ok_or_else(|| unusable("this node has no state yet, or has lost it"))?;
+
         // The operator knows the files by their own names, not by those of the copy.
         let named = |corruption: String| {
             corruption.replace(&*work.old().to_string_lossy(), &config.data.to_string_lossy())
@@ -236,6 +239,7 @@ impl Recovery {
             }
             None => failure,
         };
+
         let before = authority(&*db.view(), identity.as_ref()).map_err(unreadable)?;
         let replayed = match &log {
             Some(log) => replay_log(&db, log),
@@ -243,6 +247,7 @@ impl Recovery {
         };
         let Survivor { term, index, tail, corruption } = replayed.map_err(unreadable)?;
         fault::point(Point::RecoveryReplayed);
+
         let view = db.view();
         // The last entries may remove this node, or rotate the authority without the others knowing.
         let authorities: Vec<_> =
@@ -250,11 +255,13 @@ impl Recovery {
         if identity.is_some() && authorities.is_empty() {
             return Err(unusable("this node was removed from its cluster"));
         }
+
         let (cluster, _) = read::cluster(&*view)?;
         let (lost_packs, mut unchecked_stores) =
             find_lost_packs(&*view, cluster, &packs_in(&work.new_node())?).await?;
         let committed = tail.after.unwrap_or(index);
         let later_backups = find_later_backups(&*view, committed, &mut unchecked_stores).await?;
+
         let (_, keyring) = read::cluster(&*view)?;
         let epoch = keyring.epoch();
         let is_successor = |other| other > epoch && !keyring.rivals().contains(&other);
@@ -278,6 +285,7 @@ impl Recovery {
             incomplete_files: files::incomplete_files(&*view, &lost_packs)?,
             later_backups,
         };
+
         Ok(Recovery { findings, db, generation, tail, lost_packs, authorities, work, locked })
     }
 
@@ -307,6 +315,7 @@ impl Recovery {
             }
             ratoon_storage::mark_as_node(&locked).map_err(of_storage)?;
         }
+
         let inherit = async |data: &DataDir, _| {
             if let Succession::NewCluster { .. } = succession {
                 download_packs(&*db.view(), cluster, &lost_packs, &packs_in(data.path())?).await?;
@@ -320,6 +329,7 @@ impl Recovery {
             let db = StateDb::open(&data.generation(generation), &databases, &options);
             Ok(Inherited { generation, db: db.map_err(of_storage)?, tail, lost_packs })
         };
+
         let staged = Config { data: work.new_node(), ..config.clone() };
         let predecessor = Predecessor { cluster, authorities, last_index, is_restored: false };
         predecessor.continue_in((&staged, options), succession, inherit).await

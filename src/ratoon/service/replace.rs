@@ -221,6 +221,7 @@ impl Found {
             let message = format!("the directory belongs to node {actual}, not to node {named}");
             Failure::new(Code::InvalidArgument, message).hint("omit the id, or correct --data")
         };
+
         // A record remains if the command was killed at its very end. Once the new node has run, or
         // is named itself, the operator wants another replacement.
         let is_outdated = |record: &Replacement| match record.are_files_moved {
@@ -233,6 +234,7 @@ impl Found {
                 None => Ok(Work::Resume(record.clone())),
             };
         }
+
         match (named, present) {
             (Some(old), Some(new)) if old != new && self.has_files_of_named => {
                 Ok(Work::Done { old, new })

@@ -269,6 +269,7 @@ impl<'a> BackupReader<'a> {
                     .insert(url.clone(), Arc::new(Store::open(&files::packs_url(&url, cluster))?)),
             };
         }
+
         let download = async |id: PackId, row: PackRow, object: ObjectRef| {
             let name = id.to_string();
             let skip = || {
@@ -276,6 +277,7 @@ impl<'a> BackupReader<'a> {
                 Ok(true)
             };
             let Some(place) = places.get(&row.store) else { return skip() };
+
             let is_there = match Arc::ptr_eq(place, &disk) {
                 true => disk
                     .get(&name, None)
@@ -286,11 +288,13 @@ impl<'a> BackupReader<'a> {
             if is_there {
                 return skip();
             }
+
             let Some(pack) = self.read_pack(plan, &object).await? else { return Ok(false) };
             place.put(&name, vec![pack], PutMode::Overwrite).await?;
             fault::point(Point::RestorePackWritten);
             Ok(true)
         };
+
         self.for_each_pack(plan, &*db.view(), download).await
     }
 
@@ -401,9 +405,11 @@ impl<'a> BackupReader<'a> {
                 format!("this cluster writes no scheduled backups to {}", self.url),
             ));
         }
+
         let mut plan = self.plan(&Revision::Now).await?;
         let db = self.state(&mut plan, &data.staged_state(), &storage_options(config)).await?;
         self.packs(&plan, &db, data, StorePacks::Skip).await?;
+
         let began = Instant::now();
         let state = loop {
             self.plan(&Revision::Now).await?.replay(&db).await?;
@@ -418,6 +424,7 @@ impl<'a> BackupReader<'a> {
                 _ => tokio::time::sleep(ENROLLMENT_POLL).await,
             }
         };
+
         db.flush().and_then(|()| db.close()).map_err(StateError::from)?;
         Ok(state)
     }

@@ -66,10 +66,12 @@ impl Directory {
                 (temporary.path().to_owned(), Some(temporary))
             }
         };
+
         let shown = root.display().to_string();
         let failed = || CliError::file(format!("could not use {shown}"));
         fs::create_dir_all(&root).map_err(failed())?;
         let root = fs::canonicalize(root).map_err(failed())?;
+
         let is_known = temporary.is_some() || root.join(LOCK).exists();
         if !is_known && fs::read_dir(&root).map_err(failed())?.next().is_some() {
             let message = format!("{shown} is neither empty nor a directory of `ratoon dev`");
@@ -79,6 +81,7 @@ impl Directory {
                 "name another one with --data",
             ));
         }
+
         let lock = File::create(root.join(LOCK)).map_err(failed())?;
         if lock.try_lock().is_err() {
             let message = format!("another `ratoon dev` uses {shown}");
@@ -88,6 +91,7 @@ impl Directory {
                 "stop it, or name another --data",
             ));
         }
+
         Ok(Directory { root, _lock: lock, temporary })
     }
 
@@ -159,6 +163,7 @@ pub fn set_up(
         settings.extend(LISTENERS.map(|key| (key.to_owned(), ports.draw().to_string())));
     }
     settings.extend_from_slice(user_settings);
+
     let Config { listen, advertise, .. } = config(data, &settings)?;
     // A new node has no proxies yet.
     let mut proxy = |advertised: &str| advertised.parse().unwrap_or_else(|_| ports.draw());
@@ -170,6 +175,7 @@ pub fn set_up(
         api: on_this_machine(listen.api),
         http: on_this_machine(listen.http),
     };
+
     // These take precedence over `addresses`, so that clients on other machines are still served.
     settings.extend([
         ("listen.api".to_owned(), listen.api.to_string()),

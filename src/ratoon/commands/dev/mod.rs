@@ -51,6 +51,7 @@ pub async fn run(context: &Context, arguments: DevArguments) -> Result<(), CliEr
     if arguments.manual {
         return manual::run(context).await;
     }
+
     let signal = signal_with_grace(TIDYING_MAX);
     if let Some((key, _)) =
         arguments.settings.iter().find(|(key, _)| RESERVED_SETTINGS.contains(&&**key))
@@ -64,9 +65,11 @@ pub async fn run(context: &Context, arguments: DevArguments) -> Result<(), CliEr
         crate::service::require_owner(data)?;
         crate::service::require_supported(&directory::data_of(data, 1))?;
     }
+
     // It is dropped last, so a temporary one is deleted after the nodes have exited.
     let directory = Directory::open(arguments.data.as_deref())?;
     let count = directory.node_count(arguments.nodes)?;
+
     tokio::select! {
         failed = serve(context, &directory, count, arguments.settings) => failed,
         () = end_of_stdin(), if arguments.until_eof => Ok(()),
@@ -152,6 +155,7 @@ fn announce(
         Some(token) => console::link(&gateway_url, token),
         None => format!("{gateway_url}/console/"),
     };
+
     let document = json!({
         "url": url,
         "console": console,
@@ -160,6 +164,7 @@ fn announce(
         "s3": {"url": s3_url, "access_key_id": "admin", "secret_access_key": secret},
         "nodes": nodes,
     });
+
     let lines = nodes.iter().map(|DevNode { state, url, log, .. }| {
         format!("  node {}  {url}  pid {}  {}\n", state.id, state.pid.unwrap_or(0), log.display())
     });
@@ -176,6 +181,7 @@ fn announce(
          AWS_SECRET_ACCESS_KEY={secret}\n",
         lines.collect::<String>(),
     );
+
     context.output.result(document, &text)
 }
 

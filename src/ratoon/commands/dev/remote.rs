@@ -63,6 +63,7 @@ async fn post(
         let message = format!("`ratoon dev` does not answer: {problem}");
         Failure::new(Code::Unavailable, message).hint("check that it runs, and is of this release")
     };
+
     let address = credentials.gateway.ok_or_else(|| silent("it has no gateway"))?;
     let client = local_client().build().map_err(CliError::defect)?;
     let mut request = client
@@ -72,6 +73,7 @@ async fn post(
     if let Some(timeout) = context.global.timeout {
         request = request.timeout(timeout);
     }
+
     let receiving = async {
         let answer = request.send().await?;
         Ok::<_, reqwest::Error>((answer.status(), answer.bytes().await?))
@@ -83,11 +85,13 @@ async fn post(
             "it is not listening, or has stopped"
         })
     })?;
+
     let document: Value =
         serde_json::from_slice(&bytes).map_err(|error| silent(&error.to_string()))?;
     if status.is_success() {
         return Ok(document);
     }
+
     let detail = document["detail"].as_str().unwrap_or_default();
     Err(match document["code"].as_str() {
         Some("fault_missed") => {
