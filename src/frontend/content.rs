@@ -41,17 +41,20 @@ pub(crate) async fn upload<E: From<Failure>>(
     mut content: BoxStream<'_, Result<Bytes, E>>,
 ) -> Result<File, E> {
     attributes.validate()?;
+
     let mut upload = Upload::new(Arc::new(chunks.local()), BATCHES_IN_FLIGHT_MAX);
     let mut writer = FileWriter::default();
     let mut uncut = budget.none_of(Resource::RequestBytes);
     let mut unstored = budget.none_of(Resource::FileBytes);
     let mut due = Instant::now() + FLUSH_EVERY;
+
     // Empty data means that the sender is idle.
     while let Some(data) =
         timeout_at(due, content.try_next()).await.unwrap_or(Ok(Some(Bytes::new())))?
     {
         writer.write(&mut upload, &data).await?;
         let cut_bytes = uncut.count() + data.len() - writer.uncut_bytes();
+
         // Chunks are in memory twice: alone, and in their pack.
         let wanted_bytes = (unstored.count() + 2 * cut_bytes).min(CUT_UPLOAD_BYTES as usize);
         if Instant::now() >= due || !unstored.resize(wanted_bytes) {
@@ -63,8 +66,10 @@ pub(crate) async fn upload<E: From<Failure>>(
             return Err(exhausted().into());
         }
     }
+
     let file = writer.finish(&mut upload, attributes).await?;
     upload.flush().await?;
+
     // The content of a small file is stored inline, in its record.
     drop(uncut);
     budget.keep(file.inline.len())?;

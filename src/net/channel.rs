@@ -87,6 +87,7 @@ impl Channel {
     fn transport(self, ack_every_packets: u32) -> TransportConfig {
         let mut config = TransportConfig::default();
         congestion::configure(&mut config, ack_every_packets);
+
         let idle = VarInt::from_u64(self.idle_timeout_ms()).expect("limits are small");
         let mut discovery = MtuDiscoveryConfig::default();
         discovery
@@ -94,6 +95,7 @@ impl Channel {
             // MTU discovery sometimes mistakes burst losses for a smaller path MTU. By default it
             // waits a minute before it tries a larger one again, which is too long.
             .black_hole_cooldown(Duration::from_secs(5));
+
         config
             .max_idle_timeout(Some(idle.into()))
             .keep_alive_interval(Some(Duration::from_millis(limits::KEEP_ALIVE_MS)))
@@ -105,6 +107,7 @@ impl Channel {
             .datagram_receive_buffer_size(Some(limits::PROBE_QUEUE_BYTES_MAX))
             .datagram_send_buffer_size(limits::PROBE_QUEUE_BYTES_MAX)
             .allow_spin(false);
+
         match self {
             Channel::Raft => config
                 .max_concurrent_bidi_streams(limits::RAFT_BI_STREAMS_MAX.into())

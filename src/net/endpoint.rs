@@ -295,6 +295,7 @@ async fn accept_all(
             }
             continue;
         }
+
         let address = incoming.remote_address();
         // quinn keeps a failed or evicted handshake in memory for some seconds.
         if is_full && !acceptor.handshakes.is_known(address.ip()) {
@@ -302,6 +303,7 @@ async fn accept_all(
             acceptor.log_refusal(address, &NetError::PeerBusy("too many handshakes".to_owned()));
             continue;
         }
+
         let slot = acceptor.handshakes.take(address.ip());
         let acceptor = acceptor.clone();
         let accepted = accepted.clone();

@@ -378,6 +378,7 @@ impl Handle {
     /// All metrics in Prometheus text format.
     pub fn metrics(&self) -> String {
         let leader_known = self.shared.published.borrow().raft_status.leader.is_some();
+
         // A node without a state has no replications and slots.
         let state = self.current_view(Consistency::Stale { min_index: 0 }).ok();
         let replications =
@@ -386,6 +387,7 @@ impl Handle {
         let pushes =
             state.as_ref().and_then(|state| replication::list_pushes(&*state.view, state.now).ok());
         let (files, backups) = self.files_and_backups();
+
         metrics::render(&metrics::Sources {
             lost_log_lines: super::LOST_LOG_LINES.load(std::sync::atomic::Ordering::Relaxed),
             scrub: self.scrub_status().unwrap_or_default(),

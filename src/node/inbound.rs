@@ -32,6 +32,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
                 if shared.refuse_removed(from).is_err() {
                     continue;
                 }
+
                 // If this node lags far behind, its state may not contain the leader yet.
                 shared.peers.learn_address(from, address);
                 match take_frame(&shared, from, bytes).await {
@@ -48,6 +49,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound
                 if shared.refuse_removed(from).is_ok() {
                     shared.peers.learn_address(from, address);
                 }
+
                 let Ok(permit) = calls.clone().acquire_owned().await else { return };
                 let runtime = runtime_for(&shared, &request);
                 let shared = shared.clone();

@@ -232,6 +232,7 @@ impl Peers {
             });
             return;
         }
+
         let (urgent, urgent_frames) = Queue::new();
         let (append, append_frames) = Queue::new();
         let peer = Arc::new(Peer {
@@ -244,6 +245,7 @@ impl Peers {
             calls: Arc::new(Semaphore::new(PEER_CALL_BYTES_MAX)),
             stop: context.stop.child_token(),
         });
+
         let frames = Frames {
             urgent: urgent_frames,
             append: append_frames,

@@ -31,6 +31,7 @@ impl RaftThread {
         let mut timer = pin!(sleep_until(next_tick));
         let mut cycle = Vec::new();
         self.dispatch_all();
+
         loop {
             let deadline = self.timeout().map_or(next_tick, |timeout| timeout.min(next_tick));
             if timer.deadline() != deadline {
@@ -41,6 +42,7 @@ impl RaftThread {
                 () = inbox.ready() => {}
                 () = &mut timer => {}
             }
+
             let now = self.clock.now();
             let mut stop = false;
             inbox.take(&mut cycle);
@@ -52,6 +54,7 @@ impl RaftThread {
                     Item::Stop => stop = true,
                 }
             }
+
             let is_tick = Instant::now() >= next_tick;
             if is_tick {
                 self.core.handle(now, Input::Tick)?;
@@ -59,6 +62,7 @@ impl RaftThread {
                 // would start an election before a heartbeat can arrive.
                 next_tick = (next_tick + self.tick).max(Instant::now());
             }
+
             self.core.advance(now)?;
             self.dispatch_all();
             self.runtime.publish(&self.core, is_tick);

@@ -111,6 +111,7 @@ impl Snapshots {
             free_bytes: Arc::new(free_bytes),
             ..StagingOptions::default()
         };
+
         let staging = Staging::open(&storage.data.incoming(), staging_options, logger.clone())?;
         let store =
             DiskSnapshotStore::open(&storage.data.snapshots(), staging, policy, logger.clone())?;
@@ -118,6 +119,7 @@ impl Snapshots {
         if !store.staging().ids().is_empty() {
             live.transfer.note_staged_files();
         }
+
         let receiver_options = ReceiverOptions {
             streams: chosen.streams,
             ..manifest::receiver_options(identity.node(), identity.cluster(), rand::random())
@@ -140,6 +142,7 @@ impl Snapshots {
         };
         let (receiver, events) = ReceiverHandle::start(receiver_options, parts)
             .map_err(|error| NodeError::Thread("bulk disk", error.to_string()))?;
+
         let sender = SenderHandle::start(store.clone(), transport.sending.clone(), logger.clone());
         let replica = Arc::new(replica::Snapshots::new(
             (identity.cluster(), identity.node()),
@@ -149,6 +152,7 @@ impl Snapshots {
             logger.clone(),
         ));
         let offer = replica.newest();
+
         let snapshots = Snapshots {
             options: chosen,
             verifications: Runner::new(),
@@ -366,6 +370,7 @@ fn build_in(
     let snapshots = &shared.snapshots;
     let text = |error: &dyn std::fmt::Display| error.to_string();
     db.checkpoint(directory).map_err(|e| text(&e))?;
+
     let facts = {
         let options = &shared.options.storage;
         let opened =
@@ -377,16 +382,19 @@ fn build_in(
         }
         loaded.map_err(|e| text(&e))?
     };
+
     let options = build_options(shared, &facts, generation);
     let manifest =
         build_manifest(directory, options, snapshots.store.digests()).map_err(|e| text(&e))?;
     fault::point(Point::SnapshotDescribed);
+
     let meta = snapshots
         .store
         .save(directory, &manifest, shared.clock.now().monotonic_ms)
         .map_err(|e| text(&e))?;
     slog::info!(shared.logger, "built a snapshot"; "snapshot" => %meta.id, "index" => meta.index,
         "bytes" => meta.bytes, "parts" => meta.parts);
+
     let offer = snapshots.replica.offer(meta.id);
     offer.ok_or_else(|| "the new snapshot is missing".to_owned())
 }

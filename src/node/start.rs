@@ -294,14 +294,17 @@ impl Node {
         let disk = open_disk(&options, data, &logger)?;
         let live = disk.opened.live.clone();
         let storage = disk.storage.clone();
+
         let keyring = watch::Sender::new(own_keyring(&live.register(), &identity)?);
         let bind =
             |channel, at| Endpoint::bind_with(channel, at, &identity, keyring.subscribe(), &logger);
         let raft_endpoint = within(&runtimes.raft, || bind(Channel::Raft, options.listen_raft))?;
         let bulk_endpoint = within(&runtimes.bulk, || bind(Channel::Bulk, options.listen_bulk))?;
+
         let (failures, failures_receiver) = mpsc::unbounded_channel();
         let (inbox, inbox_receiver) = Inbox::new();
         let (inbound_sender, inbound_receiver) = mpsc::channel::<Inbound>(INBOUND_MAX);
+
         let nodes = disk.opened.state.as_ref().map(State::nodes).unwrap_or_default();
         let known =
             if nodes.is_empty() || live.health.has_lost_log() { &options.seeds } else { &nodes };
@@ -309,19 +312,23 @@ impl Node {
         let own = addresses::detect(&options, &raft_endpoint, identity.node(), listed).await;
         let addresses = Arc::new(AddressBook::new(identity.node(), own, known));
         addresses::log_own(&addresses, &logger);
+
         let start_peers = || Peers::start(raft_endpoint, logger.clone(), inbound_sender);
         let peers = within(&runtimes.raft, start_peers);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
+
         let inside = runtimes.bulk.enter();
         let rate = options.snapshots.bytes_per_second;
         let bulk = Transport::new(identity.node(), bulk_endpoint, addresses.clone(), rate);
         let (snapshots, offer) =
             Snapshots::start(&options, &storage, &live, &identity, &bulk, &logger)?;
         drop(inside);
+
         let clock = Clock::new();
         let core = start_core(&options, &identity, &addresses, &disk, offer, clock, &logger)?;
         let published = Published::of(&core);
         snapshots.replica.log_starts_at(published.first_index.saturating_sub(1));
+
         let last_time = disk.opened.state.as_ref().map(State::time).unwrap_or_default();
         disk.opened.state.iter().for_each(|state| report_clock(state, &logger));
         let shared = Arc::new(Shared {
@@ -359,6 +366,7 @@ impl Node {
             runtime: tokio::runtime::Handle::current(),
         });
         shared.jobs.join.lock().restore(shared.snapshots.records.pack_counters());
+
         let mut node = Node::without_threads(&shared, failures_receiver);
         node.start_threads(&shared, disk, core, inbox_receiver, runtimes)?;
         node.start_tasks(&shared, inbound_receiver, runtimes);
@@ -461,6 +469,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         let (log_jobs, log_receiver) = channel();
         let (apply_jobs, apply_receiver) = channel();
+
         let tick = Duration::from_millis(shared.options.raft.tick_ms);
         let raft = RaftThread {
             core,
@@ -474,6 +483,7 @@ impl Node {
             tick,
         };
         self.raft = Some(runtimes.raft.spawn(run_raft(shared.clone(), raft, inbox)));
+
         let mut writer = LogWriter::new(shared.storage.log.clone());
         self.spawn("log", shared, move |shared| {
             worker::run(&log_receiver, |jobs| {
@@ -488,6 +498,7 @@ impl Node {
                 Ok(())
             })
         })?;
+
         let live = shared.live.clone();
         let options = ApplierOptions::default();
         let mut applier =
@@ -536,25 +547,30 @@ impl Node {
                 }
             });
         };
+
         let receiving = inbound::run(shared.clone(), inbound);
         runtimes.raft.spawn(stop.clone().run_until_cancelled_owned(receiving));
+
         until_stopped(Box::pin(disk::measure(shared.clone())));
         until_stopped(Box::pin(super::snapshots::run(shared.clone())));
         until_stopped(Box::pin(watch_membership(shared.clone())));
         until_stopped(Box::pin(addresses::follow_routes(shared.clone())));
         until_stopped(Box::pin(addresses::seek(shared.clone())));
         until_stopped(Box::pin(administrators::register(shared.clone())));
+
         let serving =
             shared.bulk.clone().serve(shared.snapshots.sender.clone(), Arc::new(self.handle()));
         let serving = AbortOnDropHandle::new(runtimes.bulk.spawn(serving));
         // It ends only together with the node.
         until_stopped(Box::pin(async { drop(serving.await) }));
+
         until_stopped(Box::pin(channels::watch(shared.clone())));
         until_stopped(Box::pin(upkeep::flush_deletions(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_seeds(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_pack_counters(shared.clone())));
         until_stopped(Box::pin(super::events::share(shared.clone())));
         until_stopped(Box::pin(status::follow_transfers(shared.clone())));
+
         let host = self.handle().host();
         let jobs = host.spawn(Priority::Normal, jobs::supervise(host.clone()).map(Ok));
         // It ends only together with the node.
@@ -603,6 +619,7 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
             });
         }
     }
+
     shared.jobs.note_applied(&output);
     let is_install = matches!(output.report, Input::Installed(_));
     shared.commit_clock.note(&output.report, shared.clock.now());
@@ -610,6 +627,7 @@ fn take_applied(shared: &Shared, output: ApplyOutput<StateDb>) {
     if !is_install {
         return;
     }
+
     shared.salvage.close();
     // Deleting the files of a whole generation must not delay Raft or the next entries.
     let data = shared.storage.data.clone();
@@ -728,6 +746,7 @@ fn start_core(
         promotion_lag_max: 1000,
         promote: raft.promote,
     };
+
     let log = disk.storage.log.clone();
     Ok(Core::new(config, disk.opened.boot(&log, offer)?, Box::new(log), now, logger)?)
 }

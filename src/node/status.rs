@@ -47,6 +47,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
     let (requests, clients) = shared.requests.recent();
     let state_bytes =
         shared.live.current().and_then(|(_, db)| db.approximate_bytes().ok()).unwrap_or(0);
+
     v1::NodeStatus {
         id: shared.id().0,
         addresses: Some(shared.addresses.published()),
@@ -171,12 +172,14 @@ pub(super) async fn cluster(
     let call = StatusCall { events: request.events };
     let published = shared.published.borrow().clone();
     let mut statuses = vec![answer(shared, call)];
+
     if !request.local {
         let mut others = shared.nodes.borrow().clone();
         if others.is_empty() && shared.live.health.condition() == Condition::Frozen {
             others.clone_from(&shared.options.seeds);
         }
         others.retain(|node| node.id != shared.id());
+
         let answers = others
             .iter()
             .map(|node| async move { (node, calls::status_of(shared, node.id, call).await) });
@@ -190,14 +193,17 @@ pub(super) async fn cluster(
             shared.seen_transfers.lock().complete(shared.clock.now(), &mut status);
             statuses.push(status);
         }
+
         fill_matched(shared, &published, &mut statuses).await;
         fill_awaited_packs(&others, &mut statuses);
     }
+
     statuses.sort_by_key(|status| status.id);
     let events = statuses
         .iter_mut()
         .flat_map(|status| std::mem::take(&mut status.events))
         .filter(|event| !request.local || event.node == shared.id().0);
+
     let status = v1::StatusResponse {
         events: ratoon_core::conditions::merge_events(events.collect()),
         cluster_id: shared.identity.cluster().to_string(),

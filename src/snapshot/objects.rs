@@ -328,6 +328,7 @@ impl Source {
             Ok(stored) => stored.clone(),
             Err(error) => return refuse(error),
         };
+
         match request {
             PullRequest::Manifest { .. } => {
                 let follows = PullResponse::ManifestFollows { bytes: stored.encoded.len() as u64 };
@@ -347,6 +348,7 @@ impl Source {
                     Ok(first) => first,
                     Err(error) => return refuse(error),
                 };
+
                 let rest = stream::try_unfold(frames, |mut frames| async move {
                     let next = frames.next().await.map_err(io::Error::other)?;
                     Ok(next.map(|bytes| (bytes, frames)))
@@ -390,6 +392,7 @@ impl Frames {
             Some(body) => body,
             None => self.get(range).await?,
         };
+
         let ByteRange { part, offset, bytes } = self.manifest.first_frame(range);
         let mut frame = BytesMut::zeroed(wire::CHUNK_HEADER_BYTES);
         let length = frame.len() + bytes as usize;
@@ -401,11 +404,13 @@ impl Frames {
             frame.extend_from_slice(&piece);
             self.source.arrived.notify_one();
         }
+
         let (header, content) = frame.split_at_mut(wire::CHUNK_HEADER_BYTES);
         let crc32c = crc32c::crc32c(content);
         let described =
             ChunkHeader { part, offset, bytes: bytes as u32, crc32c, is_compressed: false };
         header.copy_from_slice(&wire::encode_chunk_header(&described));
+
         if bytes < range.bytes {
             self.ranges.push_front(ByteRange {
                 part,

@@ -116,6 +116,7 @@ where
 {
     let offer = transfers.offer(&snapshot.snapshot, receiver).map_err(network_error)?;
     let request = SnapshotRequest { vote, offer: offer.encode().map_err(network_error)?.into() };
+
     let offering = async {
         let mut answered = Instant::now();
         loop {
@@ -134,6 +135,7 @@ where
             sleep_until(began + ROUND).await;
         }
     };
+
     tokio::select! {
         result = offering => result,
         closed = pin!(cancel) => Err(closed.into()),

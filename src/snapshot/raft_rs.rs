@@ -343,6 +343,7 @@ impl Gate {
             self.parked = None;
             return Ok(());
         }
+
         for snapshot in self.transfers.snapshots() {
             let is_offered = snapshot.id() == offer.reference.id;
             let is_vouched_for =
@@ -353,6 +354,7 @@ impl Gate {
             if !(is_offered || is_vouched_for && is_progress) {
                 continue;
             }
+
             let metadata = match metadata(&snapshot) {
                 Ok(metadata) => metadata,
                 Err(error) if is_offered => return Err(error.into()),
@@ -362,6 +364,7 @@ impl Gate {
             if !is_offered && !is_member(metadata.get_conf_state(), node.raft.id) {
                 continue;
             }
+
             let reference = snapshot.reference(offer.reference.sources.clone());
             let index = snapshot.index();
             let stored = SnapshotOffer { reference, index, message_bytes: 0, embedded: None };

@@ -86,6 +86,7 @@ pub fn salvage(
 ) -> Result<Option<RaftLog>, StorageError> {
     let mut settings = options::raft_database(options, shared, false)?;
     settings.set_paranoid_checks(false);
+
     let mut logs = Vec::new();
     for directory in [copy.raft(), copy.lost_log()].iter().filter(|path| path.exists()) {
         wal_check::cut_at_first_corruption(directory)?;
@@ -103,12 +104,14 @@ pub fn salvage(
                 Err(error @ StorageError::DiskFull { .. }) => return Err(error),
                 Err(_) => continue,
             };
+
             let target = copy.path().join(format!("salvaged-{}", logs.len()));
             let log = copy_entries(&source, start, &target, shared, options)?;
             copy_commit_index(&source, &log)?;
             logs.push(log);
         }
     }
+
     Ok(logs.into_iter().max_by_key(|log| (log.term(log.last_index()).ok(), log.last_index())))
 }
 
@@ -121,12 +124,14 @@ fn copy_entries(
     options: &Options,
 ) -> Result<RaftLog, StorageError> {
     let log = RaftLog::create(target, shared, options, start, start.hard_state())?;
+
     let mut rows = source.raw_iterator();
     rows.seek(entry_key(start.index));
     if expect_entry(&rows, start.index).is_ok_and(|entry| entry.term != start.term) {
         // A leader has replaced these entries since.
         return Ok(log);
     }
+
     let write = |entries: Vec<LogEntry>| log.write(&[LogWrite { entries, hard_state: None }]);
     let mut last = start;
     let mut entries = Vec::new();
@@ -144,6 +149,7 @@ fn copy_entries(
         }
         rows.next();
     }
+
     write(entries)?;
     Ok(log)
 }

@@ -137,6 +137,7 @@ impl DataDir {
             .map_err(StorageError::io_at("creating", path))?;
         // A refused directory must stay as it is, without a new lock file.
         DataDir::unlocked(path).require_supported()?;
+
         let lock_path = path.join("LOCK");
         let lock = OpenOptions::new()
             .write(true)
@@ -151,6 +152,7 @@ impl DataDir {
             }
             Err(errno) => return Err(StorageError::io_at("locking", &lock_path)(errno.into())),
         }
+
         // Also lock the directory itself, because that lock holds even if LOCK is deleted. Not
         // every file system can lock a directory.
         let itself = File::open(path).map_err(StorageError::io_at("opening", path))?;
@@ -159,9 +161,11 @@ impl DataDir {
         {
             return Err(StorageError::InUse { path: path.to_owned() });
         }
+
         let directory = DataDir { _locks: vec![itself, lock], ..DataDir::unlocked(path) };
         // The last holder of the lock may have raised the level meanwhile.
         directory.require_supported()?;
+
         super::recovery::swap(path)?;
         directory.adopt_new_log()?;
         for (subdirectory, mode) in [
@@ -171,6 +175,7 @@ impl DataDir {
         ] {
             make_directory(&subdirectory, mode)?;
         }
+
         durable_file::sync_directory(path)?;
         durable_file::sync_parent(path)?;
         fault::fail(Point::DataDirectoryMade).map_err(StorageError::io_at("laying out", path))?;

@@ -300,14 +300,17 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
     let mut family = rocksdb::Options::default()
         .get_options_from_string(INSERT_NEAR_PREVIOUS_KEY)
         .expect("RocksDB has this option");
+
     // The shared write buffer manager triggers flushes before this size is reached, so that one
     // family may use most of the budget.
     family.set_write_buffer_size(options.memtable_bytes.max(MIB));
     family.set_max_write_buffer_number(4);
+
     family.set_block_based_table_factory(&tables(shared, filter));
     family.set_target_file_size_base(64 * MIB as u64);
     family.set_max_bytes_for_level_base(256 * MIB as u64);
     family.set_level_compaction_dynamic_level_bytes(true);
+
     family.set_compression_per_level(&[
         DBCompressionType::None,
         DBCompressionType::None,
@@ -317,6 +320,7 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
         DBCompressionType::Lz4,
         DBCompressionType::Lz4,
     ]);
+
     family.set_bottommost_compression_type(DBCompressionType::Zstd);
     let window_bits = ZSTD_DEFAULT_WINDOW_BITS;
     let strategy = 0;

@@ -88,11 +88,13 @@ impl RaftLog {
         if directory.exists() {
             return Err(StorageError::Exists { path: directory.to_owned() });
         }
+
         let bounds = LogBounds::empty(start, hard_state);
         let unfinished = directory.with_extension("creating");
         durable_file::remove_directory(&unfinished)?;
         let failed = StorageError::io_at("creating the Raft log in", &unfinished);
         fault::fail(Point::LogCreationBegun).map_err(failed)?;
+
         {
             let settings = options::raft_database(options, shared, true)?;
             let database = DB::open(&settings, &unfinished)
@@ -104,9 +106,11 @@ impl RaftLog {
                 .write_opt(batch, &synced())
                 .map_err(|error| rocksdb_error("creating the Raft log", error))?;
         }
+
         // The outer copy of the witness has the same name for both directories.
         Witness::create(&unfinished, FIRST_SEQUENCE)?;
         fault::point(Point::LogCreationWritten);
+
         durable_file::rename(&unfinished, directory)?;
         fault::point(Point::LogCreationNamed);
         Self::open(directory, shared, options).map(|(log, _)| log)
@@ -123,12 +127,14 @@ impl RaftLog {
         if !directory.join("CURRENT").exists() {
             return Err(StorageError::Missing { what: "Raft log", path: directory.to_owned() });
         }
+
         let noted = Witness::read(directory)?;
         if let Some(repair) = wal_check::check_and_repair(directory, noted)? {
             warn!(shared.logger(), "removed a torn write from the end of the Raft log";
                 "file" => repair.path.display().to_string(),
                 "kept_bytes" => repair.kept_bytes, "cut_bytes" => repair.cut_bytes);
         }
+
         let settings = options::raft_database(options, shared, false)?;
         let failed = |error| {
             rocksdb_error(format!("opening the Raft log in {}", directory.display()), error)
@@ -138,6 +144,7 @@ impl RaftLog {
             verify(&DB::open_for_read_only(&settings, directory, false).map_err(failed)?, noted)?;
         let database = DB::open(&settings, directory).map_err(failed)?;
         let witness = Witness::create(directory, database.latest_sequence_number())?;
+
         let size = LogSize::estimated(
             bounds.start.index + 1,
             bounds.last,
@@ -236,6 +243,7 @@ impl LogStorage for RaftLog {
         let mut writer = self.inner.lock_writer()?;
         let before = self.inner.bounds();
         let after = before.after_writes(writes);
+
         let mut batch = WriteBatch::new();
         // The highest index of an entry in the database after the puts. It is above `after.last` if
         // old or replaced entries remain beyond the new end.
@@ -246,6 +254,7 @@ impl LogStorage for RaftLog {
                 highest = highest.max(entry.index);
             }
         }
+
         if highest > after.last {
             batch.delete_range(entry_key(after.last + 1).as_slice(), ENTRIES_END);
         }
@@ -255,9 +264,11 @@ impl LogStorage for RaftLog {
         if batch.is_empty() {
             return Ok(());
         }
+
         let attempted = "writing entries to the Raft log";
         self.inner.commit(&mut writer, batch, after, (attempted, Point::LogAppendBegun))?;
         fault::point(Point::LogAppendDone);
+
         let mut last = before.last;
         for entry in writes.iter().flat_map(|write| &write.entries) {
             if entry.index <= last {
@@ -594,6 +605,7 @@ fn check_entries(database: &DB, bounds: &LogBounds) -> Result<(), StorageError> 
     if bounds.last < first {
         return Ok(());
     }
+
     let mut index = bounds.last;
     let mut bytes = 0;
     let mut term_above = Term::MAX;
@@ -611,6 +623,7 @@ fn check_entries(database: &DB, bounds: &LogBounds) -> Result<(), StorageError> 
         index -= 1;
         iterator.prev();
     }
+
     let rest = index - first;
     for probe in 0..RAFT_LOG_PROBES.min(rest) {
         let sample =
@@ -618,6 +631,7 @@ fn check_entries(database: &DB, bounds: &LogBounds) -> Result<(), StorageError> 
         iterator.seek(entry_key(sample));
         expect_entry(&iterator, sample)?;
     }
+
     if bounds.start.term > term_above && index == first {
         return Err(corrupt("the first entry's term is lower than that of the log's start"));
     }

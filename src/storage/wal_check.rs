@@ -68,6 +68,7 @@ pub fn check_and_repair(
 ) -> Result<Option<TailRepair>, StorageError> {
     let files = wal_files(directory)?;
     let Some((last, earlier)) = files.split_last() else { return Ok(None) };
+
     let mut sequence = None;
     for path in earlier {
         let scan = scan(&read(path)?);
@@ -76,10 +77,12 @@ pub fn check_and_repair(
         }
         sequence = sequence.max(scan.sequence);
     }
+
     let bytes = read(last)?;
     let scan = scan(&bytes);
     sequence = sequence.max(scan.sequence);
     let Some(tail) = scan.tail else { return Ok(None) };
+
     if tail.impossible {
         return Err(corrupt(last, &tail, "and whole fragments follow in an impossible order"));
     }
@@ -94,6 +97,7 @@ pub fn check_and_repair(
             format!("write {found} is the last one before it, but write {witness} was synced");
         return Err(corrupt(last, &tail, &evidence));
     }
+
     repair(directory, last, &bytes, tail.begin).map(Some)
 }
 
@@ -204,6 +208,7 @@ fn scan(bytes: &[u8]) -> Scan {
             at += block_left;
             continue;
         }
+
         let begin = open.as_ref().map_or(at, |(begin, _)| *begin);
         let bad = |problem, impossible| Some(Tail { begin, bad: at, problem, impossible });
         let (kind, payload) = match fragment(bytes, at) {
@@ -213,6 +218,7 @@ fn scan(bytes: &[u8]) -> Scan {
                 return scan;
             }
         };
+
         match (kind, &mut open) {
             (Kind::Note, None) => {}
             (Kind::Full, None) => scan.finish(payload),
@@ -231,6 +237,7 @@ fn scan(bytes: &[u8]) -> Scan {
         }
         at += HEADER_BYTES + payload.len();
     }
+
     if let Some((begin, _)) = open {
         scan.tail = Some(Tail { begin, bad: bytes.len(), problem: "cut off", impossible: false });
     }

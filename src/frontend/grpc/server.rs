@@ -49,19 +49,23 @@ impl Protocol for Grpc {
                 admission.admit_anyone()?;
                 return self.call(exchange, method, None, request).await;
             }
+
             let (mut caller, of_certificate) = admission.admit_by_certificate().await?;
             validity = Some(of_certificate);
             caller.session = session_in(request.headers())?;
             self.call(exchange, method, Some(caller), request).await
         };
+
         let result = exchange.run(serve).await;
         let mut response = result.unwrap_or_else(|failure| failure_to_status(&failure).into_http());
+
         let headers = response.headers_mut();
         let level = Release::THIS.levels.highest;
         headers.insert(const { HeaderName::from_static(HIGHEST_LEVEL_HEADER) }, level.into());
         if let Some(age_ms) = (self.data_age_ms)() {
             headers.insert(const { HeaderName::from_static(DATA_AGE_HEADER) }, age_ms.into());
         }
+
         // Anonymous callers do not learn where the other nodes are.
         if validity.is_some()
             && let Some(endpoints) = self.endpoints.value()

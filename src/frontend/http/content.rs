@@ -42,6 +42,7 @@ pub(super) async fn get(call: Call, options: v1::GetRequest, (): ()) -> Handled<
     let record = record.unwrap_or_default();
     let version = record.version;
     let file = record.file();
+
     let has_version = |tags: &str| is_listed(tags, version);
     if call.header(Header::IfMatch)?.is_some_and(|tags| !has_version(tags)) {
         return Err(Failure::new(
@@ -50,6 +51,7 @@ pub(super) async fn get(call: Call, options: v1::GetRequest, (): ()) -> Handled<
         )
         .into());
     }
+
     let (size, content_type) = match &file {
         Some(file) => (file.size, file.content_type.clone()),
         None => (record.value.len() as u64, record.content_type),
@@ -63,11 +65,13 @@ pub(super) async fn get(call: Call, options: v1::GetRequest, (): ()) -> Handled<
             bytes: Source::NotModified,
         });
     }
+
     let is_unchanged = call.header(Header::IfRange)?.is_none_or(has_version);
     let range = match call.header(Header::Range)? {
         Some(range) if is_unchanged => parse_range(range, size)?,
         _ => None,
     };
+
     let wanted = range.clone().unwrap_or(0..size);
     let bytes = match file {
         Some(file) => Source::File(call.services().read_content(
@@ -140,10 +144,12 @@ impl Output for Content {
                 Body::from_stream(pieces)
             }
         };
+
         if let Some(Range { start, end }) = range {
             let part = format!("bytes {start}-{}/{size}", end - 1);
             head = head.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, part);
         }
+
         // Other protocols accept any text as a content type.
         let content_type =
             HeaderValue::try_from(content_type).ok().filter(|value| !value.is_empty());

@@ -161,6 +161,7 @@ impl Query {
         let out = &mut self.encoded;
         let expiry = |kind| v1::Expiry { kind: Some(kind) };
         let stale = |min_index| v1::Consistency::from(Consistency::Stale { min_index });
+
         match form {
             Form::Text => bytes::encode(number, &text.as_bytes().to_vec(), out),
             Form::Flag => uint64::encode(number, &parse::<bool>(text)?.into(), out),

@@ -73,6 +73,7 @@ impl Route {
     {
         let (method, path) = line.split_once(' ').expect("a route has a method and a path");
         let options = rpc::SCHEMA.get_message_by_name(&Options::full_name());
+
         let handler =
             move |call: Call, query: Query, body| -> BoxFuture<'static, Handled<Response>> {
                 Box::pin(async move {
@@ -84,6 +85,7 @@ impl Route {
                     response.map_err(|problem| if is_read { problem } else { lost_answer() })
                 })
             };
+
         Route {
             method: method.parse().expect("a route has a valid method"),
             path,

@@ -109,6 +109,7 @@ pub(super) async fn serve(
     let Some(Ok(mut streams)) = connection.drain.run_until_cancelled(handshake).await else {
         return;
     };
+
     let pings = streams.ping_pong().expect("nothing else takes them");
     let coalescer = Coalescer::default();
     let accepting = async {
@@ -116,6 +117,7 @@ pub(super) async fn serve(
         let mut drain = pin!(connection.drain.cancelled().fuse());
         let mut peer_gone = pin!(keep_alive(pings, &settings));
         let mut head_evicted = pin!(heads::supervise(connection, is_head_unfinished));
+
         loop {
             tokio::select! {
                 biased;
@@ -162,6 +164,7 @@ fn start_stream(
         Ok(copy) => head.uri = copy,
         Err(_) => return reply.send_reset(Reason::PROTOCOL_ERROR),
     }
+
     let length = match frames.is_end_stream() {
         true => Some(0),
         // `h2` fails a body of another length.
@@ -171,6 +174,7 @@ fn start_stream(
     let exchange = Exchange::new(connection.clone(), Arrival::of(&head, length, window_bytes));
     let (mut collector, reader) = unread::queue(frames, exchange.clone());
     let body = RequestBody { source: Source::Http2(reader), length, exchange };
+
     let responding =
         coalescer.count(listener.clone().respond(Request::from_parts(head, body))).boxed();
     let lingers = connection.protocol == Protocol::Http;

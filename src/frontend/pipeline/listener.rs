@@ -126,6 +126,7 @@ impl Listener {
         let log_end = |reason, detail| {
             self.pipeline.log.closed(connection.address, connection.owner(), reason, detail);
         };
+
         // The large futures are boxed, so that a connection needs only the memory of its current phase.
         let handshake = slot.guard(Box::pin(self.handshake(&connection, socket)));
         let socket = match connection.drain.run_until_cancelled(handshake).await {
@@ -137,10 +138,12 @@ impl Listener {
             // Load balancers' health checks connect only to see that the port is open.
             Some(Some(Err(_))) | None => return,
         };
+
         if connection.uses_certificate() && connection.owner().is_none() {
             slot =
                 self.pipeline.anonymous.take_within(connection.address.ip(), open_files_max() / 16);
         }
+
         let eviction = async {
             slot.run(connection.authenticated.cancelled()).await;
             if connection.owner().is_some() {

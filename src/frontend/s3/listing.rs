@@ -120,6 +120,7 @@ impl Page {
         if query.count == 0 {
             return Ok(page);
         }
+
         let mut cursors = match Meaning::of(view, namespace, query.prefix)?.for_read()? {
             Some(past) => vec![Cursor::new(vec![past])],
             None => Cursor::all(view, namespace, query.prefix)?.into(),
@@ -128,6 +129,7 @@ impl Page {
         if query.delimiter.is_none() {
             cursors[0].limit = READ_AHEAD_MAX.min(query.count as u32 + 1);
         }
+
         let mut start = query.after.map_or_else(Vec::new, |after| successor(after.as_bytes()));
         let mut bytes = 0;
         let mut omitted = 0;
@@ -137,6 +139,7 @@ impl Page {
             // Records that were read ahead cost nothing more, so only another scan ends the page.
             let is_spent = view.is_spent() && view.cost_bytes() > range_bytes;
             range_bytes = view.cost_bytes();
+
             let Some(key) = found.s3_key(view)? else {
                 omitted += 1;
                 if (omitted > OMITTED_MAX || is_spent) && page.omitted_to.is_some() {
@@ -148,6 +151,7 @@ impl Page {
                 continue;
             };
             page.omitted_to = None;
+
             let common_prefix = query.common_prefix(key);
             if let Some(common_prefix) = common_prefix {
                 // This skips all keys with the prefix, because UTF-8 has no byte FF.
@@ -157,11 +161,13 @@ impl Page {
                     continue;
                 }
             }
+
             let is_full = page.entries.len() == query.count || bytes >= PAGE_BYTES_MAX;
             if is_full || (is_spent && !page.entries.is_empty()) {
                 page.is_truncated = true;
                 break;
             }
+
             bytes += cost(key, found.record.value.len());
             page.entries.push(match common_prefix {
                 Some(common_prefix) => Entry::CommonPrefix(common_prefix.to_owned()),
@@ -172,6 +178,7 @@ impl Page {
                 }
             });
         }
+
         Ok(Page { omitted_to: None, ..page })
     }
 
@@ -283,6 +290,7 @@ impl Bucket {
             input.marker.as_deref(),
             input.max_keys,
         )?;
+
         let page = self.page(&query)?;
         Ok(ListObjectsOutput {
             name: Some(input.bucket),
@@ -320,6 +328,7 @@ impl Bucket {
             after.as_deref(),
             input.max_keys,
         )?;
+
         let page = self.page(&query)?;
         let owner = (input.fetch_owner == Some(true)).then(|| owner(&self.client));
         Ok(ListObjectsV2Output {

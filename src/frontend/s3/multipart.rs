@@ -230,6 +230,7 @@ impl Bucket {
         let mut start = query
             .after
             .map_or_else(Vec::new, |key| successor(upload_key(key, after_id).as_bytes()));
+
         let mut page =
             ListMultipartUploadsOutput { is_truncated: Some(false), ..Default::default() };
         let mut count = 0;
@@ -238,6 +239,7 @@ impl Bucket {
             first_record(&view, &collection, &Revision::Now, prefix.as_bytes(), &start)?
         {
             start = successor(&record.key);
+
             // Other interfaces can write any key to the collection.
             let text = std::str::from_utf8(&record.key[UPLOADS_PREFIX.len()..]).unwrap_or_default();
             let Some((key, id)) = text.rsplit_once('\0') else {
@@ -246,6 +248,7 @@ impl Bucket {
                     "{collection} has a record that is no upload"
                 ));
             };
+
             let common_prefix = query.common_prefix(key);
             if let Some(common_prefix) = common_prefix {
                 // This skips all keys with the prefix, because UTF-8 has no byte FF.
@@ -254,10 +257,12 @@ impl Bucket {
                     continue;
                 }
             }
+
             if count == query.count || bytes >= PAGE_BYTES_MAX || (view.is_spent() && count > 0) {
                 page.is_truncated = Some(true);
                 break;
             }
+
             count += 1;
             bytes += cost(text, record.value.len());
             let listed = Some(encoding.encode(common_prefix.unwrap_or(key)));
@@ -276,6 +281,7 @@ impl Bucket {
                 }),
             }
         }
+
         Ok(page)
     }
 

@@ -99,6 +99,7 @@ fn describe(file: &File, span: Option<&Span<u64>>, input: GetObjectInput) -> Get
     let metadata = file.metadata.clone().into_iter().filter(|(name, value)| {
         HeaderName::try_from(name.as_str()).is_ok() && is_header_value(value)
     });
+
     // A range gets no checksum, because the client would compare it with the bytes that it
     // receives.
     let wants_checksum = input.checksum_mode.is_some() && input.range.is_none();
@@ -107,6 +108,7 @@ fn describe(file: &File, span: Option<&Span<u64>>, input: GetObjectInput) -> Get
         Some(number) => checksums::of_part(file, number),
         None => checksums::of_file(file),
     };
+
     let counts_parts = input.part_number.is_some() && !file.part_sizes.is_empty();
     GetObjectOutput {
         accept_ranges: Some("bytes".to_owned()),

@@ -34,6 +34,7 @@ impl Meaning {
         else {
             return Ok(Meaning::Ordinary);
         };
+
         let root = Reserved::Root.collection(namespace);
         let root_has = |prefix: &str, revision: &Revision| {
             first_record(view, &root, revision, prefix.as_bytes(), b"").map(|first| first.is_some())
@@ -41,6 +42,7 @@ impl Meaning {
         if root_has(directory, &Revision::Now)? {
             return Ok(Meaning::Ordinary);
         }
+
         let path = directory.to_owned();
         let Some(of_collection) = why_unreadable(view, &collection, &revision)? else {
             return Ok(Meaning::Past(Directory {
@@ -50,6 +52,7 @@ impl Meaning {
                 revision,
             }));
         };
+
         let base = format!("{}/", collection.name);
         let of_root = why_unreadable(view, &root, &revision)?;
         // The object `PREFIX/` itself is in the root even if the other objects with the prefix are
@@ -60,6 +63,7 @@ impl Meaning {
         {
             return Ok(Meaning::Past(Directory { path, collection: root, base, revision }));
         }
+
         if prefixes::has_collection(view, &collection)? {
             Ok(Meaning::Missing(Some(of_collection)))
         } else if root_has(&base, &Revision::Now)? {

@@ -46,12 +46,14 @@ impl Bucket {
             input.key_marker.as_deref(),
             input.max_keys,
         )?;
+
         let view = self.view()?;
         let view = &RangeMeter::new(&*view);
         let listing = VersionListing { view, namespace: &self.name, query: &query };
         let after_id = input.version_id_marker.as_deref().filter(|id| !id.is_empty());
         // A page can take many reads from the disk.
         let page = tokio::task::block_in_place(|| listing.page(after_id))?;
+
         let versions = page.objects().map(|object| ObjectVersion {
             key: Some(encoding.encode(&object.key)),
             e_tag: Some(etag(&object.file)),
@@ -62,6 +64,7 @@ impl Bucket {
             version_id: Some(object.id.to_string()),
             ..Default::default()
         });
+
         let encode = |text: String| encoding.encode(&text);
         Ok(ListObjectVersionsOutput {
             name: Some(input.bucket),
@@ -101,6 +104,7 @@ impl VersionListing<'_> {
         if count == 0 {
             return Ok(Page::default());
         }
+
         // One more entry shows whether the page is truncated.
         let wanted = count + 1;
         // The listing of current objects has its own meter, so that it cannot use up the budget of
@@ -110,6 +114,7 @@ impl VersionListing<'_> {
             Some(History { key, below }) => self.earlier(key, below, wanted)?,
             None => Vec::new(),
         };
+
         let bytes_of = |entries: &[Entry]| entries.iter().map(Entry::cost).sum::<usize>();
         let mut bytes = bytes_of(&entries);
         let mut is_spent = false;
@@ -118,6 +123,7 @@ impl VersionListing<'_> {
             if bytes >= PAGE_BYTES_MAX || is_spent {
                 break;
             }
+
             let remaining = wanted.saturating_sub(entries.len() + 1);
             let earlier = match &entry {
                 Entry::Object(object) if remaining > 0 => {
@@ -129,6 +135,7 @@ impl VersionListing<'_> {
             entries.push(entry);
             entries.extend(earlier);
         }
+
         let is_full = entries.len() > count || bytes >= PAGE_BYTES_MAX || is_spent;
         entries.truncate(count);
         let omitted_to = if is_full { None } else { current.omitted_to };

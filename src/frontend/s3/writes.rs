@@ -178,6 +178,7 @@ impl Bucket {
     ) -> Outcome<DeleteObjectsOutput> {
         let Delete { objects, quiet } = request.input.delete;
         check_deletions(&objects)?;
+
         let mut deleted = Vec::new();
         let mut errors = Vec::new();
         let mut batch = DeletionBatch::default();
@@ -202,10 +203,12 @@ impl Bucket {
                     version_id,
                 }),
             }
+
             if batch.is_full() {
                 self.write(std::mem::take(&mut batch).writes).await?;
             }
         }
+
         self.write(batch.writes).await?;
         Ok(DeleteObjectsOutput {
             deleted: (quiet != Some(true)).then_some(deleted),

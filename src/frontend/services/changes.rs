@@ -25,6 +25,7 @@ fn diff_options(
     let to: Scope = request.to.parse()?;
     let revision = revision_from(request.to_revision)?;
     client.require(&to.namespace, Permission::Read)?;
+
     let has_from = !request.from.is_empty() || request.from_revision.is_some();
     let against = if request.restore {
         let is_merge = request.update || request.rules.is_some();
@@ -57,6 +58,7 @@ fn diff_options(
     } else {
         return Err(invalid("only the diff of a merge has rules and a direction"));
     };
+
     Ok(DiffOptions {
         against,
         to: (to, state.resolve(revision)),

@@ -155,6 +155,7 @@ impl Services {
         mut messages: Messages<PutChunksRequest>,
     ) -> Result<(), Failure> {
         sink.handle.host().catch_up().await?;
+
         let mut waiting = Vec::new();
         let mut due = Instant::now();
         let receiving = async {
@@ -169,6 +170,7 @@ impl Services {
                 if is_list && waiting.len() >= LISTS_PER_ENTRY_MAX {
                     sink.local().store(std::mem::take(&mut waiting)).await?;
                 }
+
                 let mut reading = std::pin::pin!(next(&mut messages));
                 if !waiting.is_empty() {
                     if let Ok(soon) = timeout_at(due, &mut reading).await {
@@ -181,6 +183,7 @@ impl Services {
             }
             incoming.end()
         };
+
         let ended = receiving.await;
         // With slow disks, the client is back before these chunks are stored.
         if ended.is_err() {

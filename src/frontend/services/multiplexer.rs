@@ -62,6 +62,7 @@ impl Services {
         let mut is_reading = true;
         let mut client_gone = std::pin::pin!(responses.closed());
         let mut shutdown = std::pin::pin!(self.shutdown.cancelled());
+
         while is_reading || !running.is_empty() {
             let next = tokio::select! {
                 // A new request is thus admitted or refused before the next one is read.
@@ -82,6 +83,7 @@ impl Services {
                 },
                 () = &mut client_gone => return,
             };
+
             let is_last = next.is_err();
             if responses.send(next).is_err() || is_last {
                 return;

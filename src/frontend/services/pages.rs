@@ -65,6 +65,7 @@ impl Services {
         let request: PageRequest = decode_bounded("request", call.request)?;
         let scope: Scope = request.scope.parse()?;
         client.require(&scope.namespace, Permission::Read)?;
+
         let answers = self.partials.of(&client.name, Purpose::ReadPages(&scope));
         let source = Source { service: self.clone(), client, scope, answers, arrived };
         let first = match source.resume(&call.begun).await? {
@@ -76,6 +77,7 @@ impl Services {
                 source.read(Asked { request, answers_ahead }, prepared).await?
             }
         };
+
         let ahead = stream::try_unfold(
             (source.clone(), first.following.clone()),
             |(source, following)| async move {
@@ -85,6 +87,7 @@ impl Services {
                 Ok(Some((packed, (source, following))))
             },
         );
+
         let answers = stream::iter([Ok(first)]).chain(ahead);
         Ok(self.reads.until_shutdown(answers.map_ok(move |one| source.send(one)).try_flatten()))
     }
@@ -186,12 +189,14 @@ impl Source {
                 Consistency::Linearizable => self.arrived.elapsed().as_millis() as u64,
                 Consistency::Stale { .. } => 0,
             };
+
             let Asked { request, answers_ahead } = asked.clone();
             let reading = move |state: &StateView, _: &RegisteredClient| {
                 let pages = read_pages(state, &request)?;
                 if !is_due && replication::is_idle(&request, &pages) {
                     return Ok(None);
                 }
+
                 let bytes = pack(&pages)?;
                 let roots = chunks_of_pages(&pages)?;
                 // The receiver fetches files before it reads on, and those need the bandwidth first.
@@ -204,6 +209,7 @@ impl Source {
                 });
                 Ok(Some((Digest::of(&bytes), bytes, roots, following)))
             };
+
             let (read, index) = reads.read(self.client.clone(), consistency, reading).await?;
             if let Some((digest, bytes, roots, following)) = read {
                 let memory = self.client.budget.keep_read(bytes.len())?;
@@ -213,6 +219,7 @@ impl Source {
                 }
                 return Ok(Packed { digest, bytes, offset: 0, waited_ms, following, memory });
             }
+
             self.client.budget.release_read();
             is_due = !poll.wait(reads, index).await;
             consistency = Consistency::Linearizable;

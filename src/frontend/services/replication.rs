@@ -212,17 +212,20 @@ impl Replications for Services {
                     client.require(&scope.namespace, Permission::Read)?;
                     vec![replication::next_request(&*state.view, &scope, state.now)?.0]
                 };
+
                 let pushes = if request.scope.is_empty() && client.require_operate().is_ok() {
                     replication::list_pushes(&*state.view, state.now)?
                 } else {
                     Vec::new()
                 };
+
                 let remote_mirrors = if request.scope.is_empty() {
                     let may_see = |namespace: &_| client.may_monitor(namespace);
                     ratoon_core::state::read::list_remote_mirrors(&*state.view, state.now, may_see)?
                 } else {
                     Vec::new()
                 };
+
                 Ok(ListReplicationsResponse {
                     replications,
                     pushes,

@@ -139,6 +139,7 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
             sleep(Duration::from_millis(pause_ms)).await;
             endpoint.connect(node, &address).await
         };
+
         // A second attempt, in parallel with the first: one of two slow handshakes must be allowed
         // to finish.
         let prompted = async {
@@ -152,10 +153,12 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
             route.link.send_replace(Link::Down { since, reason: None });
             endpoint.connect(node, &address).await
         };
+
         let result = tokio::select! {
             result = attempt => result,
             result = prompted => result,
         };
+
         pause_ms = backoff.next_ms();
         let error = match result {
             Ok(connection) => {

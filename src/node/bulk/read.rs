@@ -45,6 +45,7 @@ impl Transport {
         let whole = ReadRequest { file, range, kept_bytes: 0, kept_crc32c: 0 };
         let mut resumable = Resumable::new(self, &whole);
         let content = &mut resumable.content;
+
         let reading = async {
             let mut may_be_fruitless = true;
             loop {
@@ -64,6 +65,7 @@ impl Transport {
                 }
             }
         };
+
         peer.unless_stalled(reading).await.map_err(|error| self.explain(node, error))
     }
 

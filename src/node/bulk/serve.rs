@@ -98,6 +98,7 @@ impl Server {
             }
             _ => CHUNKS_READ_BYTES_MAX,
         };
+
         let (response, content) = match request {
             Ok(BulkRequest::Pull(request)) => {
                 session.serve(Box::new(send), Ok(request)).await;
@@ -120,6 +121,7 @@ impl Server {
                 }
             }
         };
+
         // A client may wait for a small read, so it is not queued behind whole packs.
         if content.len() as u64 > urgent_bytes_max {
             send.set_priority(self.transport.next_priority())?;

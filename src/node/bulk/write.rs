@@ -90,6 +90,7 @@ impl Transport {
     ) -> Result<ContentResponse, TransportError> {
         let (mut send, mut responses) =
             self.request(node, &BulkRequest::Write(request.clone())).await?;
+
         let sending = async {
             if request.offset < request.size {
                 // If this fails, the response or its absence gives the reason.
@@ -97,6 +98,7 @@ impl Transport {
             }
             std::future::pending().await
         };
+
         let answer = async {
             loop {
                 match read_response(&mut responses).await? {
@@ -109,6 +111,7 @@ impl Transport {
                 }
             }
         };
+
         tokio::select! {
             answer = answer => answer,
             never = sending => never,
@@ -152,6 +155,7 @@ impl Transport {
             true => holder.read_pack(pack, 0..size as u64).await.ok().flatten(),
             false => None,
         };
+
         let (content, relay) = match stored {
             Some(content) => (content.clone(), self.relay(&request, || content)),
             None if offset > kept || (offset == 0 && kept > 0) => {
@@ -178,6 +182,7 @@ impl Transport {
                 }
             }
         };
+
         holder.store_pack(pack, content).await.map_err(TransportError::Answered)?;
         if let Some(Relay { writing, .. }) = relay {
             tokio::select! {
@@ -204,11 +209,13 @@ impl Transport {
             let mut bytes =
                 BytesMut::with_capacity(self.receiving.piece_bytes().min(size - offset));
             let result = self.receive_piece(peer, stream, &mut bytes, size - offset).await;
+
             let bytes = bytes.freeze();
             let piece = Piece { digest: pack.digest, size, offset, bytes: bytes.clone() };
             let added = self.partials.lock().add(&writer, piece, self.elapsed_ms());
             let Ok(complete) = added else { return Ok(None) };
             offset += bytes.len();
+
             if let Some(relay) = relay {
                 // Another write of the same pack may have brought the rest.
                 let rest = complete.iter().map(|content| content.slice(offset..));
@@ -217,6 +224,7 @@ impl Transport {
             if complete.is_some() {
                 return Ok(complete);
             }
+
             result?;
             if confirmed.elapsed() >= RECEIVING_EVERY {
                 confirmed = Instant::now();

@@ -50,10 +50,12 @@ impl Labelled {
                 ([of_method(method), vec![("code", (*code).to_owned())]].concat(), *count)
             })
         });
+
         let stages = stages
             .iter()
             .map(|(stage, waits)| (vec![("stage", stage.name().to_owned())], waits.clone()));
         let conditions = &sources.status.conditions;
+
         Labelled(vec![
             (
                 "ratoon_conditions",

@@ -138,6 +138,7 @@ fn register(registry: &mut Registry, (name, help, value): Metric) {
 fn consensus(sources: &Sources) -> Vec<Metric> {
     let status = &sources.status;
     let leads = status.role() == v1::NodeRole::Leader;
+
     vec![
         ("ratoon_ready", "1 while /readyz returns 200.", u64::from(sources.ready)),
         (
@@ -219,6 +220,7 @@ fn integrity(Sources { scrub, status, .. }: &Sources) -> Vec<Metric> {
     let has_alarm = [&own.alarm, &own.repair_failure, &own.log_corruption, &scrub.alarm]
         .iter()
         .any(|it| !it.is_empty());
+
     vec![
         (
             "ratoon_state_corrupt",
@@ -295,6 +297,7 @@ fn files(sources: &Sources) -> Vec<Metric> {
         scheduled().map(|it| it.progress.as_ref().map_or(0, |it| it.current_unix_ms)).min();
     let warnings = backups.iter().filter(|it| !it.warning.is_empty()).count() as u64;
     let missing = files.lacking(ratoon_core::types::NodeId(status.id));
+
     vec![
         ("ratoon_packs_bytes", "Content of files on each node.", files.bytes),
         ("ratoon_packs_in_stores_bytes", "Content of files in object stores.", files.store_bytes),
@@ -332,6 +335,7 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
     use v1::ReplicationState::{
         Degraded, Disconnected, Diverged, Failed, Fenced, Following, Promoted,
     };
+
     let count = |is: fn(&v1::Replication) -> bool| {
         replications.iter().filter(|replication| is(replication)).count() as u64
     };
@@ -342,6 +346,7 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
         matches!(replication.state(), Degraded | Disconnected | Diverged | Failed)
     });
     let unfenced = count(|it| it.state() == Promoted && it.fencing);
+
     vec![
         (
             "ratoon_mirrors",
@@ -403,6 +408,7 @@ fn pull(status: &v1::NodeStatus) -> Vec<Metric> {
     let is_pulling = in_progress.is_some();
     let pull = in_progress.cloned().unwrap_or_default();
     let stalled = !pull.stall_reason.is_empty();
+
     vec![
         ("ratoon_pulling", "1 while the node pulls a snapshot.", u64::from(is_pulling)),
         (

@@ -109,6 +109,7 @@ pub(crate) fn count_parts(
         if length > bytes.remaining() as u64 {
             return Err(ManifestError::Malformed("it is truncated".to_owned()));
         }
+
         if field == parts_field {
             parts += 1;
             bounded("parts", parts, MANIFEST_PARTS_MAX)?;

@@ -89,6 +89,7 @@ pub fn inspect_part<F: StagedFiles>(
         files.create_empty(part)?;
         return Ok(Finding::Verified(Origin::Here));
     }
+
     let staged = match inspect_staged(files, manifest, part, recorded) {
         Ok(finding) => finding,
         Err(_) => {
@@ -102,11 +103,13 @@ pub fn inspect_part<F: StagedFiles>(
     if chunks.is_full() {
         return Ok(staged);
     }
+
     for (origin, source) in elsewhere {
         if files.link_if_equal(part, source)? {
             return Ok(Finding::Verified(*origin));
         }
     }
+
     if chunks.count() > 0 || !prefixes.is_empty() {
         return Ok(staged);
     }
@@ -132,6 +135,7 @@ fn inspect_staged<F: StagedFiles>(
     if recorded.verified && length == known.bytes && files.sum(part)?.digest == known.digest {
         return Ok(Finding::Verified(Origin::Here));
     }
+
     let mut chunks = ChunkSet::new(manifest.chunks(part));
     let mut prefixes = Vec::new();
     let mut buffer = vec![0; manifest.chunk_bytes as usize];
@@ -144,6 +148,7 @@ fn inspect_staged<F: StagedFiles>(
             chunks.insert(chunk);
             continue;
         }
+
         let content = &mut buffer[..bytes as usize];
         let filled = files.read_at(part, offset, content)?;
         content[filled..].fill(0);
@@ -152,6 +157,7 @@ fn inspect_staged<F: StagedFiles>(
             chunks.insert(chunk);
             continue;
         }
+
         let partial = recorded.partial.iter().find(|entry| entry.chunk == chunk);
         prefixes.extend(prefix(chunk, content, partial));
     }

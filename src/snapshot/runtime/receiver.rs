@@ -80,10 +80,12 @@ impl ReceiverHandle {
         let last = staging.last_status();
         let (disk, disk_results) =
             Disk::start(staging.clone(), store, local_files, logger.clone())?;
+
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (events, event_queue) = mpsc::channel(EVENTS_MAX);
         let (data, data_queue) = mpsc::channel(QUEUE_MAX);
         let (connected, connected_queue) = mpsc::channel(QUEUE_MAX);
+
         let status = Arc::new(Mutex::new(last.clone()));
         let clock = limiter.clock();
         let options = ReceiverOptions { rate_limit: limiter.rate_limit(), ..options };
@@ -106,6 +108,7 @@ impl ReceiverHandle {
             is_status_old: false,
             logger,
         };
+
         let queues = Queues {
             commands: command_queue,
             disk_results,
@@ -187,6 +190,7 @@ impl Driver {
                 "snapshot" => %staged.record.reference.id, "durable" => staged.durable);
             self.handle(Input::Resume(Box::new(staged)));
         }
+
         loop {
             let now = self.clock.now();
             let reads_at_ms = self.receiver.reads_at_ms(now);
@@ -198,6 +202,7 @@ impl Driver {
             ];
             let due_ms = timers.into_iter().flatten().min();
             let wake = self.clock.instant(due_ms.unwrap_or(now.monotonic_ms + 60_000));
+
             select! {
                             biased;
                             command = queues.commands.recv() => match command {
@@ -279,6 +284,7 @@ impl Driver {
                 }
             }
         }
+
         // Publish at most once per interval, unless there are events. A change in between is
         // published when the interval ends, even if no other change follows.
         self.is_status_old = !has_events && self.status_due_ms > now.monotonic_ms;

@@ -95,12 +95,14 @@ impl Response {
         let stream = &mut Reporting { stream, response: self };
         write_frame(&mut *send, &wire::encode_pull_request(&body)).await?;
         send.finish().await?;
+
         let request = self.request;
         loop {
             let response = wire::decode_pull_response(&read_frame(stream).await?)?;
             if !answers(&response, &body) {
                 return Err(RequestError::Mismatch);
             }
+
             match response {
                 PullResponse::ManifestFollows { bytes } => {
                     let bytes = self.receive_manifest(stream, bytes as usize).await?;

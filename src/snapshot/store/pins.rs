@@ -94,6 +94,7 @@ impl Pins {
             }
             keeps
         });
+
         let mut by_age: Vec<&(SnapshotId, Index, u64)> = stored.iter().collect();
         by_age.sort_by_key(|(_, index, _)| std::cmp::Reverse(*index));
         let newest: BTreeSet<SnapshotId> = by_age
@@ -102,6 +103,7 @@ impl Pins {
             .take(policy.keep.max(1))
             .map(|(id, _, _)| *id)
             .collect();
+
         loop {
             let pinned: BTreeSet<SnapshotId> =
                 self.by_receiver.values().map(|pin| pin.snapshot).collect();
@@ -114,6 +116,7 @@ impl Pins {
                 .filter(|(_, pin)| only_pinned(&pin.snapshot))
                 .min_by_key(|(receiver, pin)| (pin.renewed_ms, **receiver))
                 .map(|(receiver, pin)| (*receiver, pin.snapshot));
+
             match stalest {
                 Some((receiver, snapshot)) if bytes > policy.pinned_bytes_max => {
                     self.by_receiver.remove(&receiver);

@@ -164,6 +164,7 @@ impl Shared {
     ) -> Result<()> {
         let mut from = from.take(self.connection_bytes_max.load(Ordering::Relaxed));
         let (sender, mut receiver) = mpsc::unbounded_channel();
+
         let reading = async move {
             let mut buffer = vec![0; 1 << 16];
             let mut free_at = Instant::now();
@@ -180,6 +181,7 @@ impl Shared {
             }
             from
         };
+
         let writing = async move {
             let mut permitted = self.client_bytes_permitted.subscribe();
             while let Some(piece) = receiver.recv().await {
@@ -196,6 +198,7 @@ impl Shared {
             }
             to
         };
+
         let (from, _to) = tokio::join!(reading, writing);
         if from.limit() == 0 {
             self.exhausted.fetch_add(1, Ordering::Relaxed);

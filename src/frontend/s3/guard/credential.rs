@@ -75,6 +75,7 @@ impl Credential {
         require_unambiguous(head)?;
         let mut parameters = parameters(head)?;
         let parameter = |name: &str| parameters.get(name).map(String::as_str);
+
         let authorization = header_text(&head.headers, AUTHORIZATION.as_str());
         let is_version_2 = parameter("Signature").is_some();
         let access_key = match (authorization, parameter("X-Amz-Signature"), is_version_2) {
@@ -100,6 +101,7 @@ impl Credential {
             _ => return Err(refusal!(InvalidArgument, "the request has several signatures")),
         };
         let access_key = access_key.to_owned();
+
         parameters.retain(|name, value| {
             let name = name.to_ascii_lowercase();
             !SIGNATURE_PARAMETERS.contains(&&*name) && (&*name, &**value) != PLACEHOLDER_CHECKSUM

@@ -101,9 +101,11 @@ pub(super) async fn verify(
         }
         _ => body_error.watch(pieces),
     };
+
     let verified = Verified::default();
     library.set_auth(SimpleAuth::from_single(credential.access_key.clone(), secret));
     library.set_route(verified.clone());
+
     let refusal_due = Instant::now() + REFUSAL_DELAY;
     let response = super::server::call(&library.build(), Request::from_parts(head, body)).await;
     let taken = verified.0.lock().take();
@@ -112,6 +114,7 @@ pub(super) async fn verify(
         sleep_until(refusal_due).await;
         return Err(response);
     };
+
     let decoded = input.map_err(|error| refusal!(IncompleteBody, "{error}")).boxed();
     let mut request = Request::new(withheld.unwrap_or(decoded));
     *request.method_mut() = method;

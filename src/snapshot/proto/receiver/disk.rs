@@ -121,6 +121,7 @@ impl Pull {
             self.disk.retry_due_ms = now.monotonic_ms + context.options.disk_retry_ms;
             return Ok(());
         }
+
         self.disk.full.remove(&ticket);
         self.disk.pending.remove(&ticket);
         match (purpose, result) {
@@ -260,16 +261,19 @@ impl Pull {
             let offset = piece.offset;
             let end = piece.offset + piece.bytes;
             let bytes = parts[part as usize].slice(offset as usize..end as usize);
+
             let snapshot = self.offer.reference.id;
             let operation = DiskOperation::Write { snapshot, part, offset, bytes: bytes.clone() };
             let ticket = self.disk.start(context, Purpose::Write, operation);
             self.progress.counters.received += piece.bytes;
             self.progress.counters.resent += tracker.receive(ticket, piece, &bytes);
+
             if piece != range {
                 let rest = ByteRange { part, offset: end, bytes: range.bytes - piece.bytes };
                 tracker.give_back([rest].into());
                 continue;
             }
+
             let chunk = tracker.manifest().chunk_at(offset);
             if tracker.end_chunk(part, chunk, true) != ChunkOutcome::Good {
                 tracker.retry_chunk(part, chunk);

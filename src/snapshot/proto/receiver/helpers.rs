@@ -96,6 +96,7 @@ impl Pull {
         let helpers = &mut self.helpers;
         helpers.due_ms = (is_source_idle && !helpers.is_idle())
             .then(|| helpers.due_ms.unwrap_or(now.monotonic_ms + PATIENCE_MS));
+
         let is_pulling = self.state == TransferState::Pulling && self.embedded.is_none();
         // Under the receiver's own rate limit, more sources gain nothing.
         let is_held = context.paused || self.disk.is_full() || context.throttle.is_limited();
@@ -105,6 +106,7 @@ impl Pull {
         let Some(tracker) = &mut self.tracker else {
             return;
         };
+
         while helpers.requests.len() < context.options.streams
             && tracker.wanted_bytes() > 0
             && let Some((node, helper)) = helpers.next(self.source.node(), now)
@@ -115,6 +117,7 @@ impl Pull {
                 helper.is_exhausted = true;
                 continue;
             };
+
             let manifest = tracker.manifest();
             let request = context.next_id();
             let body = HelpRequest {
@@ -138,12 +141,14 @@ impl Pull {
         let Some((node, range)) = self.helpers.requests.remove(&request) else { return };
         let helper = self.helpers.members.get_mut(&node).expect("only members are asked");
         let tracker = self.tracker.as_mut().expect("a pull that receives bytes has a tracker");
+
         let ByteRange { part, offset, .. } = range;
         let chunk = tracker.manifest().chunk_at(offset);
         let is_right = |bytes: &Bytes| {
             bytes.len() as u64 == range.bytes
                 && crc32c::crc32c(bytes) == tracker.manifest().chunk_crc32c(part, chunk)
         };
+
         match answer {
             Ok(Some(bytes)) if is_right(&bytes) => {
                 helper.failures = 0;
@@ -159,6 +164,7 @@ impl Pull {
             Ok(None) => helper.lacks = Some(helper.lacks.map_or(part, |it| it.min(part))),
             _ => helper.note_failure(now),
         }
+
         tracker.put_back(range);
         self.helpers.reconsider();
     }

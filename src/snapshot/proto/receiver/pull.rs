@@ -311,6 +311,7 @@ impl Pull {
         if context.paused {
             return "paused".to_owned();
         }
+
         let node: NodeId = self.source.node();
         let error = &self.source.last_error;
         match self.source.connection {

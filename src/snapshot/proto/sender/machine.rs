@@ -221,6 +221,7 @@ impl Sender {
             Ok(request) => request,
             Err(problem) => return self.refuse(stream, RefusalReason::Malformed, problem),
         };
+
         let (snapshot, work) = match request {
             PullRequest::Manifest { snapshot } => (snapshot, Work::Manifest),
             PullRequest::Ranges { snapshot, ranges } => {
@@ -240,6 +241,7 @@ impl Sender {
         if let Some(reason) = self.snapshots.quarantine_reason(snapshot).cloned() {
             return self.refuse(stream, RefusalReason::Quarantined, reason);
         }
+
         session.streams.insert(stream);
         session.snapshot = Some(snapshot);
         if matches!(work, Work::Ranges { .. }) {
@@ -248,11 +250,13 @@ impl Sender {
         let entry =
             Stream { connection, snapshot, work, last_progress_ms: now_ms, queued_due_ms: now_ms };
         self.streams.insert(stream, entry);
+
         if self.snapshots.begin_opening(snapshot) {
             self.outputs.push_back(Output::Open { snapshot });
         } else {
             self.begin_stream(now_ms, stream);
         }
+
         self.sessions.admit(self.options.pulls_max);
         self.report_queued(now_ms);
     }
@@ -326,6 +330,7 @@ impl Sender {
     /// Reads ahead as far as the memory limit allows.
     fn read_ahead(&mut self) {
         self.answer_admitted();
+
         let mut skipped = 0;
         while skipped < self.readers.len() {
             let id = self.readers.pop_front().expect("it is not empty");
@@ -335,6 +340,7 @@ impl Sender {
             let Some(open) = self.snapshots.get(stream.snapshot) else { continue };
             let Work::Ranges { left, in_flight, .. } = &mut stream.work else { continue };
             let Some(front) = left.front_mut() else { continue };
+
             let range = open.manifest.first_frame(*front);
             // A chunk is read whole to check its CRC, even if only some of it is sent.
             let chunk = open.manifest.chunk_at(front.offset);
@@ -346,6 +352,7 @@ impl Sender {
                 skipped += 1;
                 continue;
             }
+
             skipped = 0;
             front.offset += range.bytes;
             front.bytes -= range.bytes;

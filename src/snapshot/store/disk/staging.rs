@@ -190,10 +190,12 @@ impl Staging {
         manifest: Arc<Manifest>,
     ) -> Result<(StagedPull, Option<PullRecord>), StoreError> {
         assert_eq!(Digest::of(encoded), id, "a manifest is staged under its own digest");
+
         // Somebody may have deleted it to make room.
         fs::create_dir_all(&self.root)
             .map_err(|cause| StoreError::io("staging a snapshot", cause))?;
         self.check_space(encoded.len() as u64)?;
+
         let directory = self.directory(id);
         let partial = directory.join(PARTIAL_DIRECTORY);
         let attempt = || -> io::Result<()> {
@@ -211,9 +213,11 @@ impl Staging {
         };
         let failed = |cause| StoreError::io(format!("making {}", directory.display()), cause);
         attempt().map_err(failed)?;
+
         let path = directory.join(MANIFEST_FILE);
         write_atomically(&path, encoded, at!("staging.manifest.staged"))?;
         failpoints::point(at!("staging.manifest.written"));
+
         let record = read_record(&directory).unwrap_or_else(|problem| {
             warn!(self.logger, "a staged snapshot has no usable record; verifying its files";
                 "snapshot" => %id, "problem" => problem);
