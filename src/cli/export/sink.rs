@@ -135,6 +135,7 @@ impl Sink {
                     tree.skip(&record.key, problem);
                     return Ok(false);
                 }
+
                 if let Some(directory) = directory_of_marker(&record.key) {
                     if record.content_bytes() > 0 {
                         tree.skip(&record.key, "ends with a slash, but has content");
@@ -143,6 +144,7 @@ impl Sink {
                     tree.create_directory(directory)?;
                     return Ok(true);
                 }
+
                 match file {
                     Some(file) => tree.write(&record.key, file),
                     None => tree.write(&record.key, &record.value),
@@ -235,6 +237,7 @@ pub fn line(record: &Record, format: Format, columns: &Columns) -> Result<Vec<u8
             "the formats jsonl and tree support files",
         ));
     }
+
     let mut line = match format {
         Format::Csv => return columns.row(record),
         Format::Jsonl => record_json::encode(record, true).to_string().into_bytes(),
@@ -259,6 +262,7 @@ pub fn line(record: &Record, format: Format, columns: &Columns) -> Result<Vec<u8
             record.value.to_vec()
         }
     };
+
     line.push(b'\n');
     Ok(line)
 }
