@@ -54,7 +54,7 @@ fn the_state_behaves_like_the_model() {
     eprintln!("seeds {first} to {}:\n{total}", seed - 1);
     // A run in which nothing happened would pass, but prove nothing.
     for (name, least) in [
-        ("Write done", commands / 5),
+        ("Batch done", commands / 5),
         ("CreateClone done", commands / 200),
         ("DeleteRange done", commands / 200),
         ("Restore done", commands / 1_000),
