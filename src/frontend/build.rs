@@ -54,6 +54,7 @@ fn services(rpcs: &[Rpc]) -> String {
     traits.collect::<String>()
         + &format!(
             "impl Dispatch for Services {{
+                #[allow(clippy::too_many_lines)]
                 fn call(&self, mut call: Call) -> BoxFuture<'_, Result<Messages<Framed>, Failure>> {{
                     match call.method {{ {arms} _ => Box::pin(async {{ Err(no_such_method()) }}) }}
                 }}
