@@ -9,7 +9,8 @@ type Built<T> = Result<T, Box<dyn std::error::Error>>;
 #[allow(clippy::disallowed_methods, reason = "a build script reads the source")]
 fn compile(directories: &[&str]) -> Built<protox::Compiler> {
     // A build script runs in the directory of its crate.
-    let root = "../../proto";
+    let is_root = |root: &&str| std::path::Path::new(root).join("compile.rs").exists();
+    let root = ["../../proto", "../../../proto"].into_iter().find(is_root).ok_or("no proto/")?;
     let mut files = Vec::new();
     for directory in directories {
         println!("cargo:rerun-if-changed={root}/{directory}");

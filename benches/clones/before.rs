@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ratoon_core::types::ScanOptions;
+use ratoon_model::types::ScanOptions;
 
 use super::support::Failed;
 use super::support::cluster::{self, Cluster, collection, fill, key};

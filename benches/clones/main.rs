@@ -16,13 +16,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use ratoon_core::types::CollectionName;
+use ratoon_model::types::CollectionName;
 use serde::Serialize;
 use store::Store;
+use support::Failed;
 use support::arguments::Common;
 use support::machine::Machine;
-use support::report::{Spread, digits, shown};
-use support::{Failed, report};
+use support::report::{self, Spread, digits, shown};
 
 #[derive(Parser)]
 struct Flags {

@@ -13,18 +13,18 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ratoon_core::limits::{KIB, MIB};
-use ratoon_core::proto::v1;
 use ratoon_harness::Role;
 use ratoon_harness::measure::{self, Copied};
+use ratoon_model::limits::{KIB, MIB};
+use ratoon_model::proto::v1;
 use ratoon_snapshot::TransferState;
 use serde::Serialize;
 use support::arguments::Common;
 use support::cluster::{self, Cluster};
 use support::idle::wait_until_idle;
 use support::machine::Machine;
-use support::report::{Spread, shown};
-use support::{Failed, channel, report};
+use support::report::{self, Spread, shown};
+use support::{Failed, channel};
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1_200);
 

@@ -11,7 +11,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
-use ratoon_core::limits::FILE_CHUNK_BYTES;
+use ratoon_model::limits::FILE_CHUNK_BYTES;
 
 /// Serves each GET with the file of `directory` that the last part of its path names, until the
 /// benchmark exits.

@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder};
-use ratoon_core::types::Name;
 use ratoon_harness::{Cluster, Ports, watchdog};
+use ratoon_model::types::Name;
 
 use crate::support::Failed;
 use crate::support::cluster::start_empty;

@@ -3,13 +3,14 @@
 use std::fs;
 use std::path::Path;
 
-use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::files::{Chunk, Pack};
-use ratoon_core::kv::{Batch, Family};
-use ratoon_core::proto::internal::v1::{AddChunks, NewPack};
-use ratoon_core::state::{State, applied_key, files};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{Command, Committed, FileCommand, Payload, Request};
+use ratoon_core::files::Chunk;
+use ratoon_core::state::{State, files};
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::{Batch, Family};
+use ratoon_model::pack::Pack;
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Command, Committed, FileCommand, Payload, Request};
 use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
 
@@ -62,7 +63,7 @@ fn request_to_add(pack: &Pack, store: &str) -> bytes::Bytes {
 
 /// Omits the rows with the index and the time of the entries.
 fn without_position(mut batch: Batch) -> Batch {
-    batch.set(Family::Meta, applied_key(), Default::default());
+    batch.set(Family::Meta(), Default::default());
     for key in Vec::from_iter(batch.family(Family::Times).puts.keys().cloned()) {
         batch.set(Family::Times, key, Default::default());
     }

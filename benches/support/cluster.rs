@@ -7,8 +7,8 @@ use futures::StreamExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ratoon_client::Client;
-use ratoon_core::limits::MIB;
-use ratoon_core::types::{Action, CollectionName, Condition, Name, Write, WriteBatch};
+use ratoon_model::limits::MIB;
+use ratoon_model::types::{Action, CollectionName, Condition, Name, Write, WriteBatch};
 
 pub use ratoon_harness::Cluster;
 use ratoon_harness::{ClusterOptions, Launcher};

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::kv::Batch;
-use ratoon_core::limits::SCAN_PAGE_BYTES_MAX;
 use ratoon_core::state::{Genesis, State, genesis, read};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::Batch;
+use ratoon_model::limits::SCAN_PAGE_BYTES_MAX;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{
     Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Keyring, Node,
-    NodeId, Payload, Request, Revision, ScanOptions, SettingsChange,
+    NodeId, Payload, RegisteredClient, Release, Request, Revision, ScanOptions, SettingsChange,
 };
 use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
@@ -63,8 +63,8 @@ impl Store {
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: BEGIN_UNIX_MS,
-            client: ratoon_core::types::RegisteredClient::first([0; 32]),
-            feature_level: ratoon_core::types::Release::THIS.levels.highest,
+            client: RegisteredClient::first([0; 32]),
+            feature_level: Release::THIS.levels.highest,
         }))?;
         let state = State::load(&*db.view())?;
         Ok(Store { db, state, value_bytes, random: StdRng::seed_from_u64(1) })

@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use ratoon_client::v1;
-use ratoon_core::limits::MIB;
-use ratoon_core::types::{Name, SettingsChange};
 use ratoon_harness::files::directory_bytes;
+use ratoon_model::limits::MIB;
+use ratoon_model::types::{Name, SettingsChange};
 
 use super::support::cluster::{Cluster, collection, fill};
 use super::support::{Failed, report};

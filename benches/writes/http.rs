@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use ratoon_core::types::Name;
+use ratoon_model::types::Name;
 use reqwest::{Certificate, Method};
 
 use super::NODES;

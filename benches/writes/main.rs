@@ -27,7 +27,7 @@ use clap::{Parser, ValueEnum};
 use etcd::Etcd;
 use figures::Figures;
 use load::Timing;
-use ratoon_core::limits::MIB;
+use ratoon_model::limits::MIB;
 use store::{Calls, Store};
 use support::arguments::Common;
 use support::machine::Machine;

@@ -4,22 +4,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_client::{Client, ClientOptions, Failure, SettingsChange};
-use ratoon_core::types::CollectionName;
 use ratoon_harness::Node;
 use ratoon_harness::files::directory_bytes;
+use ratoon_model::types::CollectionName;
 use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::CLIENTS_PER_CONNECTION;
 use super::etcd::{self, Etcd};
-use super::http;
 use super::support::Failed;
 use super::support::cluster::{Cluster, collection, fill};
-use super::unary;
 use super::workload::{Mix, Targets};
+use super::{CLIENTS_PER_CONNECTION, http, unary};
 
 /// Nodes that were paused may elect another leader.
 const ELECTION: Duration = Duration::from_secs(3);

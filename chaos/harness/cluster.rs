@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use ratoon_client::{Client, ClientOptions, Profile};
-use ratoon_core::proto::v1;
-use ratoon_core::types::NodeId;
+use ratoon_model::proto::v1;
+use ratoon_model::types::NodeId;
 
 use super::{Addresses, Launcher, Net, Node, NodeNumber, POLL_INTERVAL, Ports};
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use ratoon_client::Profile;
-use ratoon_core::types::Failure;
+use ratoon_model::types::Failure;
 
 /// The usual `Launcher::profile_name`.
 pub const PROFILE: &str = "test";

@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ratoon_core::limits::MIB;
+use ratoon_model::limits::MIB;
 
 /// Formats a number of bytes: `812 B`, `96.3 MiB`.
 pub fn shown(bytes: u64) -> String {

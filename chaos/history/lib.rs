@@ -7,7 +7,7 @@ pub mod linearizable;
 pub mod random;
 
 use bytes::Bytes;
-use ratoon_core::types::{Index, WriteBatch};
+use ratoon_model::types::{Index, WriteBatch};
 
 pub type OperationId = usize;
 

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{Action, Condition};
+use ratoon_model::types::{Action, Condition, Write};
 
 use crate::{Effect, History, Operation, Outcome};
 
@@ -264,7 +264,7 @@ impl Numbers {
                 Vec::new()
             }
             (Effect::Write(batch), _) => {
-                let write = |(position, write): (usize, &ratoon_core::types::Write)| {
+                let write = |(position, write): (usize, &Write)| {
                     let after = match &write.action {
                         Action::Put { value, .. } => self.number(value),
                         _ => 0,

@@ -5,10 +5,9 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use ratoon_core::types::Action;
-use serde_json::{Value, json};
-
 use ratoon_history::{Effect, History, Operation};
+use ratoon_model::types::Action;
+use serde_json::{Value, json};
 
 /// Writes `history.json` into a directory: one operation per line, in the order of their calls.
 /// Times are in microseconds since the start of the run.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ratoon_client::{Client, v1};
-use ratoon_core::types::{Failure, Name};
 use ratoon_history::Outcome;
+use ratoon_model::types::{Failure, Name};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::checks::{self, Finding, Minimum, Observations, check_all};

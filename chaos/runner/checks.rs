@@ -6,11 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ratoon_core::limits::{
+use ratoon_harness::NodeNumber;
+use ratoon_harness::measure::shown;
+use ratoon_history::{Effect, History, Outcome, linearizable};
+use ratoon_model::limits::{
     BITMAP_BYTES_INTERVAL, BULK_DATAGRAM_BYTES_MAX, CHUNK_BYTES_DEFAULT, PULL_STREAMS_DEFAULT,
 };
-use ratoon_core::types::{Action, Index};
-use ratoon_harness::measure::shown;
+use ratoon_model::types::{Action, Index};
 use serde::{Deserialize, Serialize};
 
 use super::clones::CloneRounds;
@@ -19,9 +21,6 @@ use super::load::{FinalValues, LoadResult};
 use super::monitor::{Peak, Transfer};
 use super::report::Unchecked;
 use super::timeline::{Fault, seconds};
-use ratoon_harness::NodeNumber;
-use ratoon_history::linearizable;
-use ratoon_history::{Effect, History, Outcome};
 
 /// Maximum number of bytes that a source may send again because of one fault.
 pub const RESENT_BYTES_MAX: u64 = CHUNK_BYTES_DEFAULT as u64 * PULL_STREAMS_DEFAULT as u64;

@@ -1,20 +1,18 @@
 //! Each check gets observations that violate it.
 #![allow(clippy::unwrap_used)]
 
-use ratoon_core::types::{Condition, Write, WriteBatch};
+use bytes::Bytes;
+use ratoon_history::{Effect, History, Outcome};
+use ratoon_model::types::{Action, Condition, Write, WriteBatch};
 
 use super::checks::*;
-use super::kind;
-use super::load;
 use super::monitor::Peak;
+use super::{kind, load};
 use crate::clones::CloneRounds;
 use crate::kind::Kind;
 use crate::load::LoadResult;
 use crate::monitor::Transfer;
 use crate::timeline::Fault;
-use bytes::Bytes;
-use ratoon_core::types::Action;
-use ratoon_history::{Effect, History, Outcome};
 
 const KEY: &[u8] = b"000000/01";
 

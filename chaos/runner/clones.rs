@@ -13,7 +13,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use ratoon_client::{Client, Profile, v1};
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_model::types::{
     Action, CloneCollection, CollectionName, Condition, Dependants, Expiry, Failure, Record, Retry,
     Revision, ScanOptions, SettingsChange, Write, WriteBatch,
 };
@@ -22,7 +23,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::load::{NAMESPACE, long_timeout};
 use super::timeline::Timeline;
-use ratoon_history::random::Random;
 
 /// Keys per collection.
 const KEYS: u64 = 20;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use ratoon_client::ClientOptions;
-use ratoon_core::proto::v1;
 use ratoon_harness::{Cluster, ClusterOptions, Launcher, NodeNumber, POLL_INTERVAL, Role, TIMEOUT};
 use ratoon_history::random::Random;
+use ratoon_model::proto::v1;
 
 use super::checks::NodeDigest;
 use super::kind::{Kind, MustHit};

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use ratoon_cli::node_commands::steps::{Aim, LinkFlags, Step, Target};
 use ratoon_client::Client;
-use ratoon_core::proto::v1;
 use ratoon_harness::proxy::{Bottleneck, Link};
-use ratoon_harness::{Node, POLL_INTERVAL, Role};
+use ratoon_harness::{Channel, Node, NodeNumber, POLL_INTERVAL, Role};
+use ratoon_model::proto::v1;
 use serde::Serialize;
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::sleep;
@@ -20,7 +20,6 @@ use tokio::time::sleep;
 use super::cluster::{ChaosCluster, NODES_MAX};
 use super::kind::{self, Kind, Quorum};
 use super::timeline::FaultId;
-use ratoon_harness::{Channel, NodeNumber};
 
 /// A node that needs a snapshot gets an offer within this time.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use ratoon_core::types::{Action, CollectionName, Condition, ScanOptions, Write, WriteBatch};
+use ratoon_harness::NodeNumber;
+use ratoon_model::types::{Action, CollectionName, Condition, ScanOptions, Write, WriteBatch};
 
 use super::checks::DatasetCheck;
 use super::cluster::{ChaosCluster, LONG_TIMEOUT};
-use ratoon_harness::NodeNumber;
 
 const DATASET: &str = "ratoon-chaos/dataset";
 const VALUE_BYTES: usize = 64 << 10;

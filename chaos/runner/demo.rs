@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ratoon_cli::node_commands::steps::LinkFlags;
-use ratoon_core::limits::MIB;
 use ratoon_core::replica::Method;
-use ratoon_harness::Role;
 use ratoon_harness::measure::shown;
+use ratoon_harness::{NodeNumber, Role};
+use ratoon_model::limits::MIB;
 use ratoon_snapshot::TransferState;
 
 use super::audit::wait_for_pins;
@@ -25,7 +25,6 @@ use super::plan::{Faults, Plan};
 use super::report::Report;
 use super::scenario::AWAY_FIRST;
 use super::timeline::seconds;
-use ratoon_harness::NodeNumber;
 
 pub const NAME: &str = "demo";
 /// The bandwidth between the far node and each member.

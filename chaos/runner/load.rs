@@ -14,7 +14,9 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use ratoon_client::{Client, Profile, Written};
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_history::{Effect, History, Outcome};
+use ratoon_model::types::{
     Action, Code, CollectionName, Condition, Failure, Index, Record, Retry, Write, WriteBatch,
 };
 use tokio_util::sync::CancellationToken;
@@ -22,8 +24,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::timeline::{Timeline, lock};
 use super::unary::{self, UnaryClient};
-use ratoon_history::random::Random;
-use ratoon_history::{Effect, History, Outcome};
 
 /// Everything that the test clients write is in this namespace, separate from the user's data.
 pub const NAMESPACE: &str = "ratoon-chaos";

@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ratoon_client::Client;
-use ratoon_core::proto::v1;
 use ratoon_core::replica::{Method, add_awaited_packs};
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::measure::{memory, shown};
+use ratoon_harness::{Net, NodeNumber, overflowed_datagrams};
+use ratoon_model::proto::v1;
 use ratoon_snapshot::TransferState;
 use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::course::Progress;
 use super::timeline::{Timeline, lock, seconds};
-use ratoon_harness::{Net, NodeNumber, overflowed_datagrams};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);

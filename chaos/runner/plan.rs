@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ratoon_cli::node_commands::steps::{Step, Target};
 use ratoon_cli::parse::byte_count;
-use ratoon_core::limits::MIB;
 use ratoon_harness::files::directory_bytes;
+use ratoon_model::limits::MIB;
 use serde::Deserialize;
 use toml::Spanned;
 

@@ -3,13 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use ratoon_core::proto::v1;
-use ratoon_harness::POLL_INTERVAL;
+use ratoon_harness::{NodeNumber, POLL_INTERVAL};
+use ratoon_model::proto::v1;
 use ratoon_snapshot::TransferState;
 
 use super::cluster::ChaosCluster;
 use super::monitor::Transfer;
-use ratoon_harness::NodeNumber;
 
 /// A wait for a pull fails after this time without progress.
 const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(180);

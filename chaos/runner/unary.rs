@@ -8,9 +8,9 @@ use bytes::Bytes;
 use ratoon_client::grpc::records_client::RecordsClient;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Profile, v1};
-use ratoon_core::types::CollectionName;
 use ratoon_harness::grpc::channel;
 use ratoon_history::{History, Outcome};
+use ratoon_model::types::CollectionName;
 use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 
@@ -71,7 +71,7 @@ fn failure_outcome(status: &Status) -> Outcome {
 #[cfg(test)]
 mod tests {
     use ratoon_client::status::failure_to_status;
-    use ratoon_core::types::{Code, Failure};
+    use ratoon_model::types::{Code, Failure};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::types::{CloneCollection, Revision, SettingsChange};
 use ratoon_harness::measure::shown;
+use ratoon_model::types::{CloneCollection, Revision, SettingsChange};
 use serde_json::Value;
 
 use super::checks::{Finding, Observed, check};

@@ -8,9 +8,9 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use ratoon_core::types::Name;
 use ratoon_harness::group_watchdog;
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::types::Name;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::audit::Scope;

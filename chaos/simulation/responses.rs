@@ -1,7 +1,7 @@
 //! Reads the responses of commands.
 
-use ratoon_core::proto::v1;
-use ratoon_core::types::{EncodedResponse, Failure};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{EncodedResponse, Failure};
 
 const OF_ITS_COMMAND: &str = "a response has the type of its command";
 

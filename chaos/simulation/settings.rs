@@ -5,12 +5,11 @@
 //! that another reveals.
 
 use ratoon_core::host::{FileOptions, PackSizes, ReplicationOptions};
-use ratoon_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
 use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::state::StepSizes;
-use ratoon_snapshot::store::PinPolicy;
-
 use ratoon_history::random::Random;
+use ratoon_model::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
+use ratoon_snapshot::store::PinPolicy;
 
 /// Bytes of ballast, so that one part has several chunks.
 pub const BALLAST_BYTES: usize = 5 << 19;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ratoon_core::types::NodeId;
+use ratoon_model::types::NodeId;
 
 /// Maximum number of lines in a tail.
 pub const TAIL_LINES: usize = 60;
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn log_messages_of_raft_rs_are_left_out() {
         assert!(is_of_raft_rs("raft::raft"));
-        assert!(!is_of_raft_rs("ratoon_core::raft::core"));
+        assert!(!is_of_raft_rs("ratoon_raft::core"));
         let listener = Listener::tail();
         // This module is not part of raft-rs.
         slog::info!(listener.logger(), "offered"; "receiver" => 3);

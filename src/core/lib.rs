@@ -6,30 +6,15 @@
 
 pub mod admin;
 pub mod backup;
-pub mod codec;
 pub mod conditions;
 pub mod files;
 pub mod health;
 pub mod host;
 pub mod integrity;
 pub mod jobs;
-pub mod kv;
-#[cfg(test)]
-mod layers;
-pub mod limits;
-pub mod log;
-pub mod manifest;
 pub mod memory;
-mod messages;
-pub mod pack;
-pub mod proto;
-pub mod raft;
 pub mod ranges;
 pub mod recovery;
 pub mod replica;
 pub mod replication;
 pub mod state;
-pub mod storage;
-pub mod types;
-
-pub use ratoon_api::{backoff, fault, objects, retry};

@@ -18,8 +18,8 @@ use futures::{StreamExt, TryStreamExt};
 use ratoon_core::files::{
     Chunk, ChunkRef, ChunkSource, File, FileReader, FileWriter, LocalChunks, Upload, first_chunks,
 };
-use ratoon_core::limits::{CHUNKS_READ_BYTES_MAX, CUT_UPLOAD_BYTES, LIST_BYTES_MAX};
-use ratoon_core::types::Failure;
+use ratoon_model::limits::{CHUNKS_READ_BYTES_MAX, CUT_UPLOAD_BYTES, LIST_BYTES_MAX};
+use ratoon_model::types::Failure;
 use ratoon_node::Chunks;
 use tokio::time::{Instant, timeout_at};
 

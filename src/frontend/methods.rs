@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use ratoon_api::rpc;
 pub(super) use ratoon_api::rpc::{Access, Effect};
-use ratoon_core::limits::{self, MIB};
+use ratoon_model::limits::{self, MIB};
 use ratoon_node::meters::trace::Pace;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

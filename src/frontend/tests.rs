@@ -10,6 +10,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ratoon_client::grpc::enrollment_client::EnrollmentClient;
+use ratoon_client::grpc::records_client::RecordsClient;
+use ratoon_client::status::failure_in_status;
+use ratoon_model::limits;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
+    WriteBatch, validate_writes,
+};
+use ratoon_net::testing::{authority, client, founder, now_unix_ms};
+use ratoon_net::{CertificateAuthority, ClientCertificate, Validity};
+use ratoon_node::Health;
 use tokio::sync::watch;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Response, Status};
@@ -21,20 +33,6 @@ use super::*;
 use crate::grpc::framing::Framed;
 use crate::grpc::{Call, Dispatch, Messages, frame_only};
 use crate::pipeline::Registry;
-use ratoon_client::grpc::enrollment_client::EnrollmentClient;
-use ratoon_client::grpc::records_client::RecordsClient;
-use ratoon_client::status::failure_in_status;
-use ratoon_core::limits;
-use ratoon_core::proto::v1;
-use ratoon_core::types::validate_writes;
-use ratoon_core::types::{
-    Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
-    WriteBatch,
-};
-use ratoon_net::ClientCertificate;
-use ratoon_net::testing::{authority, client, founder, now_unix_ms};
-use ratoon_net::{CertificateAuthority, Validity};
-use ratoon_node::Health;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 

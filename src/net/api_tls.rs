@@ -8,6 +8,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use ratoon_model::types::{ClusterId, Issued, Keyring, Name, Validity};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -17,8 +18,6 @@ use super::certificate::{
     PrivateKey, PublicKey, Subject, is_signed_by, parse_certificate, require_cluster,
 };
 use super::tls::{Verifier, certified_key};
-use ratoon_core::admin::{Issued, Validity};
-use ratoon_core::types::{ClusterId, Keyring, Name};
 
 /// The certificate chain that the API presents, with its private key.
 #[derive(Clone)]

@@ -6,6 +6,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use ratoon_model::limits::CROSS_CERTIFICATES_MAX;
+use ratoon_model::proto::internal::v1::{Authority, TakeOver};
+use ratoon_model::proto::v1::Certificates;
+use ratoon_model::types::{ClusterId, Issued, JoinKeys, Keyring, Name, NodeId};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType,
 };
@@ -18,11 +22,6 @@ use super::secrets::{
     decrypt_ca_key, decrypt_secret, encrypt_ca_key, encrypt_secret, encryption_key,
 };
 use super::{Identity, NetError};
-use ratoon_core::admin::Issued;
-use ratoon_core::limits::CROSS_CERTIFICATES_MAX;
-use ratoon_core::proto::internal::v1::{Authority, TakeOver};
-use ratoon_core::proto::v1::Certificates;
-use ratoon_core::types::{ClusterId, JoinKeys, Keyring, Name, NodeId};
 
 pub struct CertificateAuthority {
     cluster: ClusterId,

@@ -18,11 +18,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use ratoon_model::types::{Code, Failure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-
-use ratoon_core::types::{Code, Failure};
 
 const KEY_CONTEXT: &str = "ratoon bootstrap secret 1";
 /// The minimum length of the secret. Anyone who reaches a waiting machine can test guesses against

@@ -6,6 +6,8 @@ use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::BASE64;
+use ratoon_model::limits::CERTIFICATE_REQUEST_BYTES_MAX;
+use ratoon_model::types::{ClusterId, Digest};
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
@@ -15,10 +17,8 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::NetError;
-use ratoon_core::limits::CERTIFICATE_REQUEST_BYTES_MAX;
-use ratoon_core::types::{ClusterId, Digest};
 
-pub use ratoon_core::types::Subject;
+pub use ratoon_model::types::Subject;
 
 /// The start of every certificate's validity. It is the Unix epoch, because clocks may be behind.
 pub(super) const VALID_FROM: UnixTime = UnixTime::since_unix_epoch(Duration::ZERO);

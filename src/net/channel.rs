@@ -14,14 +14,14 @@ use quinn::{
     AsyncTimer, AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, EndpointConfig,
     MtuDiscoveryConfig, Runtime, TokioRuntime, TransportConfig, VarInt,
 };
+use ratoon_model::limits;
+use ratoon_snapshot::transport::quic::congestion::{
+    self, ACK_EVERY_PACKETS, ACK_EVERY_PACKETS_MAX,
+};
 use slog::{Logger, info};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{Identity, NetError};
-use ratoon_core::limits;
-use ratoon_snapshot::transport::quic::congestion::{
-    self, ACK_EVERY_PACKETS, ACK_EVERY_PACKETS_MAX,
-};
 
 const QUIC_DATAGRAM_BYTES_MIN: u16 = 1_200;
 const IPV6_UDP_HEADER_BYTES: u16 = 48;

@@ -6,6 +6,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{ConnectionError, TransportErrorCode, VarInt};
+use ratoon_model::limits::CONNECTIONS_PER_IDENTITY_MAX;
+use ratoon_model::types::{Admission, ConnectionSample, Keyring, NodeId, NodeKey, Traffic};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
@@ -15,9 +17,6 @@ use super::limiter::Permit;
 use super::stream::{RecvStream, SendStream};
 use super::tls::{Credentials, unregistered};
 use super::{Channel, NetError, echo};
-use ratoon_core::limits::CONNECTIONS_PER_IDENTITY_MAX;
-use ratoon_core::replica::{ConnectionSample, Traffic};
-use ratoon_core::types::{Admission, Keyring, NodeId, NodeKey};
 
 /// Application error codes of a closed connection.
 const CLOSE_NORMAL: u32 = 0;

@@ -71,12 +71,12 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use ratoon_model::types::NodeId;
     use tokio::net::UdpSocket;
 
     use super::*;
     use crate::testing::{endpoint, founder, identity};
     use crate::{Channel, NetError};
-    use ratoon_core::types::NodeId;
 
     /// A path between `client` and `server`. Once it is narrow, it drops the server's large datagrams.
     async fn path(

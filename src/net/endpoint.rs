@@ -3,13 +3,19 @@
 //! Each incoming handshake runs in its own task, so that a slow one does not delay others. Their
 //! number and duration are limited. `accept` returns only connections of authenticated nodes.
 
-use parking_lot::Mutex as SyncMutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex as SyncMutex;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use ratoon_model::limits::{
+    CONNECTIONS_PER_IDENTITY_MAX, CONNECTIONS_WAITING_MAX, ENDPOINT_CONNECTIONS_MAX,
+    HANDSHAKE_MS_MAX, HANDSHAKES_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, RESOLVE_MS_MAX,
+    RESOLVED_ADDRESSES_MAX, RESOLVED_NAMES_MAX,
+};
+use ratoon_model::types::{ConnectionSample, Keyring, NodeId};
 use slog::{Logger, info, o, warn};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::timeout;
@@ -21,13 +27,6 @@ use super::log_limit::{LogLimit, shortened};
 use super::slots::Slots;
 use super::tls::{Credentials, Refusal};
 use super::{Channel, Identity, NetError};
-use ratoon_core::limits::{
-    CONNECTIONS_PER_IDENTITY_MAX, CONNECTIONS_WAITING_MAX, ENDPOINT_CONNECTIONS_MAX,
-    HANDSHAKE_MS_MAX, HANDSHAKES_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, RESOLVE_MS_MAX,
-    RESOLVED_ADDRESSES_MAX, RESOLVED_NAMES_MAX,
-};
-use ratoon_core::replica::ConnectionSample;
-use ratoon_core::types::{Keyring, NodeId};
 
 /// How long `close` waits for the close frames to be delivered.
 const CLOSE_WAIT: Duration = Duration::from_millis(500);

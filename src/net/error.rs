@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
+use ratoon_model::proto::v1::peer_channel::Cause;
+use ratoon_model::types::{ChannelProblem, ClusterId, Code, Failure, NodeId, Retry};
 use thiserror::Error;
-
-use ratoon_core::proto::v1::peer_channel::Cause;
-use ratoon_core::replica::ChannelProblem;
-use ratoon_core::types::{ClusterId, Code, Failure, NodeId, Retry};
 
 /// An error of the network between nodes. The doc of each variant says who must act.
 #[derive(Debug, Error)]

@@ -5,13 +5,13 @@
 use std::fs;
 
 use bytes::Bytes;
+use ratoon_fuzz::{Target, Verdict, bounded};
+use ratoon_model::types::{ClusterId, NodeId};
 
 use super::frame::{FrameAssembler, header};
 use super::secrets::{decrypt_ca_key, encrypt_ca_key};
 use super::testing::{authority, client, founder, identity};
 use super::{Identity, NetError, PrivateKey, PublicKey, parse_certificate};
-use ratoon_core::types::{ClusterId, NodeId};
-use ratoon_fuzz::{Target, Verdict, bounded};
 
 /// Length limit for frames in the fuzz target.
 const FRAME_BYTES_MAX: usize = 4096;

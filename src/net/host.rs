@@ -7,8 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-
-use ratoon_core::types::Addresses;
+use ratoon_model::types::Addresses;
 
 /// Addresses reserved for documentation. The routes to them are the default routes.
 const ELSEWHERE: [IpAddr; 2] = [

@@ -11,6 +11,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ratoon_api::fault::{self, Point};
+use ratoon_model::limits::{IDENTITY_FILE_BYTES_MAX, NODE_CHAIN_MAX};
+use ratoon_model::types::{ClusterId, Keyring, NodeId, NodeKey};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
@@ -19,9 +22,6 @@ use super::certificate::{
     PrivateKey, PublicKey, Subject, certificate_pem, is_signed_by, key_material, params_of,
     parse_certificate, require_cluster,
 };
-use ratoon_core::fault::{self, Point};
-use ratoon_core::limits::{IDENTITY_FILE_BYTES_MAX, NODE_CHAIN_MAX};
-use ratoon_core::types::{ClusterId, Keyring, NodeId, NodeKey};
 
 const CERTIFICATE_FILE: &str = "node.pem";
 const KEY_FILE: &str = "node.key.pem";

@@ -30,6 +30,8 @@ mod tcp;
 mod tls;
 mod transport;
 
+pub use ratoon_model::types::Validity;
+
 pub use api_tls::{ApiCertificate, ClientCertificate, api_tls};
 pub use authority::CertificateAuthority;
 pub use bootstrap::{BootstrapSecret, Machine, Proof};
@@ -46,7 +48,6 @@ pub use identity::Identity;
 pub use idle::IdleStream;
 pub use log_limit::{LogLimit, shortened};
 pub use probe::{PresentedCluster, Probed, probe_ca, probe_cluster};
-pub use ratoon_core::admin::Validity;
 pub use secrets::encryption_key;
 pub use slots::{Slot, Slots};
 pub use stream::{RecvStream, SendStream};

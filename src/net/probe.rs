@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ratoon_model::limits::HANDSHAKE_MS_MAX;
+use ratoon_model::types::{ClusterId, Digest};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -13,8 +15,6 @@ use tokio_rustls::TlsConnector;
 use super::NetError;
 use super::certificate::{VALID_FROM, key_material};
 use super::tls::{PROVIDER, Refusal, Verifier};
-use ratoon_core::limits::HANDSHAKE_MS_MAX;
-use ratoon_core::types::{ClusterId, Digest};
 
 pub struct Probed {
     /// The cluster's CA certificate.

@@ -6,13 +6,13 @@
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
 use aws_lc_rs::agreement;
+use ratoon_model::limits::IDENTITY_FILE_BYTES_MAX;
+use ratoon_model::types::ClusterId;
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke, HpkePublicKey};
 
 use super::NetError;
 use super::certificate::{PrivateKey, key_material};
-use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::types::ClusterId;
 
 const VERSION: u8 = 1;
 const NONCE_BYTES: usize = 12;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use ratoon_model::limits::KNOWN_SOURCES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::limiter::host_of;
-use ratoon_core::limits::KNOWN_SOURCES_MAX;
 
 /// A fixed number of slots, one for each unauthenticated connection. Clones share the slots.
 #[derive(Clone)]

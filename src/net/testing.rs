@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ratoon_model::types::{ClusterId, Name, NodeId};
 use slog::{Discard, Logger, o};
 
 use super::{CertificateAuthority, Channel, Endpoint, Identity, NetError, PrivateKey};
-use ratoon_core::types::{ClusterId, Name, NodeId};
 
 pub fn logger() -> Logger {
     Logger::root(Discard, o!())

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
+use ratoon_model::types::{Admission, ClusterId, Keyring, NodeId};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::ResolvesServerCert;
@@ -23,7 +24,6 @@ use tokio::sync::watch;
 use super::NetError;
 use super::certificate::{PrivateKey, key_material};
 use super::identity::{Identity, verify_chain};
-use ratoon_core::types::{Admission, ClusterId, Keyring, NodeId};
 
 /// The cryptography provider. It prefers AES-128-GCM, which is the fastest cipher for bulk
 /// transfers.

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use ratoon_core::replica::calls::{Known, decode_known, encode_body, encode_known};
+use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
+use ratoon_core::replica::{AddressBook, Probe};
+use ratoon_model::proto::internal::v1::{KnownAddresses, peer_request, peer_response};
+use ratoon_model::types::{Addresses, Code, Failure, Index, Node, NodeId, Term};
+use ratoon_net::{Endpoint, NetError, advertised, is_own_address};
+use ratoon_raft::Input;
 use slog::Logger;
 use tokio::sync::watch;
 
 use super::calls::{self, Response};
 use super::shared::Shared;
 use super::{Handle, Options};
-use ratoon_core::proto::internal::v1::{KnownAddresses, peer_request, peer_response};
-use ratoon_core::raft::Input;
-use ratoon_core::replica::calls::{Known, decode_known, encode_body, encode_known};
-use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
-use ratoon_core::replica::{AddressBook, Probe};
-use ratoon_core::types::{Addresses, Code, Failure, Index, Node, NodeId, Term};
-use ratoon_net::{Endpoint, NetError, advertised, is_own_address};
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(EXCHANGE_MS_MAX);
 /// Pause between two attempts to find a node at the addresses given with `--peer`.

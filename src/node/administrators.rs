@@ -3,21 +3,20 @@
 //! A user who can write to the data directory of a node can administer the cluster: `ratoon profile
 //! create` leaves a new certificate there, and the node registers it, now or after its next start.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
+use ratoon_core::admin;
+use ratoon_model::limits::IDENTITY_FILE_BYTES_MAX;
+use ratoon_model::types::{Code, Failure, Name, Retry};
+use ratoon_net::ClientCertificate;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::Handle;
 use super::shared::Shared;
-use ratoon_core::admin;
-use ratoon_core::limits::IDENTITY_FILE_BYTES_MAX;
-use ratoon_core::types::{Code, Failure, Name, Retry};
-use ratoon_net::ClientCertificate;
 
 /// Interval of the search for new certificates.
 const EVERY: Duration = Duration::from_millis(250);

@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use ratoon_core::replica::calls::{self, Call, Forwarding};
+use ratoon_model::limits;
+use ratoon_model::proto::internal::v1::{
+    CancelTransferCall, DigestCall, EventLog, FindObjectCall, StatusCall, peer_request,
+    peer_response,
+};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Failure, Index, NodeId, Role, Term};
+use ratoon_raft::{Answer, ClientRequest, Input, Route};
 
 use super::peers::CallError;
 use super::pending::{Origin, Outcome};
 use super::shared::Shared;
 use super::{Handle, addresses, shared_directory, status};
 use crate::meters::trace::{self, Stage};
-use ratoon_core::limits;
-use ratoon_core::proto::internal::v1::{
-    CancelTransferCall, DigestCall, EventLog, FindObjectCall, StatusCall, peer_request,
-    peer_response,
-};
-use ratoon_core::proto::v1;
-use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
-use ratoon_core::replica::calls::{self, Call, Forwarding};
-use ratoon_core::types::{Code, Failure, Index, NodeId, Role, Term};
 
 /// Timeout for a peer's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ratoon_core::replica::PeerChannels;
+use ratoon_model::proto::v1::PeerChannel;
+use ratoon_model::proto::v1::peer_channel::{Kind, State};
+use ratoon_model::types::{Code, Failure, NodeId};
 
 use super::shared::Shared;
-use ratoon_core::proto::v1::PeerChannel;
-use ratoon_core::proto::v1::peer_channel::{Kind, State};
-use ratoon_core::replica::PeerChannels;
-use ratoon_core::types::{Code, Failure, NodeId};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 

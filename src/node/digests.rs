@@ -3,15 +3,15 @@
 //! The entry that requests a digest only leaves a view of the state at its index. The node hashes
 //! that view while a caller waits for the result, one view at a time.
 
+use ratoon_core::health::Health;
+use ratoon_core::state::{ContentDigest, DigestRun, StateError};
+use ratoon_model::kv::View;
+use ratoon_model::limits::MIB;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Failure, Index};
 use slog::Logger;
 
 use super::runner::Runner;
-use ratoon_core::health::Health;
-use ratoon_core::kv::View;
-use ratoon_core::limits::MIB;
-use ratoon_core::proto::v1;
-use ratoon_core::state::{ContentDigest, DigestRun, StateError};
-use ratoon_core::types::{Failure, Index};
 
 /// After each step of this many bytes, `compute` checks whether the digest is still wanted.
 const DIGEST_STEP_BYTES: u64 = 16 * MIB as u64;

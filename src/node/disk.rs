@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::shared::Shared;
-use ratoon_core::raft::Input;
 use ratoon_core::replica::DiskUse;
-use ratoon_core::storage::StateStorage;
+use ratoon_model::storage::StateStorage;
+use ratoon_raft::Input;
+
+use super::shared::Shared;
 
 /// The interval between measurements. The leader assumes that a report is no older than a few
 /// intervals.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Instant;
 
-use ratoon_core::codec::peer::encode_envelope;
-use ratoon_core::proto::internal::v1::Envelope;
-use ratoon_core::raft::{Answer, Core, RaftStatus, RequestId};
 use ratoon_core::replica::calls::Forwarding;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task};
-use ratoon_core::types::{Failure, Index, Node, NodeId, SnapshotId};
+use ratoon_model::codec::peer::encode_envelope;
+use ratoon_model::proto::internal::v1::Envelope;
+use ratoon_model::types::{Failure, Index, Node, NodeId, SnapshotId};
+use ratoon_raft::{Answer, Core, RaftStatus, RequestId};
 use ratoon_snapshot::SnapshotOffer;
 use ratoon_snapshot::proto::receiver;
 

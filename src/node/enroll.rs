@@ -3,15 +3,15 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-
-use super::{Handle, status};
 use ratoon_core::admin::{self, Enrolled, Enrollment, NewToken, TokenFacts};
-use ratoon_core::codec::keys::encode_join_register;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_model::codec::keys::encode_join_register;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Addresses, Code, Digest, Failure, FeatureLevels, JoinToken, RegisteredClient, SessionSequence,
 };
 use ratoon_net::{BootstrapSecret, Proof, PublicKey, is_own_address};
+
+use super::{Handle, status};
 
 /// A join request, validated as far as possible without the state.
 pub struct Joining {

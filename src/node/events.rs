@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use ratoon_model::types::{NodeId, Retry};
 
 use super::calls;
 use super::shared::Shared;
-use ratoon_core::types::{NodeId, Retry};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use futures::{Stream, stream};
 use parking_lot::Mutex;
 use ratoon_core::files::{ChunkRef, FileReader, LocalChunks, Packs, Upload, User};
-use ratoon_core::storage::StorageError;
-use ratoon_core::types::Failure;
+use ratoon_model::storage::StorageError;
+use ratoon_model::types::Failure;
+use ratoon_storage::objects::{Cache, PackDirectory, Store};
 
 use super::{Handle, Options};
-use ratoon_storage::objects::{Cache, PackDirectory, Store};
 
 pub(super) struct Files {
     pub directory: PackDirectory,

@@ -6,28 +6,28 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ratoon_core::admin;
+use ratoon_core::host::{Host, Priority};
+use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
+use ratoon_core::replica::timing::APPLY_WAIT_MS;
+use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
+use ratoon_core::state::{backups, files, read, replication, scrub};
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
+use ratoon_model::storage::{LogStorage, StateStorage};
+use ratoon_model::types::{
+    ClusterId, Code, Command, CommitTime, Consistency, EncodedResponse, Failure, Index,
+    MembershipChange, Name, NodeId, RegisteredClient, Request,
+};
+use ratoon_net::ServedCertificate;
+use ratoon_raft::{Answer, ClientRequest, Input, Route};
+
 use super::calls::{self, ask_core};
 use super::pending::{Origin, Outcome};
 use super::shared::{Shared, not_ready};
 use super::{metrics, status};
 use crate::meters::Requests;
 use crate::meters::trace::{self, Stage};
-use ratoon_core::admin;
-use ratoon_core::host::{Host, Priority};
-use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1;
-use ratoon_core::raft::{Answer, ClientRequest, Input, Route};
-use ratoon_core::replica::timing::APPLY_WAIT_MS;
-use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
-use ratoon_core::state::{backups, files, read, replication, scrub};
-use ratoon_core::storage::LogStorage;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{
-    ClusterId, Code, Command, CommitTime, Consistency, EncodedResponse, Failure, Index,
-    MembershipChange, Name, NodeId, RegisteredClient, Request,
-};
-use ratoon_net::ServedCertificate;
 
 #[derive(Clone)]
 pub struct Handle {

@@ -6,29 +6,27 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prost::Message;
-use ratoon_core::codec::bulk::BulkFile;
-use ratoon_core::host::{
-    BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Route,
-};
+use ratoon_api::objects::Objects;
+use ratoon_core::host::{Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote};
 use ratoon_core::integrity::{CallKind, ScrubAnswer, ScrubCall};
-use ratoon_core::limits::BULK_CONTENT_BYTES_MAX;
-use ratoon_core::objects::Objects;
-use ratoon_core::proto::internal::v1::{RangeAnswer, RangeCall, RowsRequest};
-use ratoon_core::proto::v1;
-use ratoon_core::raft::{Answer, ClientRequest, Input};
 use ratoon_core::replica::LiveState;
 use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
 use ratoon_core::replica::timing::scrub_call_ms_max;
-use ratoon_core::types::{
-    Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
+use ratoon_model::codec::bulk::BulkFile;
+use ratoon_model::limits::BULK_CONTENT_BYTES_MAX;
+use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall, RowsRequest};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    BackupTraffic, Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
 };
+use ratoon_raft::{Answer, ClientRequest, Input, Route};
 use ratoon_snapshot::proto::receiver;
+use ratoon_storage::objects::{Encrypted, Store};
 use slog::Logger;
 
 use super::packs::NodePacks;
 use super::remote::ClientRemote;
 use super::{Handle, NodeError, calls, runtimes, status};
-use ratoon_storage::objects::{Encrypted, Store};
 
 /// How long a node that has accepted a notice of a takeover keeps running, so that it can send its
 /// response.

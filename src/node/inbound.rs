@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_core::replica::{duplicate_refused, frames};
+use ratoon_model::codec::DecodeError;
+use ratoon_model::codec::peer::{decode_envelope, has_commands};
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::internal::v1::envelope;
+use ratoon_model::types::NodeId;
+use ratoon_raft::Input;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::peers::Inbound;
 use super::shared::Shared;
 use super::{NodeError, calls};
-use ratoon_core::codec::DecodeError;
-use ratoon_core::codec::peer::{decode_envelope, has_commands};
-use ratoon_core::limits::KIB;
-use ratoon_core::proto::internal::v1::envelope;
-use ratoon_core::raft::Input;
-use ratoon_core::replica::{duplicate_refused, frames};
-use ratoon_core::types::NodeId;
 
 /// Concurrent calls from peers.
 const CALLS_MAX: usize = 4096;

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
+use ratoon_model::limits::RAFT_QUEUE_MAX;
+use ratoon_model::types::Now;
+use ratoon_raft::Input;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, Semaphore};
-
-use ratoon_core::limits::RAFT_QUEUE_MAX;
-use ratoon_core::raft::Input;
-use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
-use ratoon_core::types::Now;
 
 /// An input of the Raft thread.
 pub(super) enum Item {

@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 
-use super::Handle;
-use ratoon_core::admin::{self, Credentials, Validity};
-use ratoon_core::proto::v1;
+use ratoon_core::admin::{self, Credentials};
 use ratoon_core::state::files;
-use ratoon_core::types::{BearerToken, Failure, Keyring, Name, RegisteredClient, SessionSequence};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    BearerToken, Failure, Keyring, Name, RegisteredClient, SessionSequence, Validity,
+};
 use ratoon_net::{ApiCertificate, CertificateAuthority, ClientCertificate, PublicKey};
+
+use super::Handle;
 
 impl Handle {
     /// The enabled client that has the key of this certificate.

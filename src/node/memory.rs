@@ -1,6 +1,6 @@
 //! Divides the memory of a node among its caches and buffers. docs/operating/sizing.md has the result.
 
-use ratoon_core::limits::{
+use ratoon_model::limits::{
     API_ANSWER_BYTES_MAX, API_CONNECTIONS_MAX, API_FILE_BYTES_MAX, API_REQUEST_BYTES_MAX,
     API_REQUESTS_MAX, API_WORKING_BYTES_MAX, GIB, MIB, PARTIALS_OF_OWNER_BYTES_MAX,
 };
@@ -84,7 +84,7 @@ impl MemoryPlan {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_core::limits::{CUT_UPLOAD_BYTES, GRPC_MESSAGE_BYTES_MAX};
+    use ratoon_model::limits::{CUT_UPLOAD_BYTES, GRPC_MESSAGE_BYTES_MAX};
 
     use super::*;
 

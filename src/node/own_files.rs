@@ -2,9 +2,9 @@
 //! `ratoon_core::integrity::OwnFiles` decides when.
 
 use ratoon_core::host::LostFile;
-use ratoon_core::raft::{Input, can_be_refilled};
 use ratoon_core::replica::flush;
-use ratoon_core::storage::{Generations, StorageError};
+use ratoon_model::storage::{Generations, StorageError};
+use ratoon_raft::{Input, can_be_refilled};
 use ratoon_storage::{DataDir, RaftLog, StateDb, corrupt_log};
 
 use super::Options;

@@ -5,20 +5,20 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use prost::Message;
-
-use super::{Handle, spawn};
-use crate::bulk::Holder;
-use ratoon_core::codec::bulk::BulkFile;
-use ratoon_core::files::{Pack, PackId};
+use ratoon_api::objects::{Listing, Objects, PutMode};
 use ratoon_core::integrity::{CallKind, ScrubCall};
-use ratoon_core::limits::BULK_CONTENT_BYTES_MAX;
-use ratoon_core::objects::{Listing, Objects, PutMode};
-use ratoon_core::proto::internal::v1::{RangeCall, RowsRequest, peer_response};
 use ratoon_core::ranges;
 use ratoon_core::replica::admit_pack;
 use ratoon_core::replica::calls::encode_response;
-use ratoon_core::types::{Code, Failure, NodeId};
+use ratoon_model::codec::bulk::BulkFile;
+use ratoon_model::limits::BULK_CONTENT_BYTES_MAX;
+use ratoon_model::pack::{Pack, PackId};
+use ratoon_model::proto::internal::v1::{RangeCall, RowsRequest, peer_response};
+use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_storage::objects::PackDirectory;
+
+use super::{Handle, spawn};
+use crate::bulk::Holder;
 
 pub(super) struct NodePacks {
     handle: Handle,

@@ -16,9 +16,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use appends::AppendSender;
 use bytes::Bytes;
+use claims::Claims;
 use futures::FutureExt as _;
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use ratoon_core::replica::{ChannelSample, Dialled, Dialler};
+use ratoon_model::limits::{
+    CALL_FRAME_BYTES_MAX, CALLS_SERVED_BYTES_MAX, PEER_CALL_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
+    PEER_QUEUE_FRAMES_MAX, RAFT_FRAME_BYTES_MAX,
+};
+use ratoon_model::types::{ChannelProblem, NodeId};
+use ratoon_net::{Connection, Endpoint, FrameAssembler, NetError, RecvStream, SendStream};
 use slog::{Logger, debug, info, o, warn};
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -27,16 +36,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch}
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-
-use appends::AppendSender;
-use claims::Claims;
-use ratoon_core::limits::{
-    CALL_FRAME_BYTES_MAX, CALLS_SERVED_BYTES_MAX, PEER_CALL_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
-    PEER_QUEUE_FRAMES_MAX, RAFT_FRAME_BYTES_MAX,
-};
-use ratoon_core::replica::{ChannelProblem, ChannelSample, Dialled, Dialler};
-use ratoon_core::types::NodeId;
-use ratoon_net::{Connection, Endpoint, FrameAssembler, NetError, RecvStream, SendStream};
 
 /// Priority of the urgent stream over the other streams of its connection.
 const URGENT_PRIORITY: i32 = 1;

@@ -4,10 +4,9 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
+use ratoon_model::types::{Code, Failure};
+use ratoon_raft::{Answer, RequestId};
 use tokio::sync::oneshot;
-
-use ratoon_core::raft::{Answer, RequestId};
-use ratoon_core::types::{Code, Failure};
 
 pub(super) enum Outcome {
     Answer(Result<Answer, Failure>),

@@ -7,14 +7,14 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use ratoon_core::replica::Dispatcher;
+use ratoon_raft::{Core, Halt, Input};
+use ratoon_snapshot::store::DiskSnapshotStore;
 use tokio::time::{Instant, sleep_until};
 
 use super::dispatch::ServerRuntime;
 use super::inbox::{Clock, InboxReceiver, Item};
 use super::storage::NodeStorage;
-use ratoon_core::raft::{Core, Halt, Input};
-use ratoon_core::replica::Dispatcher;
-use ratoon_snapshot::store::DiskSnapshotStore;
 
 pub(super) struct RaftThread {
     pub core: Core,

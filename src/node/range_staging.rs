@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use ratoon_core::kv::{Batch, KvError, StoreFault, View};
-use ratoon_core::proto::internal::v1::RangePullRecord;
-use ratoon_core::storage::{RangeStaging, StagedState, StateStorage, StorageError};
+use ratoon_model::kv::{Batch, KvError, StoreFault, View};
+use ratoon_model::proto::internal::v1::RangePullRecord;
+use ratoon_model::storage::{RangeStaging, StagedState, StateStorage, StorageError};
 use ratoon_snapshot::store::{Staging, StoreError};
 use ratoon_storage::StateDb;
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use ratoon_client::{Client, PageReader, PageWriter, Profile, RemoteChunks};
 use ratoon_core::files::{ChunkSource, Meter, Upload};
 use ratoon_core::host::{PackedPages, PageStream, Remote, TransferOptions};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{ClusterId, Failure, Index, Name, ReplicationAction, Scope};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{ClusterId, Failure, Index, Name, ReplicationAction, Scope};
 use ratoon_net::certificate_pem;
 
 /// Timeout for short calls to a remote, and for a transfer in which no bytes move.

@@ -4,11 +4,10 @@
 use std::sync::LazyLock;
 
 use futures::future::BoxFuture;
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
+use ratoon_storage::objects::{AnyResult, downcast, ended};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
-
-use ratoon_storage::objects::{AnyResult, downcast, ended};
 
 /// The nice value of low-priority threads. They get about a tenth of a core for which they compete.
 const NICENESS: i32 = 10;

@@ -7,19 +7,20 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use ratoon_core::host::{Disk, LostFile};
 use ratoon_core::integrity::Corruption;
-use ratoon_core::kv::{KvError, StoreFault, View};
-use ratoon_core::limits::SCRUB_RANGE_BYTES;
-use ratoon_core::proto::v1::ClusterEvent;
-use ratoon_core::raft::{Condition, LogStore};
 use ratoon_core::replica::admit_rebuild;
 use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
-use ratoon_core::storage::{Generations, RangeStaging, StagedState, StateStorage, StorageError};
-use ratoon_core::types::Failure;
+use ratoon_model::kv::{KvError, StoreFault, View};
+use ratoon_model::limits::SCRUB_RANGE_BYTES;
+use ratoon_model::log::LogStore;
+use ratoon_model::proto::v1::ClusterEvent;
+use ratoon_model::storage::{Generations, RangeStaging, StagedState, StateStorage, StorageError};
+use ratoon_model::types::Failure;
+use ratoon_raft::Condition;
 use ratoon_snapshot::store::SnapshotStore;
+use ratoon_storage::{RaftLog, StateDb};
 
 use super::Handle;
 use super::range_staging::remove_directory;
-use ratoon_storage::{RaftLog, StateDb};
 
 /// What a repair has opened of a corrupt state.
 #[derive(Default)]

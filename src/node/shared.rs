@@ -3,6 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use ratoon_core::admin::CertificateCache;
+use ratoon_core::host::JobState;
+use ratoon_core::replica::{
+    AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
+};
+use ratoon_model::types::{Code, Failure, Index, Keyring, Node, NodeId, Term};
+use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
+use ratoon_raft::{Core, Input, RaftStatus, RequestId};
+use ratoon_storage::StateDb;
 use slog::Logger;
 use tokio::sync::{mpsc, watch};
 
@@ -16,15 +25,6 @@ use super::storage::NodeStorage;
 use super::{NodeError, Options};
 use crate::bulk::Transport;
 use crate::meters::{Requests, Timeline};
-use ratoon_core::admin::CertificateCache;
-use ratoon_core::host::JobState;
-use ratoon_core::raft::{Core, Input, RaftStatus, RequestId};
-use ratoon_core::replica::{
-    AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
-};
-use ratoon_core::types::{Code, Failure, Index, Keyring, Node, NodeId, Term};
-use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
-use ratoon_storage::StateDb;
 
 pub(super) use ratoon_core::replica::not_ready;
 

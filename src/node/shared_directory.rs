@@ -2,12 +2,12 @@
 //! object with a random name, and the others look for it.
 
 use futures::future::join_all;
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::proto::internal::v1::FindObjectCall;
+use ratoon_model::types::{Code, Failure, NodeId, validate_store_url};
+use ratoon_storage::objects::Store;
 
 use super::{Handle, calls};
-use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::internal::v1::FindObjectCall;
-use ratoon_core::types::{Code, Failure, NodeId, validate_store_url};
-use ratoon_storage::objects::Store;
 
 impl Handle {
     /// Fails if `url` is a directory in which another voter does not see what this node writes.

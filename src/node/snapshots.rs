@@ -17,6 +17,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ratoon_api::fault::{self, Point};
+use ratoon_core::integrity::Cause;
+use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
+use ratoon_core::replica::{self, Live, PrepareError};
+use ratoon_core::state::{State, StateError};
+use ratoon_model::codec::peer::encode_envelope;
+use ratoon_model::kv::{KvError, StoreFault};
+use ratoon_model::limits::BULK_RATE_MIN;
+use ratoon_model::manifest::{self, is_immutable};
+use ratoon_model::proto::internal::v1::Envelope;
+use ratoon_model::proto::v1;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Code, Failure, NodeId, SnapshotId};
+use ratoon_net::Identity;
+use ratoon_raft::{self, Input, Offer};
+use ratoon_snapshot::manifest::Part;
+use ratoon_snapshot::proto::receiver::{self, Event, ReceiverOptions};
+use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts, SenderHandle};
+use ratoon_snapshot::store::{
+    BuildOptions, DigestCache, DiskSnapshotStore, PinPolicy, Snapshot, SnapshotMeta, SnapshotStore,
+    Staging, StagingOptions, StoreError, link_parts,
+};
+use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
+use ratoon_storage::checkpoint::{build_manifest, live_file};
+use ratoon_storage::{JoinRecords, StateDb, free_bytes};
 use slog::Logger;
 use tokio::sync::mpsc;
 
@@ -28,33 +53,6 @@ use super::runner::Runner;
 use super::shared::Shared;
 use super::storage::NodeStorage;
 use crate::bulk::Transport;
-use ratoon_core::codec::peer::encode_envelope;
-use ratoon_core::fault::{self, Point};
-use ratoon_core::integrity::Cause;
-use ratoon_core::kv::{KvError, StoreFault};
-use ratoon_core::limits::BULK_RATE_MIN;
-use ratoon_core::manifest::{self, is_immutable};
-use ratoon_core::proto::internal::v1::Envelope;
-use ratoon_core::proto::v1;
-use ratoon_core::raft::{self, Input, Offer};
-use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
-use ratoon_core::replica::{self, Live, PrepareError};
-use ratoon_core::state::{State, StateError};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{Code, Failure, NodeId, SnapshotId};
-use ratoon_net::Identity;
-use ratoon_snapshot::manifest::Part;
-use ratoon_snapshot::proto::receiver::{self, Event, ReceiverOptions};
-use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts, SenderHandle};
-use ratoon_snapshot::store::{
-    BuildOptions, DigestCache, DiskSnapshotStore, PinPolicy, Snapshot, SnapshotMeta, SnapshotStore,
-    Staging, StagingOptions, StoreError, link_parts,
-};
-use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
-use ratoon_storage::JoinRecords;
-use ratoon_storage::StateDb;
-use ratoon_storage::checkpoint::{build_manifest, live_file};
-use ratoon_storage::free_bytes;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -427,7 +425,7 @@ fn prepare(shared: &Shared, id: SnapshotId) -> Result<u64, PrepareError> {
     };
 
     // The core knows a staged state by the id of its pull, not by the digest of its manifest.
-    let meta = raft::SnapshotMeta::of(id, snapshot.manifest());
+    let meta = ratoon_raft::SnapshotMeta::of(id, snapshot.manifest());
     let open = |generation| open_generation(shared, &snapshot, generation);
     let prepared = snapshots.replica.prepare(&meta, open);
 

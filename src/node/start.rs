@@ -15,6 +15,27 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
+use ratoon_api::fault::{self, Point};
+use ratoon_core::admin::{self, CertificateCache};
+use ratoon_core::host::{JobOptions, JobState, Priority};
+use ratoon_core::integrity::{OpenedState, open_state};
+use ratoon_core::jobs;
+use ratoon_core::replica::{
+    AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
+    LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
+};
+use ratoon_core::state::{self, Genesis, State, StateError, load_supported};
+use ratoon_model::kv::{KvError, StoreFault};
+use ratoon_model::limits::APPEND_WINDOW_BYTES;
+use ratoon_model::log::{HardState, LogStart, LogStore};
+use ratoon_model::storage::{Generations, StateStorage, StorageError};
+use ratoon_model::types::{
+    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Release, ShownDuration,
+};
+use ratoon_net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
+use ratoon_raft::{self, Config, Core, Halt, Input, Offer, Route};
+use ratoon_snapshot::store::StoreError;
+use ratoon_storage::{DataDir, PinnedFiles, RaftLog, StateDb};
 use slog::Logger;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -37,26 +58,6 @@ use super::{
 };
 use crate::bulk::Transport;
 use crate::meters::{Milestone, Requests, Timeline};
-use ratoon_core::admin::{self, CertificateCache};
-use ratoon_core::fault::{self, Point};
-use ratoon_core::host::{JobOptions, JobState, Priority};
-use ratoon_core::integrity::{OpenedState, open_state};
-use ratoon_core::jobs;
-use ratoon_core::kv::{KvError, StoreFault};
-use ratoon_core::limits::APPEND_WINDOW_BYTES;
-use ratoon_core::raft::{self, Core, Halt, HardState, Input, LogStart, LogStore, Route};
-use ratoon_core::replica::{
-    AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
-    LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
-};
-use ratoon_core::state::{self, Genesis, State, StateError, load_supported};
-use ratoon_core::storage::{Generations, StateStorage, StorageError};
-use ratoon_core::types::{
-    Addresses, Code, Failure, Keyring, Node as EnrolledNode, Register, Release, ShownDuration,
-};
-use ratoon_net::{CertificateAuthority, Channel, Endpoint, Identity, NetError};
-use ratoon_snapshot::store::StoreError;
-use ratoon_storage::{DataDir, PinnedFiles, RaftLog, StateDb};
 
 /// Queued inbound frames and calls.
 const INBOUND_MAX: usize = 1024;
@@ -719,13 +720,13 @@ fn start_core(
     identity: &Identity,
     addresses: &AddressBook,
     disk: &Disk,
-    offer: Option<raft::Offer>,
+    offer: Option<Offer>,
     clock: Clock,
     logger: &Logger,
 ) -> Result<Core, NodeError> {
     let raft = &options.raft;
     let now = clock.now();
-    let config = raft::Config {
+    let config = Config {
         node: identity.node(),
         cluster: identity.cluster(),
         bulk_address: addresses.detected().bulk,

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use ratoon_core::replica::{self, LiveState};
+use ratoon_core::state::{files, read};
+use ratoon_model::proto::internal::v1::StatusCall;
+use ratoon_model::proto::v1;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role};
+use ratoon_raft::Condition;
 
 use super::shared::{Published, Shared};
 use super::{Handle, calls, process};
-use ratoon_core::proto::internal::v1::StatusCall;
-use ratoon_core::proto::v1;
-use ratoon_core::raft::Condition;
-use ratoon_core::replica;
-use ratoon_core::replica::LiveState;
-use ratoon_core::state::{files, read};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role};
 
 /// How often each node asks the receivers of transfers for their progress.
 const TRANSFER_POLL: Duration = Duration::from_secs(2);

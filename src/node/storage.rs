@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use ratoon_core::storage::Storage;
-
+use ratoon_model::storage::Storage;
 use ratoon_storage::{DataDir, RaftLog, StateDb};
 
 /// The data directory and the databases of this node. Cheap to clone.

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ratoon_core::limits::KIB;
-use ratoon_core::proto::v1;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::Failure;
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::v1;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::Failure;
 use walkdir::WalkDir;
 
 use super::Handle;

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ratoon_core::fault::{self, Action, Plan, Point};
+use ratoon_api::fault::{self, Action, Plan, Point};
 use rustix::process::{Signal, getpid, kill_process};
 
 const VARIABLE: &str = "RATOON_FAULT";

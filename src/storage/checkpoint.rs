@@ -1,10 +1,9 @@
 //! Describes a RocksDB checkpoint as a snapshot.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
-use ratoon_core::manifest::{check, is_immutable, is_part_name};
+use ratoon_model::manifest::{check, is_immutable, is_part_name};
 use ratoon_snapshot::manifest::{Manifest, Part};
 use ratoon_snapshot::store::{self, BuildOptions, DigestCache, PartSource, StoreError, list_files};
 
@@ -51,7 +50,7 @@ fn with_advice(error: StoreError) -> StoreError {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use ratoon_core::limits::CHUNK_BYTES_MIN;
+    use ratoon_model::limits::CHUNK_BYTES_MIN;
 
     use super::*;
 

@@ -8,10 +8,10 @@
 
 use std::path::Path;
 
-use ratoon_core::limits::MIB;
-use ratoon_core::raft::{HardState, LogEntry, LogStart, LogStore, LogWrite};
-use ratoon_core::storage::{Generations, LogStorage, StorageError};
-use ratoon_core::types::Index;
+use ratoon_model::limits::MIB;
+use ratoon_model::log::{HardState, LogEntry, LogStart, LogStore, LogWrite};
+use ratoon_model::storage::{Generations, LogStorage, StorageError};
+use ratoon_model::types::Index;
 use rocksdb::DB;
 
 use super::data_dir::make_directory;

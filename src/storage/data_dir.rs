@@ -41,20 +41,21 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_api::fault::{self, Point};
+use ratoon_core::state::stored;
+use ratoon_model::codec::{
+    INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local,
+};
+use ratoon_model::limits::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
+use ratoon_model::log::InstallPlan;
+use ratoon_model::proto::internal::v1::corruption::Cause;
+use ratoon_model::proto::internal::v1::{Corruption, EventLog};
+use ratoon_model::proto::v1::ClusterEvent;
+use ratoon_model::storage::{Generations, StorageError};
+use ratoon_model::types::{FeatureLevel, Index, Node, NodeId, Register, Release};
 use rustix::fs::{FlockOperation, StatVfs, flock, statvfs};
 
 use super::durable_file;
-use ratoon_core::codec::{
-    INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local, stored,
-};
-use ratoon_core::conditions::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
-use ratoon_core::fault::{self, Point};
-use ratoon_core::integrity::{Cause, Corruption};
-use ratoon_core::proto::internal::v1::EventLog;
-use ratoon_core::proto::v1::ClusterEvent;
-use ratoon_core::raft::InstallPlan;
-use ratoon_core::storage::{Generations, StorageError};
-use ratoon_core::types::{FeatureLevel, Index, Node, NodeId, Register, Release};
 
 /// A data directory, exclusively locked unless it is only read.
 #[derive(Debug)]

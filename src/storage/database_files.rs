@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use ratoon_core::storage::StorageError;
+use ratoon_model::storage::StorageError;
 use rocksdb::DB;
 
 /// This many bytes identify the end of a file.

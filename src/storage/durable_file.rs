@@ -7,8 +7,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use ratoon_core::fault::{self, Point};
-use ratoon_core::storage::StorageError;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::storage::StorageError;
 
 /// Replaces the file at `path` durably. The failpoint `staged` fires before the rename.
 pub fn replace(path: &Path, bytes: &[u8], staged: Point) -> Result<(), StorageError> {

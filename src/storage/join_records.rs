@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use ratoon_core::codec::frame;
-use ratoon_core::fault::Point;
-use ratoon_core::limits::MIB;
-use ratoon_core::proto::internal::v1::RangePullRecord;
-use ratoon_core::storage::StorageError;
+use ratoon_api::fault::Point;
+use ratoon_model::codec::frame;
+use ratoon_model::limits::MIB;
+use ratoon_model::proto::internal::v1::RangePullRecord;
+use ratoon_model::storage::StorageError;
 use ratoon_snapshot::proto::PullCounters;
 use ratoon_snapshot::proto::record::{decode_counters, encode_counters};
 

@@ -1,7 +1,7 @@
 //! What a node stores: the state, the Raft log, snapshots and packs, in its data directory.
 //!
 //! The only crate that uses RocksDB. `StateDb` implements `StateStorage`, and `RaftLog` implements
-//! `LogStorage`; `ratoon_core::storage::memory` contains in-memory fakes of both for the
+//! `LogStorage`; `ratoon_model::storage::memory` contains in-memory fakes of both for the
 //! simulation. Their calls block and belong on the log, apply and blocking threads. This crate does
 //! not interpret the values of the state or the content of Raft entries.
 

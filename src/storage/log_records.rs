@@ -14,10 +14,9 @@
 //! entries, and so overlap their files.
 
 use bytes::Bytes;
-
-use ratoon_core::codec::frame::{self, FrameError};
-use ratoon_core::raft::{HardState, LogEntry, LogStart};
-use ratoon_core::types::{Index, Term};
+use ratoon_model::codec::frame::{self, FrameError};
+use ratoon_model::log::{HardState, LogEntry, LogStart};
+use ratoon_model::types::{Index, Term};
 
 /// Format version of all values written here.
 const VERSION: u8 = 1;

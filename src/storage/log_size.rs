@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
-use ratoon_core::types::Index;
+use ratoon_model::types::Index;
 
 /// Entries per counter.
 const RUN_ENTRIES: u64 = 256;

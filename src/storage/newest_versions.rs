@@ -11,9 +11,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-
-use ratoon_core::kv::{Cursor, FamilyWrites, KvError, VERSION_BYTES};
-use ratoon_core::limits::KIB;
+use ratoon_model::kv::{Cursor, FamilyWrites, KvError, VERSION_BYTES};
+use ratoon_model::limits::KIB;
 
 /// The size of the largest row that is cached. A larger row would evict many small rows, and its
 /// seek is the smaller part of its cost.
@@ -282,9 +281,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use proptest::prelude::*;
-    use ratoon_core::kv::{Batch, Family, View};
-    use ratoon_core::storage::StateStorage;
-    use ratoon_core::storage::memory::MemoryState;
+    use ratoon_model::kv::{Batch, Family, View};
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
 

@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use ratoon_model::kv::{Family, VERSION_BYTES};
+use ratoon_model::limits::{DISK_RETRY_MS, KIB, MIB, RAFT_MEMTABLE_BYTES_MAX};
+use ratoon_model::storage::StorageError;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
     DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, LogLevel, SliceTransform, WriteBufferManager,
@@ -14,9 +17,6 @@ use rocksdb::{
 use slog::{Logger, error, info, warn};
 
 use super::{Reserve, rocksdb_error};
-use ratoon_core::kv::{Family, VERSION_BYTES};
-use ratoon_core::limits::{DISK_RETRY_MS, KIB, MIB, RAFT_MEMTABLE_BYTES_MAX};
-use ratoon_core::storage::StorageError;
 
 /// Sizes of caches and buffers, and the number of background jobs.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use ratoon_core::fault::Point;
-use ratoon_core::storage::StorageError;
+use ratoon_api::fault::Point;
+use ratoon_model::storage::StorageError;
 
 use super::durable_file;
 

@@ -15,6 +15,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use ratoon_api::fault::{self, Point};
+use ratoon_model::codec::frame::HEADER_BYTES;
+use ratoon_model::kv::StoreFault;
+use ratoon_model::limits::{MIB, RAFT_LOG_CHECK_BYTES, RAFT_LOG_PROBES, RAFT_MEMTABLE_BYTES_MAX};
+use ratoon_model::log::{HardState, LogEntry, LogError, LogStart, LogStore, LogWrite};
+use ratoon_model::log_bounds::LogBounds;
+use ratoon_model::storage::{LogStorage, StorageError};
+use ratoon_model::types::{Index, Term};
 use rocksdb::{DB, DBRawIterator, Range, ReadOptions, WriteBatch, WriteOptions, properties};
 use slog::warn;
 
@@ -27,12 +35,6 @@ use super::log_records::{
 use super::log_size::LogSize;
 use super::witness::Witness;
 use super::{Options, Shared, durable_file, options, rocksdb_error, wal_check};
-use ratoon_core::fault::{self, Point};
-use ratoon_core::kv::StoreFault;
-use ratoon_core::limits::{MIB, RAFT_LOG_CHECK_BYTES, RAFT_LOG_PROBES, RAFT_MEMTABLE_BYTES_MAX};
-use ratoon_core::raft::{HardState, LogBounds, LogEntry, LogError, LogStart, LogStore, LogWrite};
-use ratoon_core::storage::{LogStorage, StorageError};
-use ratoon_core::types::{Index, Term};
 
 /// The free space above which a write needs no further check, because every write and every flush
 /// fits on the disk.
@@ -652,7 +654,7 @@ fn stored_len(entry: &LogEntry) -> u64 {
 
 const fn encoded_overhead() -> u64 {
     // Key, frame header, term.
-    (9 + ratoon_core::codec::frame::HEADER_BYTES + 8) as u64
+    (9 + HEADER_BYTES + 8) as u64
 }
 
 fn synced() -> WriteOptions {

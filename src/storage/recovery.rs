@@ -11,13 +11,12 @@
 //! An undo is the same swap, with the old node in the role of the new node. The recovered node then
 //! becomes `undone-recovery-<N>`.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use ratoon_core::fault::{self, Point};
-use ratoon_core::storage::StorageError;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::storage::StorageError;
 use walkdir::WalkDir;
 
 use super::data_dir::{IDENTITY, NODE_FILES};

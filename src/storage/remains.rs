@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use ratoon_core::kv::Family;
-use ratoon_core::raft::LogStore;
-use ratoon_core::storage::{Generations, StorageError};
-use ratoon_core::types::Index;
+use ratoon_model::kv::Family;
+use ratoon_model::log::LogStore;
+use ratoon_model::storage::{Generations, StorageError};
+use ratoon_model::types::Index;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::database_files::guess_current;

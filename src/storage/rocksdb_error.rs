@@ -1,6 +1,6 @@
 //! Converts RocksDB errors to storage errors.
 
-use ratoon_core::storage::StorageError;
+use ratoon_model::storage::StorageError;
 
 /// Converts an error, and classifies it as corruption, a full disk, or another failure. RocksDB
 /// reports a full disk only in the message text.

@@ -8,15 +8,14 @@
 //! uses no row that the majority does not confirm.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use prost::encoding::encode_varint;
+use ratoon_model::kv::Family;
 
 use super::rocksdb_error::table_number;
 use super::{Options, Shared, StateDb};
-use ratoon_core::kv::Family;
 
 const BLOCK_BYTES: usize = 32_768;
 const FULL_RECORD: u8 = 1;

@@ -15,12 +15,13 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use ratoon_api::fault::Point;
+use ratoon_model::codec::{frame, local};
+use ratoon_model::storage::StorageError;
+use ratoon_model::types::{ClusterId, NodeId};
+
 use super::data_dir::{IDENTITY, NODE_FILES};
 use super::{DataDir, durable_file};
-use ratoon_core::codec::{frame, local};
-use ratoon_core::fault::Point;
-use ratoon_core::storage::StorageError;
-use ratoon_core::types::{ClusterId, NodeId};
 
 pub(super) const RECORD_NAME: &str = "REPLACING";
 const RECORD_KEY: &[u8] = b"replacement";

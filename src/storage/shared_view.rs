@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-
-use ratoon_core::kv::{Cursor, Family, KvError, View};
+use ratoon_model::kv::{Cursor, Family, KvError, View};
 
 /// A view that has remembered this many rows clears them.
 const ROWS_MAX: usize = 64;

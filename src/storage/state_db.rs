@@ -15,9 +15,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_core::raft::LogStart;
-use ratoon_core::state::{applied_key, decode_applied};
-use ratoon_core::types::Index;
+use ratoon_api::fault::{self, Point};
+use ratoon_core::state::stored::{self, Applied};
+use ratoon_model::kv::{Batch, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
+use ratoon_model::limits::MIB;
+use ratoon_model::log::LogStart;
+use ratoon_model::storage::{StateStorage, StorageError};
+use ratoon_model::types::Index;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     ColumnFamily, DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions, properties,
@@ -25,14 +29,10 @@ use rocksdb::{
 
 use super::database_files::DatabaseFiles;
 use super::newest_versions::NewestVersions;
-use super::rocksdb_error::table_number;
+use super::rocksdb_error::{rocksdb_error, table_number};
 use super::shared_view::SharedView;
 use super::state_view::{LatestView, Purpose, SnapshotView};
-use super::{Options, Shared, durable_file, options, rocksdb_error};
-use ratoon_core::fault::{self, Point};
-use ratoon_core::kv::{Batch, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
-use ratoon_core::limits::MIB;
-use ratoon_core::storage::{StateStorage, StorageError};
+use super::{Options, Shared, durable_file, options};
 
 /// The size of the largest family that `compact_deletions` compacts. It leaves larger families to
 /// RocksDB: the few files that RocksDB has not compacted yet are a small share of such a family.
@@ -202,11 +202,11 @@ impl StateDb {
     /// The index and term of the last entry that the state has applied.
     pub fn last_entry(&self) -> Result<LogStart, StorageError> {
         let attempted = "reading the applied index of the state";
-        let row = self.inner.database.get_cf(self.inner.family(Family::Meta), applied_key());
+        let row = self.inner.database.get_cf(self.inner.family(Family::Meta), Applied::KEY);
         let row = row.map_err(|error| rocksdb_error(attempted, error))?;
         let row = row.ok_or_else(|| StorageError::corrupt(attempted, "it is missing"))?;
-        let (index, term) =
-            decode_applied(&row).map_err(|error| StorageError::corrupt(attempted, error))?;
+        let Applied { index, term, .. } =
+            stored::decode(&row).map_err(|error| StorageError::corrupt(attempted, error))?;
         Ok(LogStart { index, term })
     }
 

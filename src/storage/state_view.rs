@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_model::kv::{Cursor, Family, KvError, StoreFault, View};
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 
 use super::state_db::Inner;
-use ratoon_core::kv::{Cursor, Family, KvError, StoreFault, View};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {

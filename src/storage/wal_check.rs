@@ -32,11 +32,12 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use ratoon_api::fault::{self, Point};
+use ratoon_model::limits::RAFT_WAL_FILE_BYTES_MAX;
+use ratoon_model::storage::StorageError;
+
 use super::database_files::Numbered;
 use super::durable_file;
-use ratoon_core::fault::{self, Point};
-use ratoon_core::limits::RAFT_WAL_FILE_BYTES_MAX;
-use ratoon_core::storage::StorageError;
 
 /// Block size of WAL files, a constant of RocksDB's log format.
 const BLOCK_BYTES: usize = 32 * 1024;

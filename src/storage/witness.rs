@@ -12,8 +12,8 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use ratoon_core::codec::frame;
-use ratoon_core::storage::StorageError;
+use ratoon_model::codec::frame;
+use ratoon_model::storage::StorageError;
 
 use super::durable_file;
 

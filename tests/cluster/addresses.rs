@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use ratoon_client::{Client, Code, Profile};
-use ratoon_core::types::ClusterId;
 use ratoon_harness::Addresses;
+use ratoon_model::types::ClusterId;
 
 use crate::security::bad_input::callers::{profile, runtime};
 use crate::support::{Cluster, link_program};

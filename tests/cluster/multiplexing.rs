@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use ratoon_client::{Client, Code, CollectionName, Failure, Profile, Write};
-use ratoon_core::limits::{API_REQUESTS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use ratoon_core::proto::v1::{self, multiplex_request, multiplex_response};
+use ratoon_model::limits::{API_REQUESTS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_model::proto::v1::{self, multiplex_request, multiplex_response};
 use tokio::runtime::Runtime;
 
 use crate::security::bad_input::callers::{Api, name, runtime};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use ratoon_client::{Client, v1};
-use ratoon_core::types::{
+use ratoon_model::types::{
     Action, CloneCollection, Code, CollectionName, Condition, CreateTag, DeleteRange, Dependants,
     Expiry, HistoryOptions, Name, Record, Revision, ScanOptions, ScanShow, SettingsChange, Write,
     WriteBatch,

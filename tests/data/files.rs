@@ -7,9 +7,9 @@ use futures::stream;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ratoon_client::{Client, Code, Failure, Profile, Write};
-use ratoon_core::limits::{FILE_CHUNK_BYTES_MAX, MIB};
 use ratoon_harness::TcpProxy;
 use ratoon_harness::files::{directory_bytes, files_ending, flip_bit};
+use ratoon_model::limits::{FILE_CHUNK_BYTES_MAX, MIB};
 
 use crate::data::merges::script;
 use crate::security::bad_input::callers::runtime;

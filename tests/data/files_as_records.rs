@@ -2,7 +2,7 @@
 
 use futures::TryStreamExt;
 use ratoon_client::v1::{CollectionChunk, PullCollectionRequest};
-use ratoon_core::types::Code;
+use ratoon_model::types::Code;
 
 use crate::data::merges::script;
 use crate::security::bad_input::callers::{Api, name, refused, runtime};

@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ratoon_core::kv::{Batch, Family};
-use ratoon_core::storage::{Generations, StateStorage};
 use ratoon_harness::files::{files_ending, flip_bit};
+use ratoon_model::kv::{Batch, Family};
+use ratoon_model::storage::{Generations, StateStorage};
 use ratoon_storage::{DataDir, LiveFile, Options, Shared, StateDb};
 use serde_json::Value;
 

@@ -11,8 +11,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use ratoon_core::types::JoinToken;
 use ratoon_harness::POLL_INTERVAL;
+use ratoon_model::types::JoinToken;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::data::merges::script;

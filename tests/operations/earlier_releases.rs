@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Digest, FeatureLevels, JoinToken};
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Digest, FeatureLevels, JoinToken};
 use ratoon_net::PrivateKey;
 use ratoon_storage::objects::Encrypted;
 

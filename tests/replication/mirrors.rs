@@ -3,7 +3,7 @@
 use futures::TryStreamExt;
 use ratoon_client::v1::{CollectionChunk, PullCollectionRequest, WritePagesRequest};
 use ratoon_core::files::{digest_of, pieces};
-use ratoon_core::types::Code;
+use ratoon_model::types::Code;
 
 use crate::data::merges::{FUNCTIONS, script};
 use crate::security::bad_input::callers::{Api, name, refused, runtime};

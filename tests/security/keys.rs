@@ -4,12 +4,13 @@
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use ratoon_client::{Client, Code, CollectionName, Grants, Name, NodeId, Profile, v1};
 use ratoon_core::state::read;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::Keyring;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::Keyring;
 use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 
 use crate::security::bad_input::callers::{Api, bind, failure_of, profile, runtime};

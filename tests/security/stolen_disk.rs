@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use ratoon_client::{Code, Name, Profile};
-use ratoon_core::kv::View;
 use ratoon_core::state::{State, files, read, replication};
-use ratoon_core::storage::StateStorage;
+use ratoon_model::kv::View;
+use ratoon_model::storage::StateStorage;
 use ratoon_net::CertificateAuthority;
 
 use crate::cluster::bootstrap::{machines, wait_for_three_voters};

@@ -9,8 +9,8 @@ use rand::{RngExt, SeedableRng};
 use ratoon_client::v1::{self, ReplicationState};
 use ratoon_client::{Client, CollectionName, Failure, Name, Profile, RemoteChunks};
 use ratoon_core::files::{Chunk, ChunkSink, ChunkSource, Meter, pieces};
-use ratoon_core::limits::{KIB, MIB, PIECE_BYTES};
 use ratoon_harness::TcpProxy;
+use ratoon_model::limits::{KIB, MIB, PIECE_BYTES};
 use tokio::time::{sleep, timeout};
 
 use crate::security::bad_input::callers::{Api, profile, runtime};

@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use ratoon_core::limits::{BULK_IDLE_TIMEOUT_MS, MIB};
-use ratoon_core::types::{ClusterId, NodeId};
 use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
+use ratoon_model::limits::{BULK_IDLE_TIMEOUT_MS, MIB};
+use ratoon_model::types::{ClusterId, NodeId};
 use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
 use slog::{Discard, Logger, o};
 

@@ -11,12 +11,12 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::Result;
-use ratoon_core::limits::MIB;
 use ratoon_harness::Node;
+use ratoon_model::limits::MIB;
+use transfer::FaultPlan;
 
 use super::checks::Minimum;
 use super::cluster::ChaosCluster;
-use transfer::FaultPlan;
 
 pub use membership::AWAY_FIRST;
 

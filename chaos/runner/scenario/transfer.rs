@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use ratoon_core::limits::BULK_IDLE_TIMEOUT_MS;
 use ratoon_harness::measure::shown;
 use ratoon_harness::proxy::Link;
+use ratoon_harness::{Channel, NodeNumber};
+use ratoon_model::limits::BULK_IDLE_TIMEOUT_MS;
 
 use crate::cluster::{ChaosCluster, INITIAL_NODES};
 use crate::kind::{self, Kind};
 use crate::pull::PullProgress;
 use crate::timeline::FaultTotals;
-use ratoon_harness::{Channel, NodeNumber};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FaultPlan {

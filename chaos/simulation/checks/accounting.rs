@@ -10,18 +10,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
-use ratoon_core::codec::stored::{
-    self, Account, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record, Upload,
-};
-use ratoon_core::codec::{encode_entry, encode_request};
 use ratoon_core::files::{ChunkRef, chunks_of};
-use ratoon_core::kv::{Batch, Family, KeyWrites, View};
-use ratoon_core::proto::internal::v1::{ChunkClaim, ChunkRow, Replication};
-use ratoon_core::proto::v1::ChunkList;
-use ratoon_core::state::{State, applied_key, read};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{Command, Committed, Name, NamespacePattern, Payload, Request};
+use ratoon_core::state::files::messages::{ChunkClaim, ChunkRow};
+use ratoon_core::state::replication::messages::Replication;
+use ratoon_core::state::stored::{
+    self, Account, Applied, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record,
+    Upload,
+};
+use ratoon_core::state::{State, read};
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::{Batch, Family, KeyWrites, View};
+use ratoon_model::proto::v1::ChunkList;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{Command, Committed, Name, NamespacePattern, Payload, Request};
 
 /// The number of entries between two comparisons. An accounting error persists, so infrequent
 /// comparisons suffice.
@@ -114,7 +116,7 @@ impl Accounting {
             Committed { index: self.state.applied() + 1, term: self.state.applied_term(), payload };
         let mut batch = Batch::default();
         self.state.apply(&self.db.latest(), &mut batch, &entry)?.reply?;
-        batch.set(Family::Meta, applied_key(), KeyWrites::default());
+        batch.set(Family::Meta, Applied::KEY.to_vec(), KeyWrites::default());
         for time in batch.family(Family::Times).puts.clone().into_keys() {
             batch.set(Family::Times, time, KeyWrites::default());
         }
@@ -379,8 +381,8 @@ fn message<M: Message + Default>(row: &[u8]) -> Result<M> {
 #[cfg(test)]
 mod tests {
     use ratoon_core::state::{Genesis, genesis};
-    use ratoon_core::types::{
-        Addresses, ClusterId, CollectionName, Keyring, Node, NodeId, RegisteredClient,
+    use ratoon_model::types::{
+        Addresses, ClusterId, CollectionName, FIRST_LEVEL, Keyring, Node, NodeId, RegisteredClient,
     };
 
     use super::*;
@@ -401,7 +403,7 @@ mod tests {
             keyring: Keyring::of_node((id, [0; 32])),
             created_unix_ms: 1,
             client: RegisteredClient::first([0; 32]),
-            feature_level: ratoon_core::types::FIRST_LEVEL,
+            feature_level: FIRST_LEVEL,
         }))?;
         let mut accounting = Accounting::begin(&first)?;
         accounting.insert(Command::create_collection(CollectionName::parse("default", "c")?))?;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::codec;
-use ratoon_core::proto::internal::v1::change_membership::Kind;
-use ratoon_core::types::{Command, Committed, Index, NodeId, Payload, Term};
+use ratoon_model::codec;
+use ratoon_model::proto::internal::v1::change_membership::Kind;
+use ratoon_model::types::{Command, Committed, Index, NodeId, Payload, Term};
 
 /// Index of the first entry: the initial state is at index 1.
 pub const FIRST_INDEX: Index = 2;

@@ -2,8 +2,8 @@
 //! receiver has pinned.
 
 use anyhow::{Result, ensure};
-use ratoon_core::raft::LogStart;
-use ratoon_core::types::{Index, NodeId, Pin};
+use ratoon_model::log::LogStart;
+use ratoon_model::types::{Index, NodeId, Pin};
 
 /// Called when a node compacts its log up to `start`; its state is durable up to `persisted`.
 pub fn check(node: NodeId, start: LogStart, persisted: Index, pins: &[Pin]) -> Result<()> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use ratoon_core::state::ContentDigest;
-use ratoon_core::types::{Index, NodeId};
+use ratoon_model::types::{Index, NodeId};
 
 #[derive(Default)]
 pub struct Digests {

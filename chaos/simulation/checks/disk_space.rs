@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::{Result, ensure};
-use ratoon_core::codec;
-use ratoon_core::proto::v1::write::Action;
-use ratoon_core::raft::{LogEntry, LogWrite};
-use ratoon_core::types::{Command, NodeId, Term};
+use ratoon_model::codec;
+use ratoon_model::log::{LogEntry, LogWrite};
+use ratoon_model::proto::v1::write::Action;
+use ratoon_model::types::{Command, NodeId, Term};
 
 use super::message::entry_data;
 

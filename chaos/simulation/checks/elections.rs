@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{NodeId, Term};
+use ratoon_model::types::{NodeId, Term};
 
 #[derive(Default)]
 pub struct Elections {

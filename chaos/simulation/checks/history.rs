@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::types::{Action, Index, WriteBatch};
 use ratoon_history::{Effect, History, Operation, Outcome};
+use ratoon_model::types::{Action, Index, WriteBatch};
 
 use super::replay::Replay;
 use crate::responses::existed;

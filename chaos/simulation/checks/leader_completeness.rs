@@ -2,7 +2,7 @@
 //! or in its snapshot.
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::types::{NodeId, Term};
+use ratoon_model::types::{NodeId, Term};
 
 use super::committed::CommittedLog;
 use super::log_matching::LogMatching;

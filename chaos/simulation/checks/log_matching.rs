@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::raft::{LogStart, LogStore, LogWrite};
-use ratoon_core::storage::memory::MemoryLog;
-use ratoon_core::types::{Digest, Index, NodeId, Term};
+use ratoon_model::log::{LogStart, LogStore, LogWrite};
+use ratoon_model::storage::memory::MemoryLog;
+use ratoon_model::types::{Digest, Index, NodeId, Term};
 
 #[derive(Default)]
 pub struct LogMatching {

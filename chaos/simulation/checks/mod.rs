@@ -29,14 +29,14 @@ mod tests;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::raft::{Boot, HardState, InstallPlan, LogStart, LogWrite, RaftStatus};
-use ratoon_core::state::{ContentDigest, read};
-use ratoon_core::storage::memory::{MemoryLog, MemoryState};
-use ratoon_core::types::{Committed, EncodedResponse, Index, NodeId, Pin, Role, SnapshotId, Term};
-
 use message::Message;
+use ratoon_core::state::{ContentDigest, read};
 use ratoon_history::{History, OperationId, Outcome, linearizable};
+use ratoon_model::kv::View;
+use ratoon_model::log::{HardState, InstallPlan, LogStart, LogWrite};
+use ratoon_model::storage::memory::{MemoryLog, MemoryState};
+use ratoon_model::types::{Committed, EncodedResponse, Index, NodeId, Pin, Role, SnapshotId, Term};
+use ratoon_raft::{Boot, RaftStatus};
 
 use crate::model::reference::Reference;
 

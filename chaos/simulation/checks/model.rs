@@ -9,17 +9,16 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::codec;
-use ratoon_core::kv::View;
-use ratoon_core::types::{Command, Committed, EncodedResponse, Failure, Index, Payload};
+use ratoon_history::random::Random;
+use ratoon_model::codec;
+use ratoon_model::kv::View;
+use ratoon_model::types::{Command, Committed, EncodedResponse, Failure, Index, Payload};
 
 use crate::cluster::{EPOCH_MS, changes, collection};
-use crate::model::draw::Draw;
-use crate::model::draw::is_about_collection;
+use crate::model::draw::{Draw, is_about_collection};
 use crate::model::fields::{collection_in, decode_valid};
 use crate::model::reads;
 use crate::model::reference::{Actual, Answer, Prediction, Reference, agree};
-use ratoon_history::random::Random;
 
 /// Number of random reads in each check of a final state.
 const READS: usize = 30;

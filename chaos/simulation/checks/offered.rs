@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_model::types::{NodeId, SnapshotId};
 use ratoon_snapshot::SnapshotReference;
 use ratoon_snapshot::proto::PullRequest;
 

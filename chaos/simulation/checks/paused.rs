@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{Index, NodeId, Term};
+use ratoon_model::types::{Index, NodeId, Term};
 
 /// A leader's view of a live member.
 #[derive(Clone, Copy, Debug)]

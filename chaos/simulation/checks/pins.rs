@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use ratoon_core::codec;
-use ratoon_core::raft::LogEntry;
-use ratoon_core::types::{Command, Committed, Index, Node, NodeId, Payload, Pin, Term};
+use ratoon_model::codec;
+use ratoon_model::log::LogEntry;
+use ratoon_model::types::{Command, Committed, Index, Node, NodeId, Payload, Pin, Term};
 
 use super::disk_space::command_in;
 

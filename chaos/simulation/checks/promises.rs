@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::raft::HardState;
-use ratoon_core::types::{Index, NodeId, Term};
+use ratoon_model::log::HardState;
+use ratoon_model::types::{Index, NodeId, Term};
 
 use super::message::{
     APPEND_RESPONSE, Message, PRE_VOTE_RESPONSE, REQUEST_PRE_VOTE, REQUEST_VOTE, VOTE_RESPONSE,

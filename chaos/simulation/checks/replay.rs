@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::codec;
-use ratoon_core::kv::Batch;
 use ratoon_core::state::{ContentDigest, Genesis, State, content_digest, genesis};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{
+use ratoon_model::codec;
+use ratoon_model::kv::Batch;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{
     Action, Command, Committed, EncodedResponse, Failure, Index, Payload, Request, SessionSequence,
     WriteBatch,
 };

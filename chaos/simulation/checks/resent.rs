@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_model::types::{NodeId, SnapshotId};
 
 /// Identifies a chunk: part, and chunk within the part.
 pub type ChunkId = (u32, u32);

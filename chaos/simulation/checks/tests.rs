@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ratoon_core::codec;
-use ratoon_core::raft::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_core::state::ContentDigest;
-use ratoon_core::types::{
-    Action, Addresses, CollectionName, Command, Committed, Condition, Digest, EncodedResponse,
-    Node, NodeId, Payload, Pin, Request, SnapshotId, Write, WriteBatch,
+use ratoon_history::{Effect, History, Outcome, linearizable};
+use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, Digest,
+    EncodedResponse, Node, NodeId, Payload, Pin, Request, SnapshotId, Write, WriteBatch,
 };
+use ratoon_model::{codec, manifest};
 use ratoon_snapshot::proto::PullRequest;
 use ratoon_snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
 
@@ -31,7 +33,6 @@ use super::replay::Replay;
 use super::resent::Resent;
 use super::snapshots::Snapshots;
 use super::{compaction, history, leader_completeness, pins, transfers};
-use ratoon_history::{Effect, History, Outcome, linearizable};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -44,8 +45,7 @@ fn a_wrong_answer_and_a_lost_command_are_detected() {
     let entry = Committed { index: 2, term: 1, payload };
     let mut model = Model::default();
     model.follow(std::slice::from_ref(&entry)).unwrap();
-    let opened =
-        |session| EncodedResponse::of(&ratoon_core::proto::v1::OpenSessionResponse { session });
+    let opened = |session| EncodedResponse::of(&v1::OpenSessionResponse { session });
     let check = |model: &Model, reply| model.check(0, &entry, &(2, Ok(opened(reply))));
     check(&model, 2).unwrap();
     check(&model, 3).unwrap_err();
@@ -351,7 +351,7 @@ fn a_request_to_a_source_that_did_not_offer_the_snapshot_is_detected() {
     let source = |node| SnapshotSource { node, address: String::new() };
     let reference = |id, node| SnapshotReference {
         id: ratoon_snapshot::Digest([id; 32]),
-        cluster: ratoon_core::manifest::cluster_id(ratoon_core::types::ClusterId([7; 16])),
+        cluster: manifest::cluster_id(ClusterId([7; 16])),
         total_bytes: 1,
         parts: 1,
         manifest_bytes: 1,
@@ -537,10 +537,8 @@ fn a_log_order_that_contradicts_client_times_is_detected() {
         let value = if index == 8 { "a" } else { "b" };
         let effect = put(value, Condition::Always);
         let Effect::Write(batch) = effect.clone() else { unreachable!() };
-        let reply = EncodedResponse::of(&ratoon_core::proto::v1::BatchResponse {
-            existed: vec![false],
-            ..Default::default()
-        });
+        let reply =
+            EncodedResponse::of(&v1::BatchResponse { existed: vec![false], ..Default::default() });
         replay.executed.insert(index, (batch, Ok(reply)));
         wrote(&mut history, called, ended, effect, index, false);
     }

@@ -2,7 +2,7 @@
 //! snapshot or has staged files, and no source has a slot in use.
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::NodeId;
+use ratoon_model::types::NodeId;
 use ratoon_snapshot::TransferStatus;
 
 /// Checks that a node's pull has ended and that it has no staged files.

@@ -4,22 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::checks::DIGEST_EVERY;
-use crate::cluster::workers::{OPERATIONS_MAX, Workers};
 use anyhow::{Context, Result, anyhow, ensure};
 use ratoon_core::integrity::{OpenedState, open_state};
-use ratoon_core::raft::{Config, Core, HardState, LogStart, LogStore};
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, CommitClock, Dispatcher, LogWriter, MembershipWatch,
     SeedKeeper, Snapshots, Task,
 };
 use ratoon_core::state::{self, Genesis, State};
-use ratoon_core::storage::Generations;
-use ratoon_core::storage::LogStorage;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::Storage;
-use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
-use ratoon_core::types::{Addresses, Node, NodeId, NodeKey, Register};
+use ratoon_model::log::{HardState, LogStart, LogStore};
+use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
+use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
+use ratoon_model::types::{
+    Addresses, ClusterId, FIRST_LEVEL, Node, NodeId, NodeKey, Register, RegisteredClient,
+};
+use ratoon_raft::{Config, Core};
 use ratoon_snapshot::proto::{RateLimit, Sender, receiver, sender};
 use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore, PinPolicy};
 
@@ -31,6 +29,8 @@ use super::machine::{Api, Disk, Machine, MachineEvent, Process};
 use super::staging::{StagedChunk, Staging};
 use super::tasks::FLUSH_EVERY_US;
 use super::{Cluster, EPOCH_MS, Event, keys};
+use crate::checks::DIGEST_EVERY;
+use crate::cluster::workers::{OPERATIONS_MAX, Workers};
 
 /// Factor by which a boot raises the probability of a disk failure.
 const BOOT_FAILURES: u64 = 20;
@@ -53,8 +53,8 @@ impl Cluster {
             node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false, priority: 0 },
             keyring: keys::first_keyring(),
             created_unix_ms: EPOCH_MS,
-            client: ratoon_core::types::RegisteredClient::first([0; 32]),
-            feature_level: ratoon_core::types::FIRST_LEVEL,
+            client: RegisteredClient::first([0; 32]),
+            feature_level: FIRST_LEVEL,
         }
     }
 
@@ -279,7 +279,7 @@ impl Cluster {
             unwritten_bytes_max: settings.unwritten_bytes_max,
             run_bytes_min: settings.run_bytes,
             run_bytes_max: settings.run_bytes,
-            ..ratoon_core::manifest::receiver_options(node, self.id, seed)
+            ..ratoon_model::manifest::receiver_options(node, self.id, seed)
         };
         let last = self.machine(node).disk.staging.last.clone();
         let source = sender::SenderOptions {
@@ -387,7 +387,7 @@ impl Disk {
 fn config(
     settings: &crate::settings::Settings,
     node: NodeId,
-    cluster: ratoon_core::types::ClusterId,
+    cluster: ClusterId,
     boot: u64,
 ) -> Config {
     Config {

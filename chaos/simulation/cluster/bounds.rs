@@ -1,10 +1,9 @@
 //! Compares the memory and disk usage of a node with its bounds.
 
 use anyhow::Result;
-use ratoon_core::limits::{BULK_PIECE_BYTES_MAX, RAFT_QUEUE_MAX};
-use ratoon_core::storage::Generations;
-use ratoon_core::storage::Storage;
-use ratoon_core::types::NodeId;
+use ratoon_model::limits::{BULK_PIECE_BYTES_MAX, RAFT_QUEUE_MAX};
+use ratoon_model::storage::{Generations, Storage};
+use ratoon_model::types::NodeId;
 use ratoon_snapshot::store::SnapshotStore;
 
 use super::Cluster;

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::limits::BULK_IDLE_TIMEOUT_MS;
-use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_history::random::Random;
+use ratoon_model::limits::BULK_IDLE_TIMEOUT_MS;
+use ratoon_model::types::{NodeId, SnapshotId};
 use ratoon_snapshot::proto::{ByteRange, ChunkHeader, PullRequest, PullResponse, receiver, sender};
 
 use super::network::Channel;
 use super::{Cluster, Event};
-use ratoon_history::random::Random;
 
 /// Interval at which a stalled stream is checked.
 const STALL_US: u64 = 150_000;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::{Context, Result};
-use ratoon_core::types::{NodeId, Now, SnapshotId};
+use ratoon_model::types::{NodeId, Now, SnapshotId};
 use ratoon_snapshot::proto::receiver::{
     DiskOperation, DiskResult, Event, HelpRequest, Input, Output, Receiver, ReceiverOptions,
 };

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::raft;
-use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_model::types::{NodeId, SnapshotId};
+use ratoon_raft;
 use ratoon_snapshot::Digest;
 use ratoon_snapshot::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, Sender, cut_frame};
 use ratoon_snapshot::proto::{ByteRange, ChunkHeader};
@@ -129,7 +129,7 @@ impl Cluster {
         // The snapshot may already be removed.
         let _ = disk.store.set_aside(id, "corrupt");
         disk.forget_removed();
-        self.report(node, raft::Input::SnapshotLost { id });
+        self.report(node, ratoon_raft::Input::SnapshotLost { id });
     }
 
     /// Verifies a whole stored part.

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::raft::{Answer, ClientRequest};
 use ratoon_core::replica::calls;
-use ratoon_core::types::{
+use ratoon_history::{Effect, OperationId, Outcome};
+use ratoon_model::types::{
     Action, Code, CollectionName, Command, Condition, Failure, Index, NodeId, Record, Register,
     Request, Retry, SessionSequence, Write, WriteBatch,
 };
+use ratoon_raft::{Answer, ClientRequest};
 
 use super::{Ask, Cluster, Event};
 use crate::responses::{existed, session_in};
-use ratoon_history::{Effect, OperationId, Outcome};
 
 /// The origin of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

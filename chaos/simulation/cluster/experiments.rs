@@ -5,11 +5,11 @@
 //! applied the whole log.
 
 use anyhow::Result;
-use ratoon_core::codec::encode_request;
-use ratoon_core::proto::v1;
-use ratoon_core::raft::Answer;
 use ratoon_core::replica::calls;
-use ratoon_core::types::{CollectionName, Command, NodeId, Request};
+use ratoon_model::codec::encode_request;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{CollectionName, Command, NodeId, Request};
+use ratoon_raft::Answer;
 
 use super::clients::{Caller, Response, collection};
 use super::{Ask, Cluster, Event};

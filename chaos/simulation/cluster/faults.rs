@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use ratoon_core::host::FileOptions;
-use ratoon_core::raft::{ClientRequest, Input, Route};
-use ratoon_core::storage::Storage;
-use ratoon_core::types::{NodeId, Role, SnapshotId};
+use ratoon_model::storage::Storage;
+use ratoon_model::types::{NodeId, Role, SnapshotId};
+use ratoon_raft::{ClientRequest, Input, Route};
 use ratoon_snapshot::SnapshotOffer;
 
 use super::calls::Origin;

@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-use ratoon_core::raft::{Core, Halt, HardState, LogStart};
 use ratoon_core::state::State;
-use ratoon_core::storage::{Generations, StateStorage, Storage};
-use ratoon_core::types::{ConfState, NodeId};
+use ratoon_model::log::{HardState, LogStart};
+use ratoon_model::storage::{Generations, StateStorage, Storage};
+use ratoon_model::types::{ConfState, NodeId};
+use ratoon_raft::{Core, Halt};
 
 use super::Cluster;
 use super::machine::Disk;

@@ -7,11 +7,11 @@ mod stalls;
 mod tests;
 
 use ratoon_core::host::Host;
-use ratoon_core::proto::v1::{self, NodeRole};
 use ratoon_core::replica::{ChannelSample, Dialled, PeerChannels, data_age_ms};
 use ratoon_core::state::read;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ConditionCode, NodeId, Role};
+use ratoon_model::proto::v1::{self, NodeRole};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{ConditionCode, NodeId, Role};
 use ratoon_snapshot::TransferStatus;
 
 use super::Cluster;

@@ -7,10 +7,10 @@ use futures::FutureExt;
 use futures::channel::oneshot::Sender;
 use ratoon_core::host::{Host, JobOptions, Priority, ScrubOptions};
 use ratoon_core::integrity::{self, ScrubAnswer, ScrubCall};
-use ratoon_core::raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_core::replica::timing::scrub_call_ms_max;
 use ratoon_core::replica::{ApplyOutput, calls};
-use ratoon_core::types::{Code, Failure, Index, NodeId, Role};
+use ratoon_model::types::{Code, Failure, Index, NodeId, Role};
+use ratoon_raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_snapshot::proto::receiver;
 
 use super::calls::Origin;

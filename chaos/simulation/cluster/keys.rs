@@ -4,10 +4,10 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::limits::CROSS_CERTIFICATES_MAX;
 use ratoon_core::state::read;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};
+use ratoon_model::limits::CROSS_CERTIFICATES_MAX;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};
 
 use super::Cluster;
 use super::boot::FOUNDER;

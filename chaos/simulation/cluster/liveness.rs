@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use ratoon_core::codec::decode_entry;
-use ratoon_core::raft::{ClientRequest, LogStore};
 use ratoon_core::replica::Method;
 use ratoon_core::state::first_to_advance;
-use ratoon_core::storage::{LogStorage, StateStorage, Storage};
-use ratoon_core::types::{ConfState, Index, NodeId, Payload, Role};
+use ratoon_model::codec::{self, decode_entry};
+use ratoon_model::log::LogStore;
+use ratoon_model::storage::{LogStorage, StateStorage, Storage};
+use ratoon_model::types::{ConfState, Index, NodeId, Payload, Role};
+use ratoon_raft::ClientRequest;
 use ratoon_snapshot::TransferState;
 
 use super::Cluster;
@@ -343,7 +344,7 @@ impl Cluster {
             let Payload::Command(bytes) = &entry.payload else { continue };
             let (_, request) = decode_entry(bytes.clone())?;
             let is_value = request.len() as u64 > VALUE_BYTES_MIN
-                && ratoon_core::codec::decode_request(request.clone())?.session.is_some();
+                && codec::decode_request(request.clone())?.session.is_some();
             if is_value {
                 let earlier = seen.insert((entry.term, request), index);
                 ensure!(earlier.is_none(), "a retry was appended again: {earlier:?} and {index}");

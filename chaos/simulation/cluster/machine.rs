@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use ratoon_core::admin::{CertificateCache, Issued};
+use ratoon_core::admin::CertificateCache;
 use ratoon_core::integrity::ScrubAnswer;
-use ratoon_core::raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_core::replica::calls::{Forwarding, Known};
 use ratoon_core::replica::{
     AddressBook, CommitClock, Dialler, Dispatcher, Live, MembershipWatch, PeerChannels, SeedKeeper,
     Snapshots, Task,
 };
-use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
-use ratoon_core::types::{Index, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
+use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
+use ratoon_model::types::{Index, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
+use ratoon_raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_snapshot::manifest::Manifest;
 use ratoon_snapshot::proto::staging::DiskQueue;
 use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore};

@@ -39,9 +39,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use bulk_link::{BulkLink, LinkEvent};
 use bytes::Bytes;
-use ratoon_core::raft::{ClientRequest, Input};
-use ratoon_core::types::{ClusterId, NodeId, SnapshotId};
+use ratoon_history::random::Random;
+use ratoon_model::types::{ClusterId, NodeId, SnapshotId};
+use ratoon_raft::{ClientRequest, Input};
 use slog::Logger;
 
 use crate::checks::Checks;
@@ -49,9 +51,6 @@ use crate::figures::Figures;
 use crate::settings::Settings;
 use crate::trace::{Listener, Trace};
 use crate::world::{Environment, Site};
-use ratoon_history::random::Random;
-
-use bulk_link::{BulkLink, LinkEvent};
 pub use clients::{Caller, Response, collection};
 use clients::{Client, ClientEvent};
 pub use experiments::changes;

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ratoon_core::types::NodeId;
+use ratoon_history::random::Random;
+use ratoon_model::types::NodeId;
 
 use crate::settings::NetworkSettings;
-use ratoon_history::random::Random;
 
 /// A message between nodes.
 #[derive(Clone, Debug)]

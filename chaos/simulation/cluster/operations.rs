@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use futures::FutureExt;
-use ratoon_core::admin::{self, Credentials, Enrollment, Issued, NewToken, Validity};
+use ratoon_core::admin::{self, Credentials, Enrollment, NewToken};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::types::{
-    Addresses, Command, Failure, FeatureLevels, Grants, Keyring, MembershipChange, Name, NodeId,
-    RegisteredClient, Request,
+use ratoon_model::types::{
+    Addresses, Command, Failure, FeatureLevels, Grants, Issued, Keyring, MembershipChange, Name,
+    NodeId, RegisteredClient, Request, Validity,
 };
 
 use super::boot::FOUNDER;

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
-use ratoon_core::raft::Answer;
-use ratoon_core::types::{
+use ratoon_model::types::{
     Code, Command, Failure, Grants, Keyring, MembershipChange, NodeId, Release, Retry,
     SessionSequence, SettingsChange,
 };
+use ratoon_raft::Answer;
 
 use super::boot::addresses;
 use super::clients::{Caller, Response, collection, propose};

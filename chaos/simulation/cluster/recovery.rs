@@ -1,13 +1,12 @@
 //! The state that a cluster must reach by itself after all faults have ended.
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::limits::{BUILD_RETRY_MS, CLOCK_SKEW_MS_MAX, OFFER_PAUSE_MS_MAX};
 use ratoon_core::replica::Readiness;
 use ratoon_core::state::content_digest;
-use ratoon_core::storage::Generations;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::Storage;
-use ratoon_core::types::{ConfState, NodeId, Role};
+use ratoon_model::limits::{BUILD_RETRY_MS, CLOCK_SKEW_MS_MAX, OFFER_PAUSE_MS_MAX};
+use ratoon_model::storage::{Generations, StateStorage, Storage};
+use ratoon_model::types::{ConfState, NodeId, Role};
+use ratoon_raft::RaftStatus;
 
 use super::Cluster;
 use super::machine::{Machine, Stored, Waiting};
@@ -97,7 +96,7 @@ impl Cluster {
             && !machine.disk.seeds.iter().any(|seed| conf_state.contains(*seed))
     }
 
-    fn raft_status(&self, node: NodeId) -> &ratoon_core::raft::RaftStatus {
+    fn raft_status(&self, node: NodeId) -> &RaftStatus {
         self.machine(node).process.as_ref().expect("it lives").core.status()
     }
 

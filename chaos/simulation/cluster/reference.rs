@@ -5,13 +5,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::codec::decode_entry;
-use ratoon_core::kv::{Batch, View};
-use ratoon_core::proto::internal::v1::{Page, ReceivePage};
 use ratoon_core::state::State;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
-use ratoon_core::types::{Command, EncodedResponse, Failure, Index, Payload};
+use ratoon_core::state::replication::messages::Page;
+use ratoon_model::codec::decode_entry;
+use ratoon_model::kv::{Batch, View};
+use ratoon_model::proto::internal::v1::ReceivePage;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState};
+use ratoon_model::types::{Command, EncodedResponse, Failure, Index, Payload};
 
 use super::Cluster;
 use crate::model::fields::decode_valid;

@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use ratoon_core::types::{FIRST_LEVEL, FeatureLevel, NodeId, Release};
+use ratoon_history::random::Random;
+use ratoon_model::types::{FIRST_LEVEL, FeatureLevel, NodeId, Release};
 
 use super::{Cluster, Event};
-use ratoon_history::random::Random;
 
 const RESTART_US_MAX: u64 = 300_000;
 /// How long a forgotten machine is down, in request timeouts: long enough for a request to finalize

@@ -9,17 +9,18 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::codec::{decode_entry, decode_request};
 use ratoon_core::host::ScrubOptions;
 use ratoon_core::integrity::{CallKind, ScrubCall, Trust};
-use ratoon_core::kv::{Batch, Family, KvError, View};
-use ratoon_core::proto::v1::Transfer;
-use ratoon_core::raft::{ClientRequest, Condition, LogStore, RequestId};
 use ratoon_core::state::scrub::compared;
 use ratoon_core::state::{files, read};
-use ratoon_core::storage::memory::{Flip, MemoryCheckpoint, MemoryState};
-use ratoon_core::storage::{Generations, StateStorage, Storage};
-use ratoon_core::types::{Command, Committed, Index, NodeId, Payload};
+use ratoon_model::codec::{decode_entry, decode_request};
+use ratoon_model::kv::{Batch, Family, KvError, View};
+use ratoon_model::log::LogStore;
+use ratoon_model::proto::v1::Transfer;
+use ratoon_model::storage::memory::{Flip, MemoryCheckpoint, MemoryState};
+use ratoon_model::storage::{Generations, StateStorage, Storage};
+use ratoon_model::types::{Command, Committed, Index, NodeId, Payload};
+use ratoon_raft::{ClientRequest, Condition, RequestId};
 
 use super::boot::FOUNDER;
 use super::faults::Fault;

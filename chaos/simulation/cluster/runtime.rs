@@ -1,18 +1,17 @@
 //! Passes inputs to a node's core, and turns its outputs into events.
 
 use anyhow::{Result, bail};
-use ratoon_core::codec::peer::encode_envelope;
-use ratoon_core::proto::internal::v1::Envelope;
-use ratoon_core::raft::{
-    Answer, Core, Input, InstalledState, LogWrite, Output, RaftStatus, RequestId,
-};
 use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task, calls};
 use ratoon_core::state::read;
-use ratoon_core::storage::LogStorage;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::Storage;
-use ratoon_core::types::{Code, Failure, Index, Node, NodeId, Payload, Revision, Role, SnapshotId};
+use ratoon_model::codec::peer::encode_envelope;
+use ratoon_model::log::LogWrite;
+use ratoon_model::proto::internal::v1::Envelope;
+use ratoon_model::storage::{LogStorage, StateStorage, Storage};
+use ratoon_model::types::{
+    Code, Failure, Index, Node, NodeId, Payload, Revision, Role, SnapshotId,
+};
+use ratoon_raft::{Answer, Core, Input, InstalledState, Output, RaftStatus, RequestId};
 use ratoon_snapshot::SnapshotOffer;
 use ratoon_snapshot::proto::receiver;
 

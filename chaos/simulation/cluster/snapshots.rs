@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::{Family, View};
-use ratoon_core::raft::{ClientRequest, Input, LogStore};
 use ratoon_core::state::{State, content_digest};
-use ratoon_core::storage::Storage;
-use ratoon_core::types::{Digest, NodeId, Role};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::log::LogStore;
+use ratoon_model::manifest;
+use ratoon_model::storage::Storage;
+use ratoon_model::types::{Digest, NodeId, Role};
+use ratoon_raft::{ClientRequest, Input};
 use ratoon_snapshot::manifest::{Manifest, Part, encode_manifest};
 use ratoon_snapshot::store::{DigestCache, FileIdentity, SnapshotStore, Sums, sum_bytes};
 
@@ -71,10 +73,10 @@ impl Cluster {
         let described =
             described.map(|(at, part)| describe(at, part, generation, chunk_bytes, digests));
         let manifest = Manifest {
-            cluster: ratoon_core::manifest::cluster_id(cluster),
+            cluster: manifest::cluster_id(cluster),
             index: state.applied(),
             term: state.applied_term(),
-            metadata: ratoon_core::manifest::metadata(state.conf_state()),
+            metadata: manifest::metadata(state.conf_state()),
             chunk_bytes,
             parts: described.collect(),
             created_unix_ms: now.unix_ms,

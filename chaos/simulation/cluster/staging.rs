@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::types::{NodeId, SnapshotId};
+use ratoon_history::random::Random;
+use ratoon_model::types::{NodeId, SnapshotId};
 use ratoon_snapshot::manifest::{self, Manifest};
 use ratoon_snapshot::proto::PullRecord;
 use ratoon_snapshot::proto::receiver::{
@@ -21,7 +22,6 @@ use ratoon_snapshot::{Digest, TransferState, TransferStatus};
 use super::Cluster;
 use super::machine::{Disk, Stored};
 use crate::checks::resent::ChunkId;
-use ratoon_history::random::Random;
 
 /// A power loss reverts whole blocks of this many bytes.
 const BLOCK_BYTES: usize = 64;

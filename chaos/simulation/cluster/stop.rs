@@ -5,7 +5,7 @@ use futures::FutureExt;
 use ratoon_core::admin;
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::replica::Task;
-use ratoon_core::types::{NodeId, Role};
+use ratoon_model::types::{NodeId, Role};
 
 use super::Cluster;
 use crate::world::Effect;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_core::types::NodeId;
+use ratoon_model::types::NodeId;
 
 use super::{Ask, Caller, Cluster, Event, Response};
 

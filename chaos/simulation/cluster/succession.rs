@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::files::PackId;
 use ratoon_core::memory::Machine;
-use ratoon_core::proto::internal::v1::Authority;
-use ratoon_core::raft::{HardState, LogStart, LogStore};
 use ratoon_core::recovery::{replay_log, take_over};
 use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch};
 use ratoon_core::state::{files, read};
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::storage::{Generations, StateStorage, Storage};
-use ratoon_core::types::{Keyring, Node, NodeId, Role};
+use ratoon_model::log::{HardState, LogStart, LogStore};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::Authority;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::storage::{Generations, StateStorage, Storage};
+use ratoon_model::types::{Keyring, Node, NodeId, Role};
 
 use super::boot::addresses;
 use super::operator::Operator;

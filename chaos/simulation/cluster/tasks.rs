@@ -1,16 +1,15 @@
 //! Long-running tasks of a node.
 
 use anyhow::{Context, Result, anyhow, bail};
-use ratoon_core::kv::Family;
-use ratoon_core::raft::Input;
 use ratoon_core::replica::timing::{FLUSH_DELETIONS_EVERY_MS, PREPARE_PAUSE_MS};
 use ratoon_core::replica::{PrepareError, Task};
 use ratoon_core::state;
-use ratoon_core::storage::Generations;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::Storage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{Index, NodeId, SnapshotId};
+use ratoon_core::state::stored::{self, Applied};
+use ratoon_model::kv::Family;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::storage::{Generations, StateStorage, Storage};
+use ratoon_model::types::{Index, NodeId, SnapshotId};
+use ratoon_raft::Input;
 use ratoon_snapshot::proto::receiver::Input as ReceiverInput;
 
 use super::Cluster;
@@ -154,8 +153,8 @@ impl Disk {
         let directory = self.data.directory();
         let Some(current) = directory.current_generation()? else { return Ok(0) };
         let db = directory.state(current).context("the current generation exists")?;
-        let row = db.get_persisted(Family::Meta, &state::applied_key())?;
-        let (index, _) = state::decode_applied(&row.context("no applied index is durable")?)?;
+        let row = db.get_persisted(Family::Meta, Applied::KEY)?;
+        let Applied { index, .. } = stored::decode(&row.context("no applied index is durable")?)?;
         Ok(index)
     }
 }

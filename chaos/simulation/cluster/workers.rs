@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 
 use anyhow::{Context, Result};
-use ratoon_core::raft::Input;
 use ratoon_core::replica::{Applier, ApplyJob, LogJob, LogOutput, LogWriter, ReplicaError};
 use ratoon_core::state::content_digest;
-use ratoon_core::storage::memory::{MemoryLog, MemoryStorage};
-use ratoon_core::storage::{Generations, Storage};
-use ratoon_core::types::NodeId;
+use ratoon_model::storage::memory::{MemoryLog, MemoryStorage};
+use ratoon_model::storage::{Generations, Storage};
+use ratoon_model::types::NodeId;
+use ratoon_raft::Input;
 
 use super::Cluster;
 use super::machine::MachineEvent;

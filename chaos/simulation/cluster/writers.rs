@@ -3,13 +3,13 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::raft::{Answer, Input};
-use ratoon_core::retry;
-use ratoon_core::types::{
-    Action, Code, Command, Condition, NodeId, SessionSequence, Write, WriteBatch,
-};
+use ratoon_api::retry;
 use ratoon_history::random::Random;
 use ratoon_history::{Effect, OperationId, Outcome};
+use ratoon_model::types::{
+    Action, Code, Command, Condition, NodeId, SessionSequence, Write, WriteBatch,
+};
+use ratoon_raft::{Answer, Input};
 
 use super::calls::Origin;
 use super::clients::{Caller, ClientEvent, Response, collection, propose};

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_core::proto::internal::v1::CreateAccessToken;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_model::proto::internal::v1::CreateAccessToken;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Code, Command, Grants, Index, Name, Permission, RegisteredClient, TokenId,
 };
 
 use super::fields::{collection_in, name_of, scope_of, valid};
-use super::reference::Prediction;
-use super::reference::Reference;
+use super::reference::{Prediction, Reference};
 
 /// The namespaces that a command concerns, with the permission that it needs in each. None: the
 /// command is for administrators.

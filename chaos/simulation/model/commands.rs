@@ -1,12 +1,13 @@
 //! Executes commands on the model.
 
+use ratoon_model::types::Expiry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ratoon_core::codec;
-use ratoon_core::limits::{CLONE_DEPTH_MAX, SESSIONS_MAX, TTL_MS_MAX};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_model::codec;
+use ratoon_model::limits::{CLONE_DEPTH_MAX, SESSIONS_MAX, TTL_MS_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
     Name, Request, Revision, SessionSequence, SettingsChange, TokenId,
 };
@@ -643,11 +644,7 @@ fn name_in(
 }
 
 /// When a new value expires; an error if that is in the past or too far away.
-pub(super) fn expiry(
-    expiry: ratoon_core::types::Expiry,
-    now: Time,
-) -> std::result::Result<Option<Running>, Code> {
-    use ratoon_core::types::Expiry;
+pub(super) fn expiry(expiry: Expiry, now: Time) -> std::result::Result<Option<Running>, Code> {
     let ttl_ms = match expiry {
         Expiry::Never => return Ok(None),
         Expiry::AfterMs(ms) => ms,

@@ -1,10 +1,11 @@
 //! Random commands on a few contended names, keys and revisions, based on the model's content.
 
 use bytes::Bytes;
-use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use ratoon_core::proto::internal::v1::{CreateAccessToken, Expire, TrimChanges, TrimTimes};
-use ratoon_core::proto::v1::{RestoreRequest, RevokeAccessTokenRequest};
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::proto::internal::v1::{CreateAccessToken, Expire, TrimChanges, TrimTimes};
+use ratoon_model::proto::v1::{RestoreRequest, RevokeAccessTokenRequest};
+use ratoon_model::types::{
     Action, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag, DeleteRange,
     Dependants, Expiry, Grants, Index, Name, Permission, Principal, Purge, Revision,
     SettingsChange, TokenId, Write, WriteBatch,
@@ -12,7 +13,6 @@ use ratoon_core::types::{
 
 use super::records::keys_of;
 use super::reference::{Era, Reference};
-use ratoon_history::random::Random;
 
 /// A content type that is long enough for quotas to charge it.
 const LONG_TYPE: &str = "application/vnd.oasis.opendocument.text";

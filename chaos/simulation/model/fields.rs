@@ -3,10 +3,10 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use ratoon_core::codec::decode_request;
-use ratoon_core::proto::{DecodeError, collection_from, revision_from, v1};
 use ratoon_core::state::plan_request;
-use ratoon_core::types::{CollectionName, Name, Request, Revision, Scope};
+use ratoon_model::codec::decode_request;
+use ratoon_model::proto::{DecodeError, collection_from, revision_from, v1};
+use ratoon_model::types::{CollectionName, Name, Request, Revision, Scope};
 
 /// Fails with the error with which every replica refuses the request.
 pub fn decode_valid(bytes: Bytes) -> Result<Request, DecodeError> {

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::collection_from;
 use ratoon_core::state::{RequestError, read};
-use ratoon_core::types::{
+use ratoon_model::kv::View;
+use ratoon_model::proto::collection_from;
+use ratoon_model::types::{
     Code, CollectionName, Failure, Index, Record, Revision, ScanOptions, ScanPage, ScanShow,
 };
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ratoon_core::types::{Action, Code, Condition, CopyBelow, Index, Purge, Write, WriteBatch};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Action, Code, Condition, CopyBelow, Index, Purge, Write, WriteBatch};
 use serde_json::Value as Json;
 
 use super::commands::expiry;
-use super::reference::Prediction;
-use super::reference::{Era, Pass, Reference, Shown, Value, Version};
+use super::reference::{Era, Pass, Prediction, Reference, Shown, Value, Version};
 
 type Result = std::result::Result<Prediction, Code>;
 
@@ -61,11 +61,7 @@ impl Reference {
             era.changes.insert(index);
             era.keys.entry(key.clone()).or_default().push(Version { index, value });
         }
-        Ok(Prediction::exactly(&ratoon_core::proto::v1::BatchResponse {
-            version: self.index(),
-            existed,
-            sums,
-        }))
+        Ok(Prediction::exactly(&v1::BatchResponse { version: self.index(), existed, sums }))
     }
 
     /// The content of a key after an action; None: the action writes nothing.

@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{
+use ratoon_model::limits::{HISTORY_MS_DEFAULT, HISTORY_MS_MAX, VALUE_BYTES_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Code, CollectionName, EncodedResponse, Index, Name, Purged, Record, RegisteredClient, Revision,
     SettingsChange, TokenId,
 };
@@ -258,8 +259,8 @@ impl Era {
             through: BTreeMap::new(),
             first_write: None,
             changes: BTreeSet::new(),
-            history_ms: ratoon_core::limits::HISTORY_MS_DEFAULT,
-            value_bytes_max: ratoon_core::limits::VALUE_BYTES_MAX as u64,
+            history_ms: HISTORY_MS_DEFAULT,
+            value_bytes_max: VALUE_BYTES_MAX as u64,
             content_type: String::new(),
             gc_horizon: index,
             gc_horizon_ms: time,
@@ -276,9 +277,7 @@ impl Era {
     pub fn configure(&mut self, change: &SettingsChange) -> bool {
         let history_ms = change.history_ms.unwrap_or(self.history_ms);
         let value_bytes_max = change.value_bytes_max.unwrap_or(self.value_bytes_max);
-        if history_ms > ratoon_core::limits::HISTORY_MS_MAX
-            || value_bytes_max > ratoon_core::limits::VALUE_BYTES_MAX as u64
-        {
+        if history_ms > HISTORY_MS_MAX || value_bytes_max > VALUE_BYTES_MAX as u64 {
             return false;
         }
         self.history_ms = history_ms;

@@ -1,6 +1,7 @@
 //! Draws whole requests for the model test: commands with their times, sessions and idempotency keys.
 
-use ratoon_core::types::{Command, Request, SessionSequence};
+use ratoon_model::codec;
+use ratoon_model::types::{Command, Request, SessionSequence};
 
 use super::draw::{Draw, is_about_collection};
 
@@ -38,7 +39,7 @@ impl Draw<'_> {
     fn keyed(&mut self, request: Request) -> Request {
         let earlier: Vec<_> = self.model.keyed.values().map(|(bytes, _)| bytes).collect();
         if !earlier.is_empty() && self.random.chance(300) {
-            let again = ratoon_core::codec::decode_request((*self.random.pick(&earlier)).clone());
+            let again = codec::decode_request((*self.random.pick(&earlier)).clone());
             return again.expect("the request was encoded before");
         }
         let key = self.random.below(100).to_be_bytes();
@@ -65,7 +66,7 @@ impl Draw<'_> {
         match (&last.answer, self.random.below(10)) {
             // Retry the last request unchanged.
             (Some((bytes, _)), 0..3) => {
-                let again = ratoon_core::codec::decode_request(bytes.clone());
+                let again = codec::decode_request(bytes.clone());
                 again.expect("the request was encoded before")
             }
             (_, 3) => {

@@ -1,7 +1,7 @@
 //! The clocks of the replicated state, in the reference model.
 
-use ratoon_core::limits::{CLOCK_SETTLED_MS_MIN, CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
-use ratoon_core::types::Index;
+use ratoon_model::limits::{CLOCK_SETTLED_MS_MIN, CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
+use ratoon_model::types::Index;
 
 use super::reference::Reference;
 

@@ -5,15 +5,15 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
+use ratoon_core::backup::messages::BackupManifest;
 use ratoon_core::backup::{ObjectSnapshotStore, Restore, restore_points};
 use ratoon_core::host::Priority;
 use ratoon_core::memory::Machine;
-use ratoon_core::proto::internal::v1::BackupManifest;
-use ratoon_core::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_core::state::{backups, content_digest};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{BackupCommand, Command, Index, Release, Revision};
+use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{BackupCommand, Command, Index, Release, Revision};
 
 use super::files::{Contents, compare, visible_files};
 use super::{Stage, Workload};

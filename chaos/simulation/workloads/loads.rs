@@ -4,19 +4,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1::cancel_merge_request::Which;
-use ratoon_core::proto::v1::replacement::RemovedMax;
-use ratoon_core::proto::{Run, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{Command, Expiry, Index, Name};
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::cancel_merge_request::Which;
+use ratoon_model::proto::v1::replacement::RemovedMax;
+use ratoon_model::proto::{Run, v1};
+use ratoon_model::types::{Command, Expiry, Index, Name};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
 use crate::model::fields::collection_in;
 use crate::world::{Site, World};
-use ratoon_history::random::Random;
 
 pub struct Loads {
     namespaces: &'static [&'static str],

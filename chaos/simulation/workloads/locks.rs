@@ -1,9 +1,9 @@
 //! Holders compete for one lock, while their commands are delayed and lost. A model predicts every response.
 
 use anyhow::{Result, ensure};
-use ratoon_core::proto::v1;
 use ratoon_core::state::read;
-use ratoon_core::types::{Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime};
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;
@@ -49,8 +49,7 @@ impl Workload for Locks {
         ensure!(refusal == expected, "the holder of the lock is {holder:?}, but {entry}");
         match (command, &entry.reply) {
             (Command::AcquireLock(_), Ok(response)) => {
-                let fence =
-                    &response.decode::<ratoon_core::proto::v1::AcquireLockResponse>()?.fence;
+                let fence = &response.decode::<v1::AcquireLockResponse>()?.fence;
                 if required_holder.is_none() {
                     ensure!(self.fences.last() < Some(fence), "a fence has gone back: {entry}");
                     world.environment.lock().figures.locks += 1;

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::{read, replication};
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::{
     Code, CollectionName, Command, DeleteRange, Expiry, Index, Record, ReplicationAction,
     ScanOptions, SettingsChange, Write,
 };
-use ratoon_history::random::Random;
 
 use super::{Stage, Workload};
 use crate::cluster::Entry;

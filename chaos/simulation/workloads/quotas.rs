@@ -3,9 +3,9 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::proto::v1;
 use ratoon_core::state::read;
-use ratoon_core::types::{
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Action, Code, CollectionName, Command, Dependants, Expiry, Name, SettingsChange, Write,
 };
 

@@ -1,6 +1,6 @@
 //! The three-way merge rule for one key, written independently of the code that it checks.
 
-use ratoon_core::types::OnConflict;
+use ratoon_model::types::OnConflict;
 
 /// Merges the values of one key; `None` if they conflict.
 pub fn three_way<V: PartialEq>([base, ours, theirs]: [V; 3], side: OnConflict) -> Option<V> {

@@ -7,11 +7,11 @@ use anyhow::Result;
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_core::memory::{Executor, MemoryObjects};
-use ratoon_core::types::NodeId;
+use ratoon_history::random::Random;
+use ratoon_model::types::NodeId;
 
 use super::NodeHost;
 use crate::figures::Figures;
-use ratoon_history::random::Random;
 
 /// The position of a cluster in the world.
 pub type Site = usize;

@@ -7,26 +7,24 @@ use futures::channel::oneshot::{self, Sender};
 use futures::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
 use prost::Message;
-use ratoon_core::host::{
-    BackupTraffic, Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Route,
-};
+use ratoon_api::objects::Objects;
+use ratoon_core::host::{Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote};
 use ratoon_core::integrity::{Corruption, ScrubAnswer, ScrubCall};
-use ratoon_core::kv::{KvError, View};
 use ratoon_core::memory::Machine;
-use ratoon_core::objects::Objects;
-use ratoon_core::proto::internal::v1::{RangeAnswer, RangeCall};
-use ratoon_core::proto::v1;
-use ratoon_core::raft::{Answer, ClientRequest, Input, LogStore};
-use ratoon_core::ranges;
-use ratoon_core::recovery;
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
 use ratoon_core::replication::Direct;
-use ratoon_core::storage::memory::{MemoryState, MemoryStorage};
-use ratoon_core::storage::{
+use ratoon_core::{ranges, recovery};
+use ratoon_model::kv::{KvError, View};
+use ratoon_model::log::LogStore;
+use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall};
+use ratoon_model::proto::v1;
+use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
+use ratoon_model::storage::{
     Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError,
 };
-use ratoon_core::types::{Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
+use ratoon_model::types::{BackupTraffic, Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
+use ratoon_raft::{Answer, ClientRequest, Input, Route};
 use ratoon_snapshot::proto::receiver;
 use ratoon_snapshot::store::{MemorySnapshotStore, SnapshotStore};
 use slog::Logger;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::channel::oneshot;
+use ratoon_api::objects::{Objects, PutMode};
 use ratoon_core::memory::MemoryObjects;
-use ratoon_core::objects::{Objects, PutMode};
 use ratoon_core::replica::admit_pack;
-use ratoon_core::types::{Code, Failure, NodeId};
+use ratoon_model::types::{Code, Failure, NodeId};
 
 use super::{Effect, Environment, NodeHost, at_once};
 

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
-use ratoon_core::limits::MIB;
+use ratoon_model::limits::MIB;
 use ratoon_runner::scenario::{CLUSTER, Scenario, TRANSFER, at_least};
 use ratoon_runner::{Check, Report, RunOptions, in_directory};
 

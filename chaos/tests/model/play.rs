@@ -4,21 +4,22 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::codec;
-use ratoon_core::kv::View;
 use ratoon_core::state::{ContentDigest, DigestRun, Genesis, content_digest};
-use ratoon_core::types::{
-    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload, Purged,
-    RegisteredClient, Request,
-};
-
-use super::replica::Replica;
 use ratoon_history::random::Random;
+use ratoon_model::codec;
+use ratoon_model::kv::View;
+use ratoon_model::limits::SESSIONS_MAX;
+use ratoon_model::types::{
+    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload, Purged,
+    RegisteredClient, Release, Request, ScanOptions,
+};
 use ratoon_simulation::model::draw::Draw;
 use ratoon_simulation::model::fields::decode_valid;
 use ratoon_simulation::model::figures::Figures;
 use ratoon_simulation::model::reads::{self, OpenScan};
 use ratoon_simulation::model::reference::{Actual, Prediction, Reference, agree};
+
+use super::replica::Replica;
 
 /// Creation time of the cluster.
 const FOUNDED_MS: u64 = 1_000_000;
@@ -63,7 +64,7 @@ pub fn play(sequence: Sequence) -> std::result::Result<Figures, Box<Violation>> 
     let played = guarded(|| {
         let mut stage = Stage::new(sequence)?;
         let sessions = match sequence.seed.is_multiple_of(SESSIONS_EVERY) {
-            true => ratoon_core::limits::SESSIONS_MAX as u64 + 5,
+            true => SESSIONS_MAX as u64 + 5,
             false => 0,
         };
         for _ in 0..sessions {
@@ -155,7 +156,7 @@ impl Stage {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: FOUNDED_MS,
             client: RegisteredClient::first([0; 32]),
-            feature_level: ratoon_core::types::Release::THIS.levels.highest,
+            feature_level: Release::THIS.levels.highest,
         };
         let mut figures = Figures::default();
         figures.count(if sequence.on_disk { "sequences on RocksDB" } else { "sequences" });
@@ -265,11 +266,7 @@ impl Stage {
         if self.scans.len() < SCANS_MAX && draw.random.chance(200) {
             let name = draw.name();
             let revision = draw.revision();
-            let options = ratoon_core::types::ScanOptions {
-                limit: 1,
-                revision,
-                ..reads::scan_options(&mut draw)
-            };
+            let options = ScanOptions { limit: 1, revision, ..reads::scan_options(&mut draw) };
             let scan = reads::begin_scan(view, &self.model, &name, options, &mut self.figures)?;
             self.scans.extend(scan);
         } else if !self.scans.is_empty() {

@@ -5,17 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use ratoon_core::kv::{Batch, View};
 use ratoon_core::state::{Genesis, Outcome, State, genesis};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::{MemoryCheckpoint, MemoryState};
-use ratoon_core::types::Committed;
+use ratoon_history::random::Random;
+use ratoon_model::kv::{Batch, View};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState};
+use ratoon_model::types::Committed;
+use ratoon_simulation::model::reference::Actual;
 use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
-
-use ratoon_history::random::Random;
-use ratoon_simulation::model::reference::Actual;
 
 /// Maximum number of entries that a restarted replica writes in one batch.
 const BATCH_ENTRIES_MAX: u64 = 8;

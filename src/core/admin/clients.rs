@@ -4,10 +4,13 @@
 
 use std::sync::Arc;
 
-use super::{Validity, within};
+use ratoon_model::types::{
+    BearerToken, Code, Command, Failure, Grants, Name, RegisteredClient, Validity,
+};
+
+use super::within;
 use crate::host::Host;
 use crate::replica::not_ready;
-use crate::types::{BearerToken, Code, Command, Failure, Grants, Name, RegisteredClient};
 
 const DENIAL_DELAY_MS_MAX: u64 = 2_000;
 

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::issuing_keyring;
-use super::upgrade::ask_release;
-use crate::host::{Host, Route};
-use crate::proto::internal::v1::RedeemToken;
-use crate::proto::internal::v1::RedeemTokenResponse;
-use crate::raft::ClientRequest;
-use crate::replica::{StateView, refuse_loopback};
-use crate::state::{files, read};
-use crate::types::{
+use ratoon_model::proto::internal::v1::{RedeemToken, RedeemTokenResponse};
+use ratoon_model::types::{
     Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
     MembershipChange, Node, NodeId, Principal, RegisteredClient, Request, SessionSequence,
 };
+use ratoon_raft::{ClientRequest, Route};
+
+use super::issuing_keyring;
+use super::upgrade::ask_release;
+use crate::host::Host;
+use crate::replica::{StateView, refuse_loopback};
+use crate::state::{files, read};
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
 /// the token uses it immediately.

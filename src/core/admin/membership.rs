@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
+use ratoon_model::types::{
+    Code, Consistency, Failure, Index, MembershipChange, NodeId, RegisteredClient, Role,
+};
+use ratoon_raft::{Answer, CheckedClient, ClientRequest, RaftStatus, Route};
 use slog::info;
 
 use super::within;
-use crate::host::{Host, Route};
-use crate::raft::{Answer, CheckedClient, ClientRequest, RaftStatus};
+use crate::host::Host;
 use crate::state::{files, read};
-use crate::types::{
-    Code, Consistency, Failure, Index, MembershipChange, NodeId, RegisteredClient, Role,
-};
 
 /// The longest time that a shutdown waits for the next leader.
 const HANDOVER_MS_MAX: u64 = 2_000;

@@ -16,9 +16,7 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 
-pub use certificates::{
-    CertificateCache, Issued, Validity, issuing_keyring, issuing_unix_ms, rotate_authority,
-};
+pub use certificates::{CertificateCache, issuing_keyring, issuing_unix_ms, rotate_authority};
 pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, register_administrator,
 };

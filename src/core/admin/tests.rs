@@ -2,15 +2,16 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::future::pending;
+use ratoon_model::types::{
+    Addresses, Code, Command, ConfState, Failure, Grants, JoinKeys, Keyring, MembershipChange,
+    Name, NodeId, RegisteredClient, Release, Role,
+};
+use ratoon_model::types::{Issued, Validity};
+use ratoon_raft::RaftStatus;
 
 use super::*;
 use crate::memory::testing::Cluster;
-use crate::raft::RaftStatus;
 use crate::state::read;
-use crate::types::{
-    Addresses, Code, Command, ConfState, Failure, Grants, JoinKeys, Keyring, MembershipChange,
-    Name, NodeId, RegisteredClient, Role,
-};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const SECRET_HASH: [u8; 32] = [5; 32];
@@ -46,7 +47,7 @@ fn join(cluster: &Cluster, secret_hash: [u8; 32], host: &str) -> Result<Enrolled
         key_hash: KEY,
         addresses,
         is_from_other_machine: true,
-        levels: crate::types::Release::THIS.levels,
+        levels: Release::THIS.levels,
     };
     cluster.machine.run(enroll(&cluster.host(), enrollment, |keyring| {
         let rotations = keyring.rotations;
@@ -165,7 +166,7 @@ fn work_is_given_up_at_its_time_limit() {
 
 #[test]
 fn a_renewal_is_due_after_30_days_a_rotation_or_a_wrong_clock() {
-    use Validity::*;
+    use ratoon_model::types::Validity::*;
     let keyring = Keyring::default();
     let issued = Issued::new(&keyring, 1000 * DAY_MS);
     for (day, expected) in

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-
-use crate::host::Host;
-use crate::proto::internal::v1::{RaiseFeatureLevel, ScrubAnswer, ScrubCall, scrub_call};
-use crate::proto::v1::FinalizeUpgradeResponse;
-use crate::state::read;
-use crate::types::{
+use ratoon_model::proto::internal::v1::{RaiseFeatureLevel, ScrubAnswer, ScrubCall, scrub_call};
+use ratoon_model::proto::v1::FinalizeUpgradeResponse;
+use ratoon_model::types::{
     Code, Consistency, Failure, FeatureLevel, FeatureLevels, NodeId, RegisteredClient, Request,
 };
+
+use crate::host::Host;
+use crate::state::read;
 
 /// What a node runs now.
 pub(super) struct Running {
@@ -93,9 +93,10 @@ fn require_agreement(host: &Arc<dyn Host>, answers: &Answers) -> Result<(), Fail
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_model::types::Release;
+
     use super::*;
     use crate::memory::testing::Cluster;
-    use crate::types::Release;
 
     const LEVEL: FeatureLevel = Release::THIS.levels.highest;
 

@@ -13,15 +13,16 @@
 
 use std::collections::BTreeSet;
 
+use ratoon_model::limits::MIB;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{Code, Failure};
+
 use super::BackupError;
+use super::messages::{BackupPoint, ObjectRef};
 use super::store::data_name;
 use super::timeline::restore_points;
 use super::writer::Writer;
-use crate::files::PackId;
-use crate::limits::MIB;
-use crate::proto::internal::v1::{BackupPoint, ObjectRef};
 use crate::state::files;
-use crate::types::{Code, Failure};
 
 /// Each inspection reads one in this many objects, so that hourly inspections read all in 30 days.
 const READ_SHARE: u64 = 720;

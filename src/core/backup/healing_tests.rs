@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use ratoon_model::proto::v1::{BackupAction, SetBackupRequest};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{BackupCommand, Command, Index, Release, Revision};
 
+use super::messages::ObjectRef;
 use super::tests::{HOUR_MS, URL, request};
 use super::*;
 use crate::memory::testing::{Cluster, noise, shown_in};
-use crate::proto::internal::v1::ObjectRef;
-use crate::proto::v1::{BackupAction, SetBackupRequest};
 use crate::state::backups;
-use crate::storage::StateStorage;
-use crate::storage::memory::MemoryState;
-use crate::types::{BackupCommand, Command, Index, Revision};
 
 const FIRST: &str = "a=1 f=file(600)";
 const LAST: &str = "a=2 f=file(600) g=file(700)";
@@ -80,9 +80,7 @@ impl Cluster {
         let store = ObjectSnapshotStore(self.volume());
         self.machine.run(async {
             let manifest = store.newest(0).await?.unwrap();
-            let mut plan =
-                Restore::plan(&store, &manifest, &Revision::Now, &crate::types::Release::THIS)
-                    .await?;
+            let mut plan = Restore::plan(&store, &manifest, &Revision::Now, &Release::THIS).await?;
             loop {
                 let building = async {
                     let part: Vec<_> =

@@ -24,21 +24,24 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
+use ratoon_api::backoff::Backoff;
+use ratoon_model::codec::{decode_entry, decode_request};
+use ratoon_model::limits::BACKUP_LATE_MS;
+use ratoon_model::proto::failure_to_proto;
+use ratoon_model::proto::internal::v1::{BackupReport, LoggedEntry};
+use ratoon_model::proto::v1::{Backup, BackupProgress};
+use ratoon_model::types::{
+    BackupCommand, BackupTraffic, Code, Command, CommitTime, Failure, Index, Retry,
+};
 
 use super::healing::next_to_read;
+use super::messages::{BackupRow, ObjectRef};
 use super::store::data_name;
 use super::timeline::{PERIODS_MS, restore_points};
 use super::writer::{Inspection, Writer, logged_entries};
 use super::{BackupError, ObjectSnapshotStore};
-use crate::backoff::Backoff;
-use crate::codec::{decode_entry, decode_request};
-use crate::host::{BackupTraffic, Host, Job, JobStep};
-use crate::limits::BACKUP_LATE_MS;
-use crate::proto::failure_to_proto;
-use crate::proto::internal::v1::{BackupReport, BackupRow, LoggedEntry, ObjectRef};
-use crate::proto::v1::{Backup, BackupProgress};
+use crate::host::{Host, Job, JobStep};
 use crate::state::{backups, read};
-use crate::types::{BackupCommand, Code, Command, CommitTime, Failure, Index, Retry};
 
 const POLL_MS: u64 = 500;
 /// A request fails after this many consecutive failed rounds.

@@ -18,6 +18,7 @@ mod healing;
 #[cfg(test)]
 mod healing_tests;
 mod job;
+pub mod messages;
 mod packs;
 mod restore;
 mod retention;
@@ -30,10 +31,10 @@ mod unmount_tests;
 mod uploader;
 mod writer;
 
+use ratoon_model::types::{Code, Failure};
 use thiserror::Error;
 
 use crate::state::{RequestError, StateError};
-use crate::types::{Code, Failure};
 
 pub use job::BackupJob;
 pub use restore::{Download, Restore, RestoredChunks, RestoredPacks};

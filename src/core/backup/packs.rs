@@ -12,15 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use ratoon_model::kv::View;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::Failure;
 
+use super::messages::{ObjectRef, PointContents, StoredPack};
 use super::store::SMALL_REQUESTS;
 use super::timeline::Timeline;
 use super::uploader::Uploader;
-use crate::files::{PackId, digest_of};
-use crate::kv::View;
-use crate::proto::internal::v1::{ObjectRef, PackRow, PointContents, StoredPack};
+use crate::files::digest_of;
+use crate::state::files::messages::PackRow;
 use crate::state::{StateError, files};
-use crate::types::Failure;
 
 /// The packs that the last point of a timeline has.
 pub(super) struct StoredPacks {
@@ -176,12 +178,13 @@ impl Uploader {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::Digest;
+
     use super::*;
     use crate::backup::ObjectSnapshotStore;
+    use crate::backup::messages::BackupPoint;
     use crate::backup::store::data_name;
     use crate::memory::testing::{Cluster, noise};
-    use crate::proto::internal::v1::BackupPoint;
-    use crate::types::Digest;
 
     fn stored(id: PackId) -> StoredPack {
         let object = ObjectRef { job: 9, serial: id.deadline_ms, ..ObjectRef::default() };

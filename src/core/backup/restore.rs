@@ -14,6 +14,7 @@
 //! The content of files is cut into *chunks*, which are stored in objects called *packs*. A *list*
 //! is a chunk that names other chunks, and is stored in the state instead.
 
+use crate::state::to_committed;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -22,19 +23,20 @@ use bytes::Bytes;
 use futures::lock::Mutex;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::kv::{Batch, View};
+use ratoon_model::limits::MIB;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::LoggedEntry;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Code, Failure, Index, Release, Revision};
 
+use super::messages::{BackupManifest, BackupPoint, LogSegment, ObjectRef, StoredPart};
 use super::store::{ObjectSnapshotStore, corrupt, data_name};
 use super::timeline::{Timeline, restore_points};
-use crate::fault::{self, Point};
-use crate::files::{Chunk, ChunkRef, ChunkSource, PackId};
-use crate::kv::{Batch, View};
-use crate::limits::MIB;
-use crate::proto::internal::v1::{
-    BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
-};
+use crate::files::{Chunk, ChunkRef, ChunkSource};
+use crate::state::files::messages::PackRow;
 use crate::state::{State, StateError, backups, files};
-use crate::storage::StateStorage;
-use crate::types::{Code, Failure, Index, Release, Revision};
 
 /// The number of concurrent reads of large objects.
 const READS: usize = 4;
@@ -254,7 +256,7 @@ fn apply(
     let mut batch = Batch::default();
     let applied = state.applied();
     for entry in entries.into_iter().filter(|entry| entry.index > applied) {
-        state.apply(&db.latest(), &mut batch, &entry.committed(state))?;
+        state.apply(&db.latest(), &mut batch, &to_committed(entry, state))?;
         if batch.bytes() > 4 * MIB {
             db.write(&std::mem::take(&mut batch))?;
         }

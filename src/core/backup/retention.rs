@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ratoon_model::types::{Failure, Index};
+use ratoon_raft::Input;
 
 use crate::host::{Host, Job, JobStep};
-use crate::raft::Input;
 use crate::state::backups;
-use crate::types::{Failure, Index};
 
 const CHECK_MS: u64 = 500;
 

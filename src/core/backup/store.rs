@@ -20,13 +20,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::types::{Code, Digest, Failure, from_earlier_release};
 
 use super::BackupError;
+use super::messages::{BackupManifest, BackupPoint, ObjectRef, PointContents};
 use super::timeline::{Point, Timeline};
 use crate::files::digest_of;
-use crate::objects::{Objects, PutMode};
-use crate::proto::internal::v1::{BackupManifest, BackupPoint, ObjectRef, PointContents};
-use crate::types::{Code, Digest, Failure, from_earlier_release};
 
 pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const DATA: &str = "data";

@@ -3,18 +3,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use ratoon_model::proto::v1::job::State;
+use ratoon_model::proto::v1::{self, BackupAction, BackupProgress, SetBackupRequest};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::Release;
+use ratoon_raft::Input;
 
 use super::*;
 use crate::host::Host;
 use crate::memory::testing::{Cluster, noise, shown_in};
 use crate::memory::{Machine, MemoryObjects};
-use crate::proto::v1::job::State;
-use crate::proto::v1::{BackupAction, BackupProgress, SetBackupRequest};
-use crate::raft::Input;
 use crate::state::testing::*;
 use crate::state::{backups, read};
-use crate::storage::StateStorage;
-use crate::storage::memory::MemoryState;
 
 pub(super) const URL: &str = "file:///backups";
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -58,8 +59,7 @@ impl Cluster {
         let store = ObjectSnapshotStore(self.volume());
         self.machine.run(async {
             let manifest = store.newest(0).await?.unwrap_or_default();
-            let plan =
-                Restore::plan(&store, &manifest, &revision, &crate::types::Release::THIS).await?;
+            let plan = Restore::plan(&store, &manifest, &revision, &Release::THIS).await?;
             let part: Vec<_> = plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
             let db = self.nodes[0].state_of(&part.concat()).unwrap();
             plan.replay(&db).await?;
@@ -232,7 +232,7 @@ fn a_restored_cluster_leaves_the_stores_and_remotes_of_the_original_alone() {
     cluster.connect("source", &source);
     let scope = "default/m".to_owned();
     let remote = "source".to_owned();
-    let mirror = crate::proto::v1::StartReplicationRequest {
+    let mirror = v1::StartReplicationRequest {
         source: scope.clone(),
         scope,
         remote,

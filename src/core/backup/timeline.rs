@@ -20,10 +20,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::Index;
 
-use crate::files::PackId;
-use crate::proto::internal::v1::{BackupPoint, ObjectRef, PointContents};
-use crate::types::Index;
+use super::messages::{BackupPoint, ObjectRef, PointContents};
 
 const MINUTE_MS: u64 = 60_000;
 /// Points become sparser with age. Of the points older than 10 minutes, one is kept for every 5
@@ -308,7 +308,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::proto::internal::v1::{StoredPack, StoredPart};
+    use crate::backup::messages::{StoredPack, StoredPart};
 
     const FOR_EVER: u64 = u64::MAX;
 

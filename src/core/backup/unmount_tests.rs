@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::proto::v1::{Backup, BackupProgress};
+use ratoon_model::types::{Code, Failure};
 
 use super::writer::Writer;
 use super::{BackupError, ObjectSnapshotStore};
 use crate::memory::MemoryObjects;
 use crate::memory::testing::Cluster;
-use crate::objects::{Objects, PutMode};
-use crate::proto::v1::{Backup, BackupProgress};
-use crate::types::{Code, Failure};
 
 /// Requests are numbered from 0.
 #[derive(Default)]

@@ -13,18 +13,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::PutMode;
+use ratoon_model::limits::MIB;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{Failure, Index};
 
 use super::BackupError;
+use super::messages::{ObjectRef, StoredPack};
 use super::packs::PieceDigests;
 use super::store::{ObjectSnapshotStore, SMALL_REQUESTS, data_name};
-use crate::fault::{self, Point};
-use crate::files::{PackId, Packs};
+use crate::files::Packs;
 use crate::host::Host;
-use crate::limits::MIB;
-use crate::objects::PutMode;
-use crate::proto::internal::v1::{ObjectRef, PackRow, StoredPack};
 use crate::state::files;
-use crate::types::{Failure, Index};
+use crate::state::files::messages::PackRow;
 
 /// A round starts no further request after this time, so that the next log entries are backed up
 /// soon.

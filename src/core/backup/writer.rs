@@ -25,29 +25,30 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_api::fault;
+use ratoon_api::objects::{Listing, PutMode};
+use ratoon_model::kv::View;
+use ratoon_model::limits::MIB;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::LoggedEntry;
+use ratoon_model::proto::v1::Backup;
+use ratoon_model::types::{Code, Failure, FeatureLevel, Index};
+use ratoon_raft::{Answer, ClientRequest, Route, logged_entry};
 use ratoon_snapshot::manifest::Part;
 use ratoon_snapshot::store::PartReader;
 
 use super::BackupError;
+use super::messages::{BackupManifest, BackupPoint, LogSegment, ObjectRef, StoredPart};
 use super::packs::{Difference, StoredPacks};
 use super::store::{
     DATA, Manifests, ObjectSnapshotStore, RESERVE, data_id, data_name, manifest_name,
 };
 use super::timeline::{Point, Timeline, restore_points};
 use super::uploader::Uploader;
-use crate::files::PackId;
-use crate::host::{Host, Route};
-use crate::kv::View;
-use crate::limits::MIB;
-use crate::objects::{Listing, PutMode};
-use crate::proto::internal::v1::{
-    BackupManifest, BackupPoint, LogSegment, LoggedEntry, ObjectRef, PackRow, StoredPart,
-};
-use crate::proto::v1::Backup;
-use crate::raft::{Answer, ClientRequest, logged_entry};
+use crate::host::Host;
+use crate::recovery;
+use crate::state::files::messages::PackRow;
 use crate::state::{backups, files, read};
-use crate::types::{Code, Failure, FeatureLevel, Index};
-use crate::{fault, recovery};
 
 /// The parts of a snapshot are cut into objects of this many chunks.
 const PIECE_CHUNKS: usize = 8;

@@ -4,11 +4,12 @@
 //! Removing or replacing a node and `ratoon cluster recover` destroy something, so they are never
 //! advised while the evidence says that the missing nodes may be intact.
 
+use ratoon_model::proto::v1::peer_channel::{Cause, Kind, State};
+use ratoon_model::proto::v1::{NodeStatus, PeerChannel};
+use ratoon_model::types::ConditionCode as Code;
+
 use super::is_current;
 use super::node::{connected_voters, raft_channel};
-use crate::proto::v1::peer_channel::{Cause, Kind, State};
-use crate::proto::v1::{NodeStatus, PeerChannel};
-use crate::types::ConditionCode as Code;
 
 pub(super) const UNDECIDED: &str =
     "this cannot be checked at present; resolve the other conditions first";

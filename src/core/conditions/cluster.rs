@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::{ConditionCode as Code, Node, NodeId, ShownSize, ShownTime};
+
 use super::{Finding, Observation, advice, node_name, seconds};
-use crate::kv::View;
-use crate::proto::v1::{self, ReplicationState};
 use crate::state::{StateError, backups, files, read, replication, scrub};
-use crate::types::{ConditionCode as Code, Node, NodeId, ShownSize, ShownTime};
 
 const LAG_MS_MAX: u64 = 60_000;
 const QUOTA_PERCENT_MAX: u64 = 95;

@@ -11,18 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ratoon_api::limits::SHARED_EVENTS_MAX;
+use ratoon_model::limits::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
+use ratoon_model::proto::v1::{ClusterEvent, NodeStatus, Transfer};
+use ratoon_model::types::{ConditionCode, NodeId, Severity, ShownDuration};
+
 use super::tracker::Change;
 use super::{is_current, node_name, seconds};
-use crate::limits::SHARED_EVENTS_MAX;
-use crate::proto::v1::{ClusterEvent, NodeStatus, Transfer};
-use crate::types::{ConditionCode, NodeId, Severity, ShownDuration};
 
-pub const EVENTS_MAX: usize = 100;
-/// Enough for eight other nodes. Beyond that, the copies that arrived first are dropped.
-pub const COPIED_EVENTS_MAX: usize = 8 * SHARED_EVENTS_MAX;
-/// The maximum length of an event's text. The text of a health condition may contain names and
-/// errors of any length.
-pub const EVENT_TEXT_BYTES_MAX: usize = 240;
 /// The reports of different nodes count as the same event if they lie within this time.
 const SAME_EVENT_MS: u64 = 15_000;
 const ELECTED: &str = "elected";

@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ratoon_model::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX};
+use ratoon_model::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
+use ratoon_model::types::ConditionCode;
+
 use super::{advice, node, node_name};
-use crate::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX};
-use crate::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
-use crate::types::ConditionCode;
 
 /// How long a node counts as starting. Within this time, the other nodes have connected to it.
 const STARTING_MS: u64 = HANDSHAKE_MS_MAX + CHANNEL_DOWN_MS;

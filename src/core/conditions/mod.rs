@@ -21,14 +21,14 @@ mod tracker;
 use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::{self, HealthCondition};
+use ratoon_model::types::{CommitTime, ConditionCode, Failure, Now, Severity, ShownDuration};
 use slog::Logger;
 
 use self::tracker::{Change, Tracker};
-use crate::kv::View;
-use crate::proto::v1::{self, HealthCondition};
-use crate::types::{CommitTime, ConditionCode, Failure, Now, Severity, ShownDuration};
 
-pub use events::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX, Events, merge_events};
+pub use events::{Events, merge_events};
 pub use merge::of_cluster;
 
 /// A node whose data is older than this reports that fact, and does not evaluate the cluster's

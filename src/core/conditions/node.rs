@@ -1,11 +1,12 @@
 //! The health rules that read the status of one node. They also work on a node without a state, or
 //! with a corrupt one.
 
+use ratoon_model::limits::SLOW_SYNC_MS;
+use ratoon_model::proto::v1::peer_channel::{Kind, State};
+use ratoon_model::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
+use ratoon_model::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
+
 use super::{DATA_AGE_MS_MAX, Finding, Observation, advice, is_current, node_name, seconds};
-use crate::limits::SLOW_SYNC_MS;
-use crate::proto::v1::peer_channel::{Kind, State};
-use crate::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
-use crate::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const LOSS_MAX: f64 = 0.03;

@@ -12,9 +12,10 @@
 
 use std::collections::BTreeMap;
 
+use ratoon_model::proto::v1::HealthCondition;
+use ratoon_model::types::ConditionCode;
+
 use super::{Finding, advice};
-use crate::proto::v1::HealthCondition;
-use crate::types::ConditionCode;
 
 const LINGER_MS: u64 = 12_000;
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use ratoon_model::types::Failure;
 
 use super::{Chunk, ChunkRef, ChunkSink, ChunkSource, Packs, Upload, User};
 use crate::host::{Host, Priority, Task};
-use crate::types::Failure;
 
 /// Reads and stores chunks for one user. Each call runs as a task of the host, so any thread may
 /// wait for it.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_model::proto::v1::{NodeStatus, Scrub, ScrubRequest};
 
 use super::tests::use_bucket;
 use super::*;
 use crate::memory::testing::{Cluster, noise};
 use crate::memory::{MemoryObjects, Outage};
-use crate::proto::v1::{NodeStatus, Scrub, ScrubRequest};
 use crate::state::testing::*;
 use crate::state::{files, scrub};
 

@@ -28,14 +28,14 @@ mod upkeep;
 
 pub use ratoon_api::files::*;
 
-pub use crate::pack::{Pack, PackId, StoredChunk};
 pub use local::LocalChunks;
 pub use replica::{Packs, User};
 pub use stores::StoreProbes;
 pub use upkeep::Upkeep;
 
-use crate::proto::internal::v1::Page;
-use crate::types::Failure;
+use ratoon_model::types::Failure;
+
+use crate::state::replication::messages::Page;
 
 /// The chunks that the records in these pages refer to. A page is a batch of records from another
 /// cluster, and can only be applied once these chunks are stored here.

@@ -16,15 +16,16 @@ use std::future::ready;
 use bytes::Bytes;
 use futures::future::try_join;
 use futures::{StreamExt, stream};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, MIB};
+use ratoon_model::pack::{Extent, PackId};
+use ratoon_model::proto::internal::v1::HoldPacks;
+use ratoon_model::types::{Code, Failure, FileCommand};
 
 use super::reading::REPAIR_HINT;
-use super::{ChunkRef, PackId, Packs, content_bytes, first_chunks};
-use crate::kv::View;
-use crate::limits::{CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, MIB};
-use crate::pack::Extent;
-use crate::proto::internal::v1::{HoldPacks, PackRow};
+use super::{ChunkRef, Packs, content_bytes, first_chunks};
 use crate::state::files;
-use crate::types::{Code, Failure, FileCommand};
+use crate::state::files::messages::PackRow;
 
 /// The number of packs that are read concurrently.
 const CONCURRENT: usize = 32;

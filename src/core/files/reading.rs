@@ -15,16 +15,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt, stream};
-
-use crate::host::Place;
-use crate::limits::CHUNKS_READ_BYTES_MAX;
-use crate::objects::PutMode;
-use crate::pack::{Extent, Pack, PackId, StoredChunk, parse_index};
-use crate::proto::internal::v1::PackRow;
-use crate::types::{Code, Digest, Failure, NodeId};
+use ratoon_api::objects::PutMode;
+use ratoon_model::limits::CHUNKS_READ_BYTES_MAX;
+use ratoon_model::pack::{Extent, Pack, PackId, StoredChunk, parse_index};
+use ratoon_model::types::{Code, Digest, Failure, NodeId};
 
 use super::replica::{Packs, User};
 use super::{Chunk, ChunkRef, ChunkSource, first_chunks};
+use crate::host::Place;
+use crate::state::files::messages::PackRow;
 use crate::state::{files, read};
 
 /// The number of concurrent reads of one pack.

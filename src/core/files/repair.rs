@@ -10,13 +10,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
+use ratoon_model::pack::{PackId, StoredChunk};
+use ratoon_model::proto::internal::v1::AddChunks;
+use ratoon_model::types::{Consistency, Failure, FileCommand};
 
 use super::proof::Sought;
-use super::{Chunk, PackId, Packs, StoredChunk};
-use crate::kv::View;
-use crate::proto::internal::v1::{AddChunks, ChunkRow, FileStores, PackRow};
+use super::{Chunk, Packs};
+use crate::state::files::messages::{ChunkRow, FileStores, PackRow};
 use crate::state::files::{self, PackWalk};
-use crate::types::{Consistency, Failure, FileCommand};
 
 /// The number of packs that one request checks. It is small enough for the timeout of a request,
 /// even if each read takes seconds.

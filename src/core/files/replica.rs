@@ -18,21 +18,21 @@ use std::sync::Arc;
 
 use futures::future::try_join;
 use parking_lot::MutexGuard;
-
-use crate::fault::{self, Point};
-use crate::host::{FileOptions, Host, Place};
-use crate::kv::View;
-use crate::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN, UPLOAD_IDLE_MS};
-use crate::objects::PutMode;
-use crate::pack::{Pack, PackId, StoredChunk};
-use crate::proto::internal::v1::{AddChunks, ChunkRow, NewPack};
-use crate::types::{
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::PutMode;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN, UPLOAD_IDLE_MS};
+use ratoon_model::pack::{Pack, PackId, StoredChunk};
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
+use ratoon_model::types::{
     Code, Command, Consistency, Digest, Failure, FileCommand, Name, RegisteredClient, Request,
     ShownDuration,
 };
 
 use super::proof::{Lists, PROOF_MS_MAX, Proof};
 use super::{Chunk, ChunkRef};
+use crate::host::{FileOptions, Host, Place};
+use crate::state::files::messages::ChunkRow;
 use crate::state::{RequestError, files, read};
 
 /// The time that must be left before the deadline of a stored pack, for the entry that adds it.

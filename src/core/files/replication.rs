@@ -13,12 +13,13 @@
 use futures::StreamExt;
 use futures::future::{Either, select, try_join};
 use futures::stream::FuturesUnordered;
+use ratoon_model::pack::Pack;
+use ratoon_model::types::{Code, Failure, NodeId};
 
-use super::{Pack, Packs};
+use super::Packs;
 use crate::host::Place;
 use crate::replica::pipeline::{PackRoute, patience_ms};
 use crate::state::{files, read};
-use crate::types::{Code, Failure, NodeId};
 
 /// The minimum number of chunks for a pack to use a pipeline. For smaller packs, round trips matter
 /// more than bandwidth.

@@ -15,12 +15,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::{Either, join_all, select};
 use futures::{StreamExt, TryStreamExt, stream};
+use ratoon_api::objects::{Listing, Objects, PutMode};
+use ratoon_model::types::{Code, Failure, ShownDuration};
 
 use super::Packs;
 use crate::host::{Host, Job, JobStep, Place, StoreHealth};
-use crate::objects::{Listing, Objects, PutMode};
 use crate::state::{files, read};
-use crate::types::{Code, Failure, ShownDuration};
 
 const PROBE_EVERY_MS: u64 = 10_000;
 const PROBE_MS_MAX: u64 = 10_000;

@@ -1,9 +1,12 @@
+use ratoon_model::pack::Pack;
 use std::sync::atomic::Ordering;
+
+use ratoon_model::limits::UPLOAD_IDLE_MS;
+use ratoon_model::proto::internal;
 
 use super::*;
 use crate::host::Host;
 use crate::integrity::Cause;
-use crate::limits::UPLOAD_IDLE_MS;
 use crate::memory::MemoryObjects;
 use crate::memory::testing::{Cluster, noise};
 use crate::state::testing::*;
@@ -115,7 +118,7 @@ fn content_with_a_single_copy_left_is_stored_again_when_it_is_uploaded() {
     cluster.cut_off(2, true);
     cluster.write_file("a", &noise(1, 3_000));
     let lost = cluster.packs().iter().map(|(id, _)| id.to_bytes()).collect();
-    let hold = crate::proto::internal::v1::HoldPacks { node: 2, lost, ..Default::default() };
+    let hold = internal::v1::HoldPacks { node: 2, lost, ..Default::default() };
     cluster.run(Command::from(FileCommand::Hold(hold))).unwrap();
     cluster.nodes[1].packs.content().clear();
     cluster.write_file("b", &noise(1, 3_000));

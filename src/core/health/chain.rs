@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::proto::internal::v1::ChainMark;
-use crate::types::{Index, NodeId};
+use ratoon_model::proto::internal::v1::ChainMark;
+use ratoon_model::types::{Index, NodeId};
 
 /// The number of chain values that are kept. It covers the entries of a few seconds under full
 /// load.

@@ -9,15 +9,15 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
+use ratoon_model::kv::View;
+use ratoon_model::limits::NODES_MAX;
+use ratoon_model::proto::internal::v1::corruption::Cause;
+use ratoon_model::proto::internal::v1::{ChainMark, Corruption, Trust};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Failure, Index, NodeId};
+use ratoon_raft::Condition;
 
 use self::chain::Chain;
-use crate::kv::View;
-use crate::limits::NODES_MAX;
-use crate::proto::internal::v1::corruption::Cause;
-use crate::proto::internal::v1::{ChainMark, Corruption, Trust};
-use crate::proto::v1;
-use crate::raft::Condition;
-use crate::types::{Code, Failure, Index, NodeId};
 
 /// A view is dropped when it has not been used for this time, because it keeps old versions of
 /// rows.

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
+use ratoon_model::kv::{KvError, View};
+use ratoon_model::log::LogStore;
+use ratoon_model::proto::internal::v1::Corruption;
+use ratoon_model::proto::v1::ClusterEvent;
+use ratoon_model::storage::{RangeStaging, StagedState, StorageError};
+use ratoon_model::types::Failure;
 use ratoon_snapshot::store::SnapshotStore;
-
-use crate::kv::{KvError, View};
-use crate::log::LogStore;
-use crate::proto::internal::v1::Corruption;
-use crate::proto::v1::ClusterEvent;
-use crate::storage::{RangeStaging, StagedState, StorageError};
-use crate::types::Failure;
 
 /// The operations on a node's data directory. All calls block.
 pub trait Disk: Send + Sync {

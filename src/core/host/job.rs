@@ -16,14 +16,14 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending, select};
 use parking_lot::Mutex;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::proto::v1::job::State;
+use ratoon_model::proto::{failure_to_proto, v1};
+use ratoon_model::types::{Code, Failure, Index, Now, Scope};
 use slog::{info, warn};
 
 use super::{Host, Priority};
-use crate::backoff::Backoff;
-use crate::proto::v1::job::State;
-use crate::proto::{failure_to_proto, v1};
 use crate::state::replication::PushTarget;
-use crate::types::{Code, Failure, Index, Now, Scope};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use ratoon_model::types::BackupTraffic;
+use ratoon_raft::Route;
 use ratoon_snapshot::proto::receiver;
 use slog::Logger;
 
@@ -21,21 +23,20 @@ pub use disk::{Disk, LostFile};
 pub use job::{Job, JobBoard, JobId, JobStep, Supervised};
 pub use options::{FileOptions, JobOptions, PackSizes, ReplicationOptions, ScrubOptions};
 pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
-pub use shared::{BackupTraffic, JobState, Signal, StoreHealth};
+pub use shared::{JobState, Signal, StoreHealth};
 pub use task::{Priority, Task};
 
-pub use crate::raft::Route;
-
-use crate::conditions::Observation;
-use crate::kv::View;
-use crate::objects::Objects;
-use crate::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
-use crate::proto::v1;
-use crate::raft::{Answer, ClientRequest, Input};
-use crate::replica::{LiveState, StateView, calls};
-use crate::types::{
+use ratoon_api::objects::Objects;
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Code, CommitTime, Consistency, EncodedResponse, Failure, Index, Keyring, NodeId, Now, Request,
 };
+use ratoon_raft::{Answer, ClientRequest, Input};
+
+use crate::conditions::Observation;
+use crate::replica::{LiveState, StateView, calls};
 
 #[async_trait]
 pub trait Clock: Send + Sync {

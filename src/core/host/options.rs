@@ -1,6 +1,7 @@
 //! The settings of background jobs.
 
-use crate::limits::{MIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
+use ratoon_model::limits::{MIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
+
 use crate::replica::RangeOptions;
 use crate::state::StepSizes;
 

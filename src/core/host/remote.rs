@@ -6,9 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use ratoon_api::files::{ChunkSource, Meter, Upload};
-
-use crate::proto::v1;
-use crate::types::{Failure, Index, Name, Scope};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Failure, Index, Name, Scope};
 
 #[derive(Clone, Default)]
 pub struct TransferOptions {

@@ -7,12 +7,12 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use parking_lot::Mutex;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::Failure;
 
 use super::{JobBoard, Place};
 use crate::conditions::Conditions;
-use crate::pack::PackId;
 use crate::replica::{ApplyOutput, Collected, LoadMeter, PackProgress, Pipeline};
-use crate::types::Failure;
 
 #[derive(Default)]
 pub struct JobState {
@@ -74,14 +74,6 @@ impl StoreHealth {
         let read_failure = self.read_failure.as_ref().map(|(_, failure)| failure);
         self.outage.as_ref().or(self.write_failure.as_ref()).or(read_failure)
     }
-}
-
-/// Limits and counts the writes to a destination of backups, after their compression.
-#[derive(Default)]
-pub struct BackupTraffic {
-    /// The rate limit in bytes per second; 0 means no limit.
-    pub rate: AtomicU64,
-    pub written_bytes: AtomicU64,
 }
 
 /// Wakes any number of tasks.

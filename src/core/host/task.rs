@@ -6,9 +6,9 @@ use std::task::{Context, Poll};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{AbortHandle, abortable};
+use ratoon_model::types::{Code, Failure};
 
 use super::Host;
-use crate::types::{Code, Failure};
 
 /// How work competes for the CPU.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,13 +7,15 @@
 
 use std::sync::Arc;
 
+use ratoon_model::kv::{KvError, StoreFault};
+use ratoon_model::log::LogStore;
+use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
+use ratoon_model::types::{Index, Register, Release};
+use ratoon_raft::{Boot, Offer};
+
 use crate::health::Health;
-use crate::kv::{KvError, StoreFault};
-use crate::raft::{Boot, LogStore, Offer};
 use crate::replica::{Live, ReplicaError};
 use crate::state::{State, StateError, load_supported};
-use crate::storage::{Generations, LogStorage, StateStorage, Storage, StorageError};
-use crate::types::{Index, Register, Release};
 
 pub struct OpenedState<S> {
     /// The database and its health, as the threads of the node share them.

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
+use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Retry};
 
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
-use crate::backoff::Backoff;
 use crate::health::{Findings, VIEW_IDLE_MS};
-use crate::kv::View;
-use crate::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
-use crate::types::{Code, Command, Failure, Index, NodeId, Retry};
 
 const PAUSE_MS_MAX: u64 = 1_000;
 /// The patience when an operator or a repair is waiting to go on.

@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use ratoon_model::proto::v1::{NodeStatus, StatusResponse};
+use ratoon_model::types::{Code, Failure, Name, NodeId};
 
 use super::{CallKind, Host, ScrubCall, Trust, ask};
-use crate::proto::v1::{NodeStatus, StatusResponse};
-use crate::types::{Code, Failure, Name, NodeId};
 
 /// Tells the nodes to trust the node `trusted`, and returns the nodes that have begun to replace
 /// their state. `status` must cover all nodes.
@@ -73,8 +73,9 @@ fn has_dispute(status: &StatusResponse) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::proto::v1::Integrity;
+
     use super::*;
-    use crate::proto::v1::Integrity;
 
     /// Three nodes at index 9, of which the third has raised an alarm.
     fn informed(change: impl FnOnce(&mut [NodeStatus])) -> Result<Vec<u64>, String> {

@@ -33,18 +33,18 @@ pub use copies::ask;
 pub use dispute::end_dispute;
 pub use monitor::{ChainVote, HealthReport};
 pub use own_files::OwnFiles;
-pub(crate) use ranges::{after, go_on_if};
 pub use repair::Repair;
 pub use scrub::{Scrubber, SelfCheck};
 pub use serve::answer;
 
-pub use crate::proto::internal::v1::corruption::Cause;
-pub use crate::proto::internal::v1::scrub_call::Kind as CallKind;
-pub use crate::proto::internal::v1::{Corruption, ScrubAnswer, ScrubCall, Trust};
+pub use ratoon_model::proto::internal::v1::corruption::Cause;
+pub use ratoon_model::proto::internal::v1::scrub_call::Kind as CallKind;
+pub use ratoon_model::proto::internal::v1::{Corruption, ScrubAnswer, ScrubCall, Trust};
+
+use ratoon_model::kv::View;
+use ratoon_model::types::{Failure, NodeId};
 
 use crate::host::Host;
-use crate::kv::View;
-use crate::types::{Failure, NodeId};
 
 /// A view of the live state, whether that is corrupt or not.
 fn own_view(host: &Arc<dyn Host>) -> Result<Arc<dyn View>, Failure> {

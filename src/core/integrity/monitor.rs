@@ -21,17 +21,17 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::select;
 use futures::stream::FuturesUnordered;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::kv::KvError;
+use ratoon_model::types::{Failure, Index, NodeId};
+use ratoon_raft::{Condition, Input};
 use slog::{error, info};
 
 use super::copies::ask;
 use super::{CallKind, Cause, Corruption, Host, ScrubAnswer, ScrubCall, listed, own_view};
-use crate::backoff::Backoff;
 use crate::health::VIEW_IDLE_MS;
 use crate::host::{Job, JobStep};
-use crate::kv::KvError;
-use crate::raft::{Condition, Input};
 use crate::state::read;
-use crate::types::{Failure, Index, NodeId};
 
 const POLL_MS: u64 = 250;
 /// The time that a voter has to reach an index, and the pause between two votes.

@@ -12,12 +12,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ratoon_model::kv::KvError;
+use ratoon_model::types::Failure;
 use slog::error;
 
 use super::{Cause, Host};
 use crate::host::{Job, JobStep, LostFile};
-use crate::kv::KvError;
-use crate::types::Failure;
 
 const CHECK_EVERY_MS: u64 = 2_000;
 

@@ -9,39 +9,18 @@
 //!
 //! Values are hashed as `compared` returns them: without what may differ between healthy nodes.
 
-use std::ops::ControlFlow;
+use ratoon_model::row_range::after;
 
 use bytes::Bytes;
+use ratoon_model::kv::{KvError, StoreFault, View};
+use ratoon_model::proto::internal::v1::{RowRange, RowSum, StoredRow};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
-use crate::kv::{Family, KvError, StoreFault, View};
-use crate::proto::internal::v1::{RowRange, RowSum, StoredRow};
 use crate::state::scrub::compared;
 
 /// A range that differs is split into about this many parts.
 pub(super) const PARTS: u64 = 8;
 const CUTS_MAX: usize = 2 * PARTS as usize;
-
-/// The smallest key that is greater than `key`.
-pub(crate) fn after(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
-}
-
-pub(crate) fn go_on_if(condition: bool) -> ControlFlow<()> {
-    if condition { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-}
-
-fn row_hash(key: &[u8], value: &[u8]) -> u128 {
-    XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot(key), value)
-}
-
-/// The hash that the sum of `range` has if the range contains exactly these rows.
-pub(super) fn hash_of(range: &RowRange, rows: &[StoredRow]) -> u128 {
-    let hash = |StoredRow { key, value }: &StoredRow| {
-        row_hash(key, &compared(range.column_family(), key, value))
-    };
-    rows.iter().map(hash).fold(0, u128::wrapping_add)
-}
 
 /// Reads all rows of a state, one range at a time.
 pub(super) struct Sweep {
@@ -70,173 +49,116 @@ impl Sweep {
         bytes_max: u64,
     ) -> Result<Option<(RowRange, RowSum)>, KvError> {
         let Some(range) = self.unread.take() else { return Ok(None) };
-        let sum = range.sum(view, bytes_max)?;
+        let sum = sum_of(&range, view, bytes_max)?;
         self.unread = range.rest_after(sum.rest.clone()).or(range.next_family());
         Ok(Some((range, sum)))
     }
 }
 
-impl RowSum {
-    /// The hash as a number. The hashes of rows are added, so the total for a state does not depend on
-    /// how the state was divided into ranges.
-    pub(super) fn number(&self) -> u128 {
-        self.hash[..].try_into().map_or(0, u128::from_le_bytes)
-    }
-
-    /// Whether the read has reached the end of its range.
-    pub(super) fn is_whole(&self) -> bool {
-        !self.is_unreadable && self.rest.is_empty()
-    }
+fn row_hash(key: &[u8], value: &[u8]) -> u128 {
+    XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot(key), value)
 }
 
-impl RowRange {
-    pub fn whole(family: Family) -> RowRange {
-        RowRange { family: family as u32, ..RowRange::default() }
-    }
+/// The hash that the sum of `range` has if the range contains exactly these rows.
+pub(super) fn hash_of(range: &RowRange, rows: &[StoredRow]) -> u128 {
+    let hash = |StoredRow { key, value }: &StoredRow| {
+        row_hash(key, &compared(range.column_family(), key, value))
+    };
+    rows.iter().map(hash).fold(0, u128::wrapping_add)
+}
 
-    pub fn column_family(&self) -> Family {
-        Family::ALL[self.family as usize % Family::ALL.len()]
-    }
-
-    /// The whole range of the next column family; `None` after the last family.
-    pub(crate) fn next_family(&self) -> Option<RowRange> {
-        Family::ALL.get(self.family as usize + 1).copied().map(RowRange::whole)
-    }
-
-    pub(crate) fn ends_after(&self, key: &[u8]) -> bool {
-        self.end.is_empty() || key < &self.end[..]
-    }
-
-    /// The remainder of this range after a part that ends at `end`. None if nothing remains.
-    pub(crate) fn rest_after(&self, end: Bytes) -> Option<RowRange> {
-        let has_remainder = !end.is_empty() && self.ends_after(&end);
-        has_remainder.then(|| RowRange { start: end, ..self.clone() })
-    }
-
-    /// Passes the key and the value of each row to `on_row`, until `on_row` stops the scan. Returns
-    /// whether the scan ran to the end.
-    pub(crate) fn scan(
-        &self,
-        view: &dyn View,
-        mut on_row: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<bool, KvError> {
-        let mut cursor = match self.end.is_empty() {
-            true => view.cursor(self.column_family()),
-            false => view.cursor_before(self.column_family(), &self.end),
-        };
-        cursor.seek(&self.start);
-        while let Some((key, value)) = cursor.entry().filter(|(key, _)| self.ends_after(key)) {
-            if on_row(key, value).is_break() {
-                return Ok(false);
+/// Passes each row to `on_row`, until the rows exceed `bytes_max`, and returns their sum. A
+/// corrupt block is not an error: it ends the read, and the sum reports it.
+fn visit(
+    range: &RowRange,
+    view: &dyn View,
+    bytes_max: u64,
+    mut on_row: impl FnMut(&[u8], &[u8]),
+) -> Result<RowSum, KvError> {
+    let family = range.column_family();
+    let mut rows = 0;
+    let mut bytes = 0;
+    let mut hash = 0_u128;
+    let mut after_last_row = Vec::new();
+    let mut cursor = view.cursor(family);
+    cursor.seek(&range.start);
+    let stop = loop {
+        let row_in_range = cursor.entry().filter(|(key, _)| range.ends_after(key));
+        let Some((key, value)) = row_in_range else {
+            match cursor.status() {
+                Ok(()) => break Stop::EndOfRange,
+                Err(error) if error.fault == StoreFault::Corrupt => break Stop::Corruption,
+                Err(error) => return Err(error),
             }
-            cursor.next();
+        };
+        on_row(key, value);
+        let value = compared(family, key, value);
+        hash = hash.wrapping_add(row_hash(key, &value));
+        rows += 1;
+        bytes += (key.len() + value.len()) as u64;
+        // This is `after(key)`, without an allocation for each row.
+        key.clone_into(&mut after_last_row);
+        after_last_row.push(0);
+        // No further key fits into the range. The cursor must not move on, because corruption
+        // in the next row would then count against this range.
+        if after_last_row == range.end {
+            break Stop::EndOfRange;
         }
-        cursor.status().map(|()| true)
-    }
-
-    /// Passes each row to `on_row`, until the rows exceed `bytes_max`, and returns their sum. A
-    /// corrupt block is not an error: it ends the read, and the sum reports it.
-    fn visit(
-        &self,
-        view: &dyn View,
-        bytes_max: u64,
-        mut on_row: impl FnMut(&[u8], &[u8]),
-    ) -> Result<RowSum, KvError> {
-        let family = self.column_family();
-        let mut rows = 0;
-        let mut bytes = 0;
-        let mut hash = 0_u128;
-        let mut after_last_row = Vec::new();
-        let mut cursor = view.cursor(family);
-        cursor.seek(&self.start);
-        let stop = loop {
-            let row_in_range = cursor.entry().filter(|(key, _)| self.ends_after(key));
-            let Some((key, value)) = row_in_range else {
-                match cursor.status() {
-                    Ok(()) => break Stop::EndOfRange,
-                    Err(error) if error.fault == StoreFault::Corrupt => break Stop::Corruption,
-                    Err(error) => return Err(error),
-                }
-            };
-            on_row(key, value);
-            let value = compared(family, key, value);
-            hash = hash.wrapping_add(row_hash(key, &value));
-            rows += 1;
-            bytes += (key.len() + value.len()) as u64;
-            // This is `after(key)`, without an allocation for each row.
-            key.clone_into(&mut after_last_row);
-            after_last_row.push(0);
-            // No further key fits into the range. The cursor must not move on, because corruption
-            // in the next row would then count against this range.
-            if after_last_row == self.end {
-                break Stop::EndOfRange;
-            }
-            if bytes > bytes_max {
-                break Stop::SizeLimit;
-            }
-            cursor.next();
-        };
-        let rest = match stop {
-            Stop::EndOfRange => Bytes::new(),
-            Stop::Corruption if rows == 0 => Bytes::new(),
-            Stop::Corruption | Stop::SizeLimit => after_last_row.into(),
-        };
-        let hash = hash.to_le_bytes().to_vec().into();
-        Ok(RowSum { hash, rows, bytes, rest, is_unreadable: stop == Stop::Corruption })
-    }
-
-    pub(super) fn sum(&self, view: &dyn View, bytes_max: u64) -> Result<RowSum, KvError> {
-        self.visit(view, bytes_max, |_, _| {})
-    }
-
-    pub(super) fn rows(
-        &self,
-        view: &dyn View,
-        bytes_max: u64,
-    ) -> Result<(RowSum, Vec<StoredRow>), KvError> {
-        let mut rows = Vec::new();
-        let sum = self.visit(view, bytes_max, |key, value| {
-            rows.push(StoredRow { key: key.to_vec().into(), value: value.to_vec().into() });
-        })?;
-        Ok((sum, rows))
-    }
-
-    /// Keys that divide the range into parts of about `part_bytes`.
-    pub(super) fn cuts(
-        &self,
-        view: &dyn View,
-        part_bytes: u64,
-        bytes_max: u64,
-    ) -> Result<Vec<Bytes>, KvError> {
-        let mut cuts = Vec::new();
-        let mut last_key = Vec::new();
-        let mut bytes_in_part = 0;
-        self.visit(view, bytes_max, |key, value| {
-            let row_bytes = (key.len() + value.len()) as u64;
-            let is_part_full = bytes_in_part > 0 && bytes_in_part + row_bytes > part_bytes;
-            if is_part_full && cuts.len() < CUTS_MAX {
-                cuts.push(after(&last_key));
-                bytes_in_part = 0;
-            }
-            bytes_in_part += row_bytes;
-            key.clone_into(&mut last_key);
-        })?;
-        let is_single_part = cuts.is_empty() && bytes_in_part > 0;
-        if is_single_part {
-            // Cut on both sides of the last row. That separates it from the gaps around it, in which
-            // other nodes may have rows.
-            return Ok(vec![after(&last_key), last_key.into()]);
+        if bytes > bytes_max {
+            break Stop::SizeLimit;
         }
-        Ok(cuts)
-    }
+        cursor.next();
+    };
+    let rest = match stop {
+        Stop::EndOfRange => Bytes::new(),
+        Stop::Corruption if rows == 0 => Bytes::new(),
+        Stop::Corruption | Stop::SizeLimit => after_last_row.into(),
+    };
+    let hash = hash.to_le_bytes().to_vec().into();
+    Ok(RowSum { hash, rows, bytes, rest, is_unreadable: stop == Stop::Corruption })
+}
 
-    /// The parts between the cuts, in order. Ignores cuts that are not inside the range.
-    pub(super) fn split(&self, mut cuts: Vec<Bytes>) -> Vec<RowRange> {
-        cuts.retain(|cut| self.start < cut && self.ends_after(cut));
-        cuts.sort();
-        cuts.dedup();
-        let starts = [&self.start].into_iter().chain(&cuts).cloned();
-        let ends = cuts.iter().chain([&self.end]).cloned();
-        starts.zip(ends).map(|(start, end)| RowRange { family: self.family, start, end }).collect()
+pub(super) fn sum_of(range: &RowRange, view: &dyn View, bytes_max: u64) -> Result<RowSum, KvError> {
+    visit(range, view, bytes_max, |_, _| {})
+}
+
+pub(super) fn rows_of(
+    range: &RowRange,
+    view: &dyn View,
+    bytes_max: u64,
+) -> Result<(RowSum, Vec<StoredRow>), KvError> {
+    let mut rows = Vec::new();
+    let sum = visit(range, view, bytes_max, |key, value| {
+        rows.push(StoredRow { key: key.to_vec().into(), value: value.to_vec().into() });
+    })?;
+    Ok((sum, rows))
+}
+
+/// Keys that divide the range into parts of about `part_bytes`.
+pub(super) fn cuts_of(
+    range: &RowRange,
+    view: &dyn View,
+    part_bytes: u64,
+    bytes_max: u64,
+) -> Result<Vec<Bytes>, KvError> {
+    let mut cuts = Vec::new();
+    let mut last_key = Vec::new();
+    let mut bytes_in_part = 0;
+    visit(range, view, bytes_max, |key, value| {
+        let row_bytes = (key.len() + value.len()) as u64;
+        let is_part_full = bytes_in_part > 0 && bytes_in_part + row_bytes > part_bytes;
+        if is_part_full && cuts.len() < CUTS_MAX {
+            cuts.push(after(&last_key));
+            bytes_in_part = 0;
+        }
+        bytes_in_part += row_bytes;
+        key.clone_into(&mut last_key);
+    })?;
+    let is_single_part = cuts.is_empty() && bytes_in_part > 0;
+    if is_single_part {
+        // Cut on both sides of the last row. That separates it from the gaps around it, in which
+        // other nodes may have rows.
+        return Ok(vec![after(&last_key), last_key.into()]);
     }
+    Ok(cuts)
 }

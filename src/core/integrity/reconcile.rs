@@ -18,17 +18,18 @@
 //! - A current node is *outvoted* if its whole sum differs from the verdict.
 //! - A node is *uncompared* if it has received a snapshot that no scrub has checked yet.
 
+use super::ranges::{hash_of, rows_of};
 use std::collections::BTreeMap;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use ratoon_model::proto::internal::v1::{RowRange, RowSum, SplitRange, StoredRow};
+use ratoon_model::types::{Code, Failure, NodeId};
 
 use super::copies::{Copies, Sums};
-use super::ranges::{PARTS, hash_of};
+use super::ranges::PARTS;
 use super::{CallKind, listed};
-use crate::proto::internal::v1::{RowRange, RowSum, SplitRange, StoredRow};
 use crate::state::scrub::describe;
-use crate::types::{Code, Failure, NodeId};
 
 /// The number of ranges that are examined concurrently.
 const CALLS_MAX: usize = 8;
@@ -207,11 +208,11 @@ impl Copies<'_> {
         let bytes_max = self.host.options().scrub.range_bytes;
         // A node without a view has no rows to keep, and fetches all of them.
         let Ok(view) = self.own_view() else { return Ok(Default::default()) };
-        let (sum, rows) = range.rows(&*view, bytes_max)?;
+        let (sum, rows) = rows_of(&range, &*view, bytes_max)?;
         if sum.is_unreadable
             && let Some(salvaged) = self.host.disk().salvage()
         {
-            return Ok(range.rows(&*salvaged, bytes_max)?);
+            return Ok(rows_of(&range, &*salvaged, bytes_max)?);
         }
         Ok((sum, rows))
     }

@@ -21,25 +21,27 @@
 //! The start, the failures and the end of a repair are committed as *events*, which operators can
 //! list.
 
+use super::ranges::hash_of;
+use super::ranges::sum_of;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::kv::{Batch, Family};
+use ratoon_model::proto::internal::v1::{OpenedView, RowRange};
+use ratoon_model::proto::v1;
+use ratoon_model::storage::StagedState;
+use ratoon_model::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
+use ratoon_raft::Input;
 use slog::{error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS, Sums};
-use super::ranges::{Sweep, hash_of};
+use super::ranges::Sweep;
 use super::reconcile::Goal;
 use super::scrub::notify_outvoted;
 use super::staged::{clear, describe};
 use super::{Cause, Host, own_view};
-use crate::fault::{self, Point};
 use crate::host::{Job, JobStep};
-use crate::kv::{Batch, Family};
-use crate::proto::internal::v1::{OpenedView, RowRange};
-use crate::proto::v1;
-use crate::raft::Input;
-use crate::storage::StagedState;
-use crate::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
 const POLL_MS: u64 = 250;
 const INSTALL_POLL_MS: u64 = 20;
@@ -391,7 +393,7 @@ async fn stage_part(
     sums: Sums,
 ) -> Result<(u128, u64), Failure> {
     let host = copies.host;
-    let staged = part.sum(&*db.view(), host.options().scrub.range_bytes)?;
+    let staged = sum_of(&part, &*db.view(), host.options().scrub.range_bytes)?;
     if staged.rows > 0 && copies.quorum.verdict(&sums) == Some(&staged) {
         return Ok((staged.number(), staged.bytes));
     }

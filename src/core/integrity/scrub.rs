@@ -18,22 +18,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::{
+    RowRange, ScrubPosition, ScrubProgress, ScrubRow, Verdict,
+};
+use ratoon_model::proto::v1::{Scrub, ScrubRequest, ScrubStatus};
+use ratoon_model::row_range::after;
+use ratoon_model::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
+use ratoon_raft::Condition;
 use slog::{error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
-use super::ranges::{Sweep, after};
+use super::ranges::Sweep;
 use super::reconcile::Goal;
 use super::{CallKind, Host, own_view};
-use crate::backoff::Backoff;
-use crate::files::{PackId, Packs};
+use crate::files::Packs;
 use crate::host::{Job, JobStep};
-use crate::kv::{Family, View};
-use crate::proto::internal::v1::{RowRange, ScrubPosition, ScrubProgress, ScrubRow, Verdict};
-use crate::proto::v1::{Scrub, ScrubRequest, ScrubStatus};
-use crate::raft::Condition;
-use crate::state::files::PackWalk;
-use crate::state::{files, read, scrub as stored};
-use crate::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
+use crate::state::files::{self, PackWalk};
+use crate::state::{read, scrub as stored};
 
 const POLL_MS: u64 = 500;
 /// How long one step uses its views.

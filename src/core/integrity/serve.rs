@@ -16,14 +16,17 @@
 //! `call.index`. If it cannot reach that entry, the caller marks its calls as *stale*. The view is
 //! then whichever state the node has at `Open`.
 
+use super::ranges::{cuts_of, rows_of, sum_of};
 use std::sync::Arc;
 
+use ratoon_model::kv::StoreFault;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::Verdict;
+use ratoon_model::types::{Code, Failure, Index};
+
 use super::{CallKind, Cause, Host, ScrubAnswer, ScrubCall, own_view};
-use crate::files::{PackId, Packs};
-use crate::kv::StoreFault;
-use crate::proto::internal::v1::Verdict;
+use crate::files::Packs;
 use crate::state::scrub::opened;
-use crate::types::{Code, Failure, Index};
 
 pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
     let ScrubCall { index, is_stale, kind } = call;
@@ -45,21 +48,21 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
         }
         CallKind::Sums(wanted) => {
             let view = view()?;
-            let sums = wanted.ranges.iter().map(|range| range.sum(&*view, bytes_max));
+            let sums = wanted.ranges.iter().map(|range| sum_of(range, &*view, bytes_max));
             answer.sums = sums.collect::<Result<_, _>>()?;
         }
         CallKind::Split(split) => {
             let range = split.range.ok_or_else(malformed)?;
-            answer.cuts = range.cuts(&*view()?, split.part_bytes, bytes_max)?;
+            answer.cuts = cuts_of(&range, &*view()?, split.part_bytes, bytes_max)?;
         }
-        CallKind::Rows(range) => answer.rows = range.rows(&*view()?, bytes_max)?.1,
+        CallKind::Rows(range) => answer.rows = rows_of(&range, &*view()?, bytes_max)?.1,
         CallKind::VerifyPack(id) => {
             let id = PackId::from_bytes(&id).ok_or_else(malformed)?;
             answer.is_pack_corrupt = !Packs::new(host.clone()).verify(id).await?;
         }
         CallKind::Outvoted(Verdict { range, sum, reason }) => {
             // Check the claim first: this node may have been repaired since the vote.
-            let own = range.ok_or_else(malformed)?.sum(&*view()?, bytes_max)?;
+            let own = sum_of(&range.ok_or_else(malformed)?, &*view()?, bytes_max)?;
             if own.is_whole() && Some(own) != sum {
                 health.note_corruption(Cause::Outvoted, reason);
             }

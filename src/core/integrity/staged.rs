@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{Host, after};
-use crate::kv::{Batch, Family, KvError};
-use crate::proto::internal::v1::RowRange;
-use crate::raft::SnapshotMeta;
+use ratoon_model::kv::{Batch, Family, KvError};
+use ratoon_model::proto::internal::v1::RowRange;
+use ratoon_model::row_range::{self, after};
+use ratoon_model::storage::StagedState;
+use ratoon_model::types::SnapshotId;
+use ratoon_raft::SnapshotMeta;
+
+use super::Host;
 use crate::state::{State, StateError};
-use crate::storage::StagedState;
-use crate::types::SnapshotId;
 
 const DELETED_ROWS_MAX: usize = 8_192;
 
@@ -41,7 +43,7 @@ fn first_keys(staged: &dyn StagedState, range: &RowRange) -> Result<Vec<Vec<u8>>
     let mut keys = Vec::new();
     range.scan(&*staged.view(), |key, _| {
         keys.push(key.to_vec());
-        super::go_on_if(keys.len() < DELETED_ROWS_MAX)
+        row_range::go_on_if(keys.len() < DELETED_ROWS_MAX)
     })?;
     Ok(keys)
 }

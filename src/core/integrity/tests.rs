@@ -1,16 +1,17 @@
 use std::iter::repeat;
 
+use ratoon_model::kv::Family;
+use ratoon_model::proto::internal::v1::ChainMark;
+use ratoon_model::proto::v1::{Scrub, ScrubRequest};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::Flip;
+use ratoon_raft::{Condition, Input};
+
 use super::*;
-use crate::kv::Family;
 use crate::memory::MemoryHost;
 use crate::memory::testing::{Cluster, noise, shown_in};
-use crate::proto::internal::v1::ChainMark;
-use crate::proto::v1::{Scrub, ScrubRequest};
-use crate::raft::{Condition, Input};
 use crate::state::scrub as stored;
 use crate::state::testing::*;
-use crate::storage::StateStorage;
-use crate::storage::memory::Flip;
 
 const OTHER_RELEASE: Release = Release { version: "other", ..Release::THIS };
 

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::EndCopy;
+use ratoon_model::types::{Code, Command, Failure, Purged};
+use ratoon_raft::{Answer, ClientRequest, Route};
 
 use super::pacer::{PAUSE_MS_MAX, Pacer, StepReport};
-use crate::backoff::Backoff;
-use crate::host::{Host, Job, JobStep, Route};
-use crate::kv::View;
-use crate::proto::internal::v1::EndCopy;
-use crate::raft::{Answer, ClientRequest};
+use crate::host::{Host, Job, JobStep};
 use crate::state::{Planner, Step, read, stores_data};
-use crate::types::{Code, Command, Failure, Purged};
 
 /// Interval between checks for garbage, ms.
 const CHECK_MS: u64 = 1_000;

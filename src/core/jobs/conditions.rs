@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ratoon_model::types::Failure;
 use slog::warn;
 
 use crate::host::{Host, Job, JobStep};
-use crate::types::Failure;
 
 const PAUSE_MS: u64 = 1_000;
 

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::{Either, select};
+use ratoon_model::types::Failure;
 
 use self::collector::Collector;
 use self::conditions::ConditionWatch;
@@ -35,7 +36,6 @@ use crate::ranges::RangePull;
 use crate::recovery::{Announcer, RivalWatch};
 use crate::replication::{Fetch, PushedMirror};
 use crate::state::{backups, replication};
-use crate::types::Failure;
 
 /// Interval of the check whether this node leads.
 const CHECK_MS: u64 = 250;

@@ -1,10 +1,11 @@
 use std::sync::atomic::Ordering;
 
+use ratoon_model::kv::Family;
+use ratoon_model::proto::v1::job::State;
+use ratoon_model::proto::v1::{BackupAction, SetBackupRequest};
+
 use crate::integrity::Cause;
-use crate::kv::Family;
 use crate::memory::testing::Cluster;
-use crate::proto::v1::job::State;
-use crate::proto::v1::{BackupAction, SetBackupRequest};
 use crate::state::testing::*;
 
 fn names(cluster: &Cluster) -> String {

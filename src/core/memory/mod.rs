@@ -1,7 +1,6 @@
 //! In-memory clusters, for unit tests and for drills of the simulation. Their entries are applied
 //! immediately, and their clock jumps to the next timer.
 
-mod commands;
 mod machine;
 mod node;
 mod objects;

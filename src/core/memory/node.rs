@@ -10,6 +10,25 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_api::objects::Objects;
+use ratoon_model::codec::encode_entry;
+use ratoon_model::kv::{Batch, KvError, View};
+use ratoon_model::limits::CHUNK_BYTES_MIN;
+use ratoon_model::log::{HardState, LogStart, LogStore, LogWrite};
+use ratoon_model::manifest;
+use ratoon_model::proto::internal::v1::{
+    Corruption, RangeAnswer, RangeCall, ScrubAnswer, ScrubCall,
+};
+use ratoon_model::proto::v1;
+use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
+use ratoon_model::storage::{
+    Generations, LogStorage, RangeStaging, StagedState, StateStorage, Storage, StorageError,
+};
+use ratoon_model::types::{
+    Addresses, BackupTraffic, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index,
+    Keyring, Node, NodeId, Now, Payload, RegisteredClient, Release,
+};
+use ratoon_raft::{Answer, ClientRequest, Input, Route, normal_entry};
 use ratoon_snapshot::manifest::{Manifest, Part};
 use ratoon_snapshot::proto::receiver;
 use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
@@ -18,29 +37,13 @@ use slog::Logger;
 use super::machine::Parts;
 use super::objects::Unreachable;
 use super::{Machine, MemoryObjects};
-use crate::codec::encode_entry;
 use crate::host::{
-    BackupTraffic, Clock, Disk, FileOptions, Host, JobOptions, JobState, PackSizes, Place,
-    Priority, Remote, ReplicationOptions, Route, ScrubOptions,
+    Clock, Disk, FileOptions, Host, JobOptions, JobState, PackSizes, Place, Priority, Remote,
+    ReplicationOptions, ScrubOptions,
 };
-use crate::kv::{Batch, KvError, View};
-use crate::limits::CHUNK_BYTES_MIN;
-use crate::log::{HardState, LogStart, LogStore, LogWrite};
-use crate::objects::Objects;
-use crate::proto::internal::v1::{Corruption, RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
-use crate::proto::v1;
-use crate::raft::{Answer, ClientRequest, Input, normal_entry};
 use crate::replica::{Live, LiveState, RangeOptions};
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use crate::state::{Genesis, State, StepSizes, genesis, read};
-use crate::storage::memory::{MemoryState, MemoryStorage};
-use crate::storage::{
-    Generations, LogStorage, RangeStaging, StagedState, StateStorage, Storage, StorageError,
-};
-use crate::types::{
-    Addresses, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index, Keyring, Node,
-    NodeId, Now, Payload, RegisteredClient, Release,
-};
 
 const FOUNDER: NodeId = NodeId(1);
 const CREATED_UNIX_MS: u64 = 1_700_000_000_000;
@@ -267,10 +270,10 @@ impl MemoryHost {
         states.push(MemoryState::from_checkpoint(&self.db.checkpoint()?));
         let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, CHUNK_BYTES_MIN);
         let manifest = Manifest {
-            cluster: crate::manifest::cluster_id(state.cluster()),
+            cluster: manifest::cluster_id(state.cluster()),
             index: state.applied(),
             term: state.applied_term(),
-            metadata: crate::manifest::metadata(state.conf_state()),
+            metadata: manifest::metadata(state.conf_state()),
             chunk_bytes: CHUNK_BYTES_MIN,
             parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
             created_unix_ms: self.now().unix_ms,

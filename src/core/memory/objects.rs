@@ -6,9 +6,8 @@ use std::ops::Range;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::objects::{Objects, PutMode};
-use crate::types::{Code, Failure};
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::types::{Code, Failure};
 
 #[derive(Default)]
 pub struct MemoryObjects {

@@ -3,15 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ratoon_model::kv::{Batch, Family, KvError};
+use ratoon_model::proto::internal::v1::range_call::Kind;
+use ratoon_model::proto::internal::v1::{
+    Bucket, Buckets, RangeSummary, RowRange, RowsCall, StoredRow,
+};
+use ratoon_model::row_range::go_on_if;
+use ratoon_model::types::{Code, Failure, NodeId};
+
 use super::plan::Work;
 use super::pull::Pull;
 use super::rows::{self, BUCKET_ROWS, COMPARED_ROWS_MAX, RowHashes, Summarizer, summarize};
-use crate::integrity::go_on_if;
 use crate::integrity::staged::{clear, delete};
-use crate::kv::{Batch, Family, KvError};
-use crate::proto::internal::v1::range_call::Kind;
-use crate::proto::internal::v1::{Bucket, Buckets, RangeSummary, RowRange, RowsCall, StoredRow};
-use crate::types::{Code, Failure, NodeId};
 
 /// A receiver does not compare a range of which it has this many times more bytes than the source.
 const COMPARED_FACTOR_MAX: u64 = 16;

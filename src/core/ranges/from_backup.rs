@@ -9,6 +9,11 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
+use ratoon_model::kv::KvError;
+use ratoon_model::proto::internal::v1::SourceView;
+use ratoon_model::proto::v1::Transfer;
+use ratoon_model::types::{Code, Failure, Index};
+use ratoon_raft::Input;
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::receiver;
 
@@ -17,12 +22,7 @@ use super::job::Running;
 use super::progress::Progress;
 use crate::backup::Download;
 use crate::host::Host;
-use crate::kv::KvError;
-use crate::proto::internal::v1::SourceView;
-use crate::proto::v1::Transfer;
-use crate::raft::Input;
 use crate::state::read;
-use crate::types::{Code, Failure, Index};
 
 /// The value of `Transfer::method` for a pull from a backup.
 pub(super) const METHOD: &str = "backup";

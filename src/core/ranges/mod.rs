@@ -44,8 +44,8 @@ pub use from_backup::BackupPull;
 pub use job::RangePull;
 pub use serve::answer;
 
-use crate::kv::{KvError, StoreFault};
-use crate::types::Failure;
+use ratoon_model::kv::{KvError, StoreFault};
+use ratoon_model::types::Failure;
 
 /// Why an attempt has ended without the whole state.
 enum Stop {

@@ -11,12 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ratoon_api::backoff::Backoff;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::PULL_STREAMS_DEFAULT;
+use ratoon_model::proto::internal::v1::{OutlinedRange, RangeSummary, RowRange};
+use ratoon_model::types::{Failure, NodeId, Retry};
+
 use super::fill::Filled;
-use crate::backoff::Backoff;
-use crate::kv::Family;
-use crate::limits::PULL_STREAMS_DEFAULT;
-use crate::proto::internal::v1::{OutlinedRange, RangeSummary, RowRange};
-use crate::types::{Failure, NodeId, Retry};
 
 /// The number of ranges by which the outline may run ahead, so that memory does not grow with the
 /// state.

@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ratoon_model::proto::internal::v1::{RangePullRecord, SourceView};
+use ratoon_model::proto::v1::Transfer;
+use ratoon_model::types::NodeId;
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::RateMeter;
 use slog::warn;
@@ -13,9 +16,6 @@ use slog::warn;
 use super::plan::Plan;
 use crate::backup::Download;
 use crate::host::Host;
-use crate::proto::internal::v1::{RangePullRecord, SourceView};
-use crate::proto::v1::Transfer;
-use crate::types::NodeId;
 
 /// A pull has stalled after this time without a received byte or a finished range.
 const STALL_MS: u64 = 3_000;

@@ -13,22 +13,24 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use prost::Message;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::kv::{Batch, KvError};
+use ratoon_model::proto::internal::v1::range_call::Kind;
+use ratoon_model::proto::internal::v1::{
+    OutlineCall, RangeAnswer, RangeCall, RowRange, SourceView,
+};
+use ratoon_model::proto::v1::ScrubRequest;
+use ratoon_model::storage::StagedState;
+use ratoon_model::types::{Code, Failure, NodeId, ScrubCommand};
+use ratoon_raft::Input;
 use slog::error;
 
 use super::fill::{Fault, Filled};
 use super::plan::{Plan, STREAMS_MAX, Work};
 use super::progress::Progress;
 use super::{Stop, views};
-use crate::fault::{self, Point};
 use crate::health::VIEW_IDLE_MS;
 use crate::host::{Host, Signal};
-use crate::kv::{Batch, KvError};
-use crate::proto::internal::v1::range_call::Kind;
-use crate::proto::internal::v1::{OutlineCall, RangeAnswer, RangeCall, RowRange, SourceView};
-use crate::proto::v1::ScrubRequest;
-use crate::raft::Input;
-use crate::storage::StagedState;
-use crate::types::{Code, Failure, NodeId, ScrubCommand};
 
 const TICK_MS: u64 = 200;
 /// Interval of the reports that renew the lease and the pin at the leader.

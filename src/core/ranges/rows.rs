@@ -15,11 +15,11 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::compression::{compress, decompress, is_compressible};
+use ratoon_model::kv::{Family, KvError, VERSION_BYTES, View};
+use ratoon_model::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, KIB};
+use ratoon_model::proto::internal::v1::{PackedRows, RangeSummary, RowRange, StoredRows};
 use twox_hash::XxHash3_64;
 
-use crate::kv::{Family, KvError, VERSION_BYTES, View};
-use crate::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, KIB};
-use crate::proto::internal::v1::{PackedRows, RangeSummary, RowRange, StoredRows};
 use crate::state::scrub::compared;
 
 /// A source ends a range after this many rows, however small they are.

@@ -6,19 +6,19 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::rows::{self, BUCKETS_MAX, RANGE_ROWS_MAX, RowHashes, Summarizer};
-use crate::integrity::{after, go_on_if};
-use crate::kv::{KvError, View};
-use crate::limits::{BULK_CONTENT_BYTES_MAX, KEY_BYTES_MAX};
-use crate::proto::internal::v1::range_call::Kind;
-use crate::proto::internal::v1::{
+use ratoon_model::kv::{KvError, View};
+use ratoon_model::limits::{BULK_CONTENT_BYTES_MAX, KEY_BYTES_MAX};
+use ratoon_model::proto::internal::v1::range_call::Kind;
+use ratoon_model::proto::internal::v1::{
     Buckets, OutlineCall, OutlinedRange, RangeAnswer, RangeCall, RowRange, RowsCall, SourceView,
     StoredRow, StoredRows,
 };
+use ratoon_model::row_range::{after, go_on_if};
+use ratoon_model::types::{Code, Failure};
+
+use super::rows::{self, BUCKETS_MAX, RANGE_ROWS_MAX, RowHashes, Summarizer};
 use crate::replica::LiveState;
 use crate::state::read;
-use crate::types::{Code, Failure};
 
 const OUTLINED_RANGES_MAX: usize = 16;
 /// The upper limit on the size of the ranges that a source outlines. A range exceeds its size by at

@@ -2,23 +2,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
-
-use super::RangePull;
-use crate::host::{Host, JobId, Priority, Supervised, Task};
-use crate::kv::{Family, View};
-use crate::memory::MemoryHost;
-use crate::memory::testing::{Cluster, noise};
-use crate::proto::v1::Transfer;
-use crate::raft::Input;
-use crate::replica::{Method, RangeOptions};
-use crate::state::testing::*;
-use crate::state::{read, scrub};
-use crate::storage::StateStorage;
-use crate::storage::memory::Flip;
+use ratoon_model::kv::{Batch, Family, View};
+use ratoon_model::proto::v1::Transfer;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::Flip;
+use ratoon_raft::Input;
 use ratoon_snapshot::proto::receiver::{self, Event};
 use ratoon_snapshot::{
     SnapshotOffer, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
+
+use super::RangePull;
+use crate::host::{Host, JobId, Priority, Supervised, Task};
+use crate::memory::MemoryHost;
+use crate::memory::testing::{Cluster, noise};
+use crate::replica::{Method, RangeOptions};
+use crate::state::testing::*;
+use crate::state::{read, scrub};
 
 const RECORDS: usize = 2_000;
 const VALUE_BYTES: usize = 200;
@@ -196,7 +196,7 @@ fn wrong_surplus_and_missing_rows_of_the_receiver_are_corrected() {
 #[ignore = "slow: make test-all"]
 fn any_number_of_rows_that_the_sources_have_dropped_is_removed() {
     let mut test = Return::of(3, 10);
-    let mut batch = crate::kv::Batch::default();
+    let mut batch = Batch::default();
     for number in 0..2 * super::rows::COMPARED_ROWS_MAX as u32 {
         batch.put(Family::Changes, [&[0xf0][..], &number.to_be_bytes()].concat(), Vec::new());
     }

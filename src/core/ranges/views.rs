@@ -8,29 +8,18 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use ratoon_model::proto::internal::v1::SourceView;
+use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Retry};
+use ratoon_raft::{Answer, Route};
 use ratoon_snapshot::SnapshotOffer;
 
 use super::Stop;
-use crate::host::{Host, Route};
+use crate::host::Host;
 use crate::integrity::{self, CallKind, ScrubCall};
-use crate::proto::internal::v1::SourceView;
-use crate::raft::Answer;
 use crate::replica::calls;
-use crate::types::{Code, Command, Failure, Index, NodeId, Retry, SnapshotId};
 
 /// The time that a member gets to apply the entry.
 const PATIENCE_MS: u64 = 3_000;
-
-impl SourceView {
-    /// The index and the stale flag by which a `ScrubCall` names this view.
-    pub(super) fn key(self) -> (Index, bool) {
-        if self.stale_name == 0 { (self.index, false) } else { (self.stale_name, true) }
-    }
-
-    pub(super) fn snapshot_id(self) -> SnapshotId {
-        ratoon_snapshot::Digest::of(format!("key ranges at index {}", self.index).as_bytes())
-    }
-}
 
 pub fn others(host: &Arc<dyn Host>) -> Vec<NodeId> {
     host.nodes().into_iter().filter(|node| *node != host.id()).collect()

@@ -9,8 +9,8 @@
 //! | notice a second takeover of the same cluster | `rivals.rs` |
 //! | know what the lost writes may have changed | `state/lost_time.rs` |
 
-mod notice;
-mod replay;
+pub mod notice;
+pub mod replay;
 mod rivals;
 #[cfg(test)]
 mod tests;

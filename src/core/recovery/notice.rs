@@ -5,22 +5,23 @@
 //! The node that has such an address now may also be a new node, or a node of a rival
 //! (`rivals.rs`). Such nodes respond with their lineage.
 
+use ratoon_model::types::add_new;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-
-use super::rivals::{own_take_over, record_rivals};
-use crate::backoff::Backoff;
-use crate::host::{Host, Job, JobStep};
-use crate::limits::{NODES_MAX, NOTICES_MAX};
-use crate::proto::internal::v1::{Authority, TakeOver};
-use crate::proto::v1::{
+use ratoon_api::backoff::Backoff;
+use ratoon_model::limits::{NODES_MAX, NOTICES_MAX};
+use ratoon_model::proto::internal::v1::{Authority, TakeOver};
+use ratoon_model::proto::v1::{
     AnnounceTakeOverRequest, AnnounceTakeOverResponse, Lineage, TakeOverNotice,
 };
+use ratoon_model::types::{Code, Failure, Index, Keyring};
+
+use super::rivals::{own_take_over, record_rivals};
+use crate::host::{Host, Job, JobStep};
 use crate::state::read;
-use crate::types::{Code, Failure, Index, Keyring};
 
 const PAUSE_MS: u64 = 1_000;
 /// How long after a takeover the notices are sent. A node that returns later is still refused, but
@@ -55,18 +56,6 @@ pub fn take_over(epoch: Index, now_unix_ms: u64, authorities: &[Authority]) -> T
         add_new(&mut new.endpoints, endpoints.iter().cloned().chain(earlier.endpoints), NODES_MAX);
     }
     new
-}
-
-pub(super) fn add_new<T: PartialEq>(
-    list: &mut Vec<T>,
-    items: impl Iterator<Item = T>,
-    count_max: usize,
-) {
-    for item in items {
-        if !list.contains(&item) && list.len() < count_max {
-            list.push(item);
-        }
-    }
 }
 
 /// Handles the announcement of a takeover, which anyone may send. A node that neither stops nor

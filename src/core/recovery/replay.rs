@@ -1,15 +1,14 @@
 //! Applies the whole Raft log of a node that has survived a permanent quorum loss.
 
-use crate::codec::{decode_entry, decode_request};
-use crate::kv::{Batch, View};
-use crate::limits::MIB;
-use crate::proto::internal::v1::LoggedEntry;
-use crate::proto::internal::v1::change_membership;
-use crate::raft::logged_entry;
+use crate::state::to_committed;
+use ratoon_model::kv::{Batch, View};
+use ratoon_model::limits::MIB;
+use ratoon_model::storage::{LogStorage, StateStorage};
+use ratoon_model::types::{Code, Failure, Index, Term};
+use ratoon_raft::logged_entry;
+
 use crate::state::State;
 use crate::state::epochs::Tail;
-use crate::storage::{LogStorage, StateStorage};
-use crate::types::{Code, Command, Committed, ConfState, Failure, Index, Payload, Term};
 
 const READ_BYTES: u64 = 4 * MIB as u64;
 
@@ -65,7 +64,7 @@ pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survi
         for entry in entries {
             let logged = logged_entry(&entry)
                 .map_err(|error| Failure::new(Code::Corrupt, error.to_string()))?;
-            let entry = logged.committed(&state);
+            let entry = to_committed(logged, &state);
             state.apply(&db.latest(), &mut batch, &entry)?;
         }
         if is_tail {
@@ -74,38 +73,4 @@ pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survi
         db.write(&batch)?;
     }
     Ok(Survivor { term: state.applied_term(), index: state.applied(), tail, corruption })
-}
-
-impl LoggedEntry {
-    /// Converts the entry to the form in which it is applied to `state`.
-    pub fn committed(self, state: &State) -> Committed {
-        let payload = if self.is_conf_change {
-            let conf_state = self.members_after(state.conf_state().clone());
-            Payload::ConfChange { context: self.data, conf_state }
-        } else if self.data.is_empty() {
-            Payload::Empty
-        } else {
-            Payload::Command(self.data)
-        };
-        Committed { index: self.index, term: self.term, payload }
-    }
-
-    /// The membership after this entry. A replay runs without Raft, which would normally compute
-    /// it.
-    fn members_after(&self, mut members: ConfState) -> ConfState {
-        let request =
-            decode_entry(self.data.clone()).and_then(|(_, request)| decode_request(request));
-        let Ok(Command::ChangeMembership(change)) = request.map(|request| request.command) else {
-            return members;
-        };
-
-        members.voters.retain(|id| *id != change.node);
-        members.learners.retain(|id| *id != change.node);
-        match change.kind() {
-            change_membership::Kind::AddLearner => members.learners.push(change.node),
-            change_membership::Kind::Promote => members.voters.push(change.node),
-            change_membership::Kind::Remove => {}
-        }
-        members
-    }
 }

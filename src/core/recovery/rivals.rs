@@ -17,21 +17,16 @@
 //!
 //! A stolen disk has the secret of a predecessor, too. So a rotation deletes the keys that verify proofs.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::join_all;
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::proto::internal::v1::{RecordRival, TakeOver};
+use ratoon_model::types::{ClusterId, Command, Failure, Index};
 
-use super::notice::add_new;
 use crate::host::{Host, Job, JobStep, Place};
-use crate::limits::{LINEAGE_EPOCHS_MAX, NOTICES_MAX};
-use crate::objects::{Objects, PutMode};
-use crate::proto::internal::v1::{Authority, RecordRival, TakeOver};
-use crate::proto::v1::Lineage;
 use crate::state::{backups, files, read};
-use crate::types::{ClusterId, Command, Failure, Index};
 
 /// The directory of the markers of takeovers, beside a cluster's packs in an object store.
 pub const EPOCHS: &str = "epochs";
@@ -40,66 +35,6 @@ pub const EPOCHS: &str = "epochs";
 const AGE_PER_PAUSE: u64 = 1_000;
 const PAUSE_MS_MIN: u64 = 5_000;
 const PAUSE_MS_MAX: u64 = 600_000;
-
-impl TakeOver {
-    /// Adds the lineage. `replaced` are the takeovers that this takeover replaces, in
-    /// addition to the lineage of its predecessor.
-    pub fn with_lineage(self, authorities: &[Authority], replaced: &BTreeSet<Index>) -> TakeOver {
-        let predecessor = authorities[0].take_over();
-        let mut epochs = vec![self.epoch];
-        let earlier = replaced.iter().copied().chain(predecessor.epochs().iter().copied());
-        add_new(&mut epochs, earlier, LINEAGE_EPOCHS_MAX);
-
-        let mut lineage_keys = Vec::new();
-        let new_keys = authorities.iter().map(|authority| lineage_key(&authority.secret));
-        add_new(&mut lineage_keys, new_keys.chain(predecessor.lineage_keys), NOTICES_MAX);
-
-        let proofs =
-            lineage_keys.iter().map(|key| proof(key, &epochs).as_bytes().to_vec().into()).collect();
-        TakeOver { lineage: Some(Lineage { epochs, proofs }), lineage_keys, ..self }
-    }
-
-    /// The epochs of the lineage.
-    fn epochs(&self) -> &[Index] {
-        self.lineage.as_ref().map_or(&[], |lineage| &lineage.epochs)
-    }
-
-    /// Whether this is the takeover of that epoch, or has replaced it. The original cluster has the
-    /// epoch 0.
-    pub fn includes(&self, epoch: Index) -> bool {
-        epoch == 0 || self.epochs().contains(&epoch)
-    }
-
-    /// Whether the author of the lineage had the secret of one of this takeover's predecessors.
-    pub fn verifies(&self, other: &Lineage) -> bool {
-        if other.epochs.len() > LINEAGE_EPOCHS_MAX || other.proofs.len() > NOTICES_MAX {
-            return false;
-        }
-        self.lineage_keys.iter().any(|key| {
-            let expected = proof(key, &other.epochs);
-            other.proofs.iter().any(|given| expected == given[..])
-        })
-    }
-}
-
-impl Authority {
-    /// The last takeover, or a default value with epoch 0 if there was none.
-    pub fn take_over(&self) -> TakeOver {
-        self.keyring.as_ref().and_then(|keyring| keyring.take_over.clone()).unwrap_or_default()
-    }
-}
-
-fn lineage_key(secret: &[u8]) -> Bytes {
-    blake3::derive_key("ratoon 2027-01 lineage of a take-over", secret).to_vec().into()
-}
-
-fn proof(key: &[u8], epochs: &[Index]) -> blake3::Hash {
-    let mut hasher = blake3::Hasher::new_keyed(blake3::hash(key).as_bytes());
-    for epoch in epochs {
-        hasher.update(&epoch.to_be_bytes());
-    }
-    hasher.finalize()
-}
 
 pub(super) fn own_take_over(host: &Arc<dyn Host>) -> TakeOver {
     host.live().register().keyring.take_over.clone().unwrap_or_default()

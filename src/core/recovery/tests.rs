@@ -1,18 +1,20 @@
 use std::collections::BTreeSet;
 
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::log::{HardState, LogStart, LogWrite};
+use ratoon_model::proto::loaded_to;
+use ratoon_model::proto::v1::{self, StartPushRequest, StartReplicationRequest};
+use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
+use ratoon_model::storage::{LogStorage, StateStorage, Storage};
+use ratoon_model::types::{Keyring, Node, Request};
+use ratoon_raft::normal_entry;
+
 use super::notice::accept_notice;
 use super::*;
-use crate::codec::{encode_entry, encode_request};
 use crate::memory::testing::{Cluster, noise, shown_in};
-use crate::proto::v1::{StartPushRequest, StartReplicationRequest};
-use crate::proto::{loaded_to, v1};
-use crate::raft::{HardState, LogStart, LogWrite, normal_entry};
 use crate::state::epochs::{self, ClusterIdentity, NewEpoch};
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
-use crate::storage::memory::{MemoryState, MemoryStorage};
-use crate::storage::{LogStorage, StateStorage, Storage};
-use crate::types::{Keyring, Node, Request};
 
 mod archives;
 mod lost_time;

@@ -21,9 +21,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::limits::KNOWN_NODES_MAX;
-use crate::types::{Addresses, Code, Failure, Node, NodeId};
+use ratoon_model::limits::KNOWN_NODES_MAX;
+use ratoon_model::types::{Addresses, Code, Failure, Node, NodeId};
 
 pub struct AddressBook {
     node: NodeId,

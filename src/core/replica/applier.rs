@@ -10,20 +10,21 @@
 //! writes are not fsynced: the Raft log is the write-ahead log (WAL), and a node that has crashed
 //! replays its tail.
 
+use crate::state::to_committed;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use ratoon_api::fault::{self, Point};
+use ratoon_model::kv::{Batch, Family, StoreFault, View};
+use ratoon_model::limits::KIB;
+use ratoon_model::log::{InstallPlan, LogError, LogStore};
+use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
+use ratoon_model::types::{Committed, Index, Payload, Purged};
+use ratoon_raft::{AppliedReply, Condition, Input, InstalledState, logged_entry};
+
 use super::meta_cache::MetaCache;
 use super::{Live, Prepared, ReplicaError};
-use crate::fault::{self, Point};
-use crate::kv::{Batch, Family, StoreFault, View};
-use crate::limits::KIB;
-use crate::raft::{
-    AppliedReply, Condition, Input, InstallPlan, InstalledState, LogError, LogStore, logged_entry,
-};
 use crate::state::{State, require_supported};
-use crate::storage::{Generations, LogStorage, StateStorage, Storage};
-use crate::types::{Committed, Index, Payload, Purged};
 
 /// Maximum number of `Output::Apply` in one group.
 const GROUP_MAX: usize = 64;
@@ -238,7 +239,7 @@ impl<S: Storage> Applier<S> {
                 cause: error.to_string(),
                 fault: StoreFault::Corrupt,
             })?;
-            let entry = logged.committed(state);
+            let entry = to_committed(logged, state);
             state.apply(&db.latest(), &mut batch, &entry)?;
             require_supported(&self.live.release, state.feature_level())?;
         }

@@ -1,22 +1,22 @@
 //! Encoding of calls between nodes and of their responses.
 
 use bytes::Bytes;
-
-use super::refuse_loopback;
-use crate::codec;
-use crate::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
-use crate::proto::internal::v1::{
+use ratoon_model::codec;
+use ratoon_model::codec::peer::{decode_answer, decode_call, encode_answer, encode_call};
+use ratoon_model::proto::internal::v1::{
     Done, FindObjectCall, Forwarded, KnownAddresses, MembershipCall, NodeAddresses, PeerRequest,
     PeerResponse, ProposeAnswer, ProposeCall, ProposeGroupAnswer, ProposeGroupCall, ScrubAnswer,
     ScrubCall, TransferLeaderCall, peer_request, peer_response,
 };
-use crate::proto::v1::ClusterEvent;
-use crate::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
-use crate::raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
-use crate::state::{plan_request, stores_data};
-use crate::types::{
+use ratoon_model::proto::v1::ClusterEvent;
+use ratoon_model::proto::{addresses_from, client_from, failure_from_proto, failure_to_proto};
+use ratoon_model::types::{
     Addresses, Code, EncodedResponse, Failure, Index, MembershipChange, NodeId, Request, Term,
 };
+use ratoon_raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
+
+use super::refuse_loopback;
+use crate::state::{plan_request, stores_data};
 
 /// A call from another node.
 #[derive(Debug)]
@@ -311,14 +311,23 @@ pub fn scrub_answer(body: Option<peer_response::Body>) -> Result<ScrubAnswer, Fa
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_model::types::Command;
+
     use super::*;
-    use crate::types::Command;
 
     const LEADER: NodeId = NodeId(1);
     const FOLLOWER: NodeId = NodeId(2);
 
     fn attempt(number: u64) -> AttemptId {
         AttemptId { node: FOLLOWER, boot: 5, number }
+    }
+
+    #[test]
+    fn a_forwarded_membership_change_keeps_the_check_of_its_client() {
+        let client = CheckedClient { name: client_from("alice").unwrap(), index: 7 };
+        let removal = ClientRequest::Membership(MembershipChange::Remove(LEADER), Some(client));
+        let received = decode(FOLLOWER, encode_request(&removal));
+        assert!(matches!(received, Ok(Call::Client(request, _)) if request == removal));
     }
 
     /// A valid command, a malformed one, and a valid one.

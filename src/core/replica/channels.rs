@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::limits::CHANNEL_DOWN_MS;
-use crate::proto::v1::PeerChannel;
-use crate::proto::v1::peer_channel::{Cause, Kind, State};
-use crate::types::NodeId;
+use ratoon_model::limits::CHANNEL_DOWN_MS;
+use ratoon_model::proto::v1::PeerChannel;
+use ratoon_model::proto::v1::peer_channel::{Kind, State};
+use ratoon_model::types::{ChannelProblem, ConnectionSample, NodeId, Traffic};
 
 /// Packet loss and rates are averages over this time.
 const WINDOW_MS: u64 = 5_000;
@@ -27,37 +27,6 @@ pub enum Dialled {
     Up,
     /// There is no connection. The reason is given if it is known.
     Down(Option<ChannelProblem>),
-}
-
-/// Why a connection has broken, or an attempt to connect has failed.
-#[derive(Clone, Debug)]
-pub struct ChannelProblem {
-    pub text: String,
-    pub cause: Cause,
-}
-
-impl ChannelProblem {
-    /// A problem whose cause is unknown.
-    pub fn new(text: &str) -> Self {
-        ChannelProblem { text: text.to_owned(), cause: Cause::Unknown }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct ConnectionSample {
-    /// The id of the connection, which is never reused.
-    pub id: u64,
-    pub round_trip_us: u64,
-    /// The traffic since the connection was opened.
-    pub traffic: Traffic,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
-    pub sent_bytes: u64,
-    pub received_bytes: u64,
-    pub sent_packets: u64,
-    pub lost_packets: u64,
 }
 
 #[derive(Debug)]
@@ -184,24 +153,6 @@ impl Meter {
             problem: problem.text,
             cause: problem.cause.into(),
             ..PeerChannel::default()
-        }
-    }
-}
-
-impl Traffic {
-    fn add(&mut self, other: Traffic) {
-        self.sent_bytes += other.sent_bytes;
-        self.received_bytes += other.received_bytes;
-        self.sent_packets += other.sent_packets;
-        self.lost_packets += other.lost_packets;
-    }
-
-    fn since(self, earlier: Traffic) -> Traffic {
-        Traffic {
-            sent_bytes: self.sent_bytes.saturating_sub(earlier.sent_bytes),
-            received_bytes: self.received_bytes.saturating_sub(earlier.received_bytes),
-            sent_packets: self.sent_packets.saturating_sub(earlier.sent_packets),
-            lost_packets: self.lost_packets.saturating_sub(earlier.lost_packets),
         }
     }
 }

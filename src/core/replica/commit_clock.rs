@@ -1,9 +1,8 @@
 //! Estimates the cluster's current commit time.
 
 use parking_lot::Mutex;
-
-use crate::raft::Input;
-use crate::types::{CommitTime, Now};
+use ratoon_model::types::{CommitTime, Now};
+use ratoon_raft::Input;
 
 /// Continues the clocks of the replicated state with this machine's monotonic clock. The wall-clock
 /// time of this machine plays no part, because it may be wrong.

@@ -1,7 +1,7 @@
 //! Reconnect logic: decides when and where a node redials a peer. It opens no connection itself.
 
-use crate::backoff::Backoff;
-use crate::limits::{RECONNECT_MS_MAX, RECONNECT_MS_MIN};
+use ratoon_api::backoff::Backoff;
+use ratoon_model::limits::{RECONNECT_MS_MAX, RECONNECT_MS_MIN};
 
 /// A connection attempt that has lasted longer than this resets the backoff.
 const STABLE_MS: u64 = 2 * RECONNECT_MS_MAX;

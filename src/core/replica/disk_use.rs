@@ -1,10 +1,9 @@
 //! Disk space accounting: how much the data of a node may still grow, and what it refuses to store.
 
 use bytes::Bytes;
-
-use crate::limits::COMPACTION_BYTES_MAX;
-use crate::storage::StateStorage;
-use crate::types::{Code, Failure, NodeId};
+use ratoon_model::limits::COMPACTION_BYTES_MAX;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Code, Failure, NodeId};
 
 /// Measured sizes, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,8 +53,10 @@ pub fn admit_rebuild<S: StateStorage>(
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::limits::GIB;
+    use ratoon_model::storage::memory::MemoryState;
+
     use super::*;
-    use crate::limits::GIB;
     use crate::memory::Machine;
 
     #[test]
@@ -69,7 +70,7 @@ mod tests {
     fn a_rebuild_needs_more_spare_bytes_than_the_corrupt_state_has() {
         let db = Machine::default().found(1).db.clone();
         let bytes = db.approximate_bytes().unwrap();
-        let empty = crate::storage::memory::MemoryState::new();
+        let empty = MemoryState::new();
         assert_eq!(admit_rebuild(bytes + 1, Some(&db), &empty), Ok(()));
         assert_eq!(admit_rebuild(bytes, Some(&db), &empty).unwrap_err().code, Code::DiskFull);
         assert_eq!(admit_rebuild(1, Some(&db), &db), Ok(()), "all is staged already");

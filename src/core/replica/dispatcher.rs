@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use ratoon_model::proto::internal::v1::{Envelope, envelope};
+use ratoon_model::storage::Storage;
+use ratoon_model::types::{Failure, Index, Node, NodeId, Now, SnapshotId};
+use ratoon_raft::{Answer, Output, RaftStatus, RequestId};
 use ratoon_snapshot::SnapshotOffer;
 use ratoon_snapshot::proto::receiver;
 use ratoon_snapshot::store::SnapshotStore;
 
 use super::calls::Forwarding;
 use super::{AddressBook, ApplyJob, LogJob, Method, RangeOptions, Snapshots, Task, frames};
-use crate::proto::internal::v1::{Envelope, envelope};
-use crate::raft::{Answer, Output, RaftStatus, RequestId};
-use crate::storage::Storage;
-use crate::types::{Failure, Index, Node, NodeId, Now, SnapshotId};
 
 /// Operations that the server and the simulation implement differently. None may wait for a disk or
 /// the network.

@@ -4,7 +4,7 @@
 //! process to identify itself when a node connects from a second address. A process that has moved
 //! leaves a connection that no longer responds.
 
-use crate::types::{Code, Failure, NodeId};
+use ratoon_model::types::{Code, Failure, NodeId};
 
 /// Peers may see connections that arrive within this time in different orders.
 const RACE_MS: u64 = 2_000;

@@ -6,13 +6,14 @@
 //! for upkeep first looks at what is already durable.
 
 use bytes::Bytes;
+use ratoon_model::kv::{Family, KvError, StoreFault};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::Index;
+use ratoon_raft::Input;
 
 use super::{Live, ReplicaError};
-use crate::kv::{Family, KvError, StoreFault};
-use crate::raft::Input;
-use crate::state;
-use crate::storage::StateStorage;
-use crate::types::Index;
+use crate::state::StateError;
+use crate::state::stored::{self, Applied};
 
 /// Makes the applied state durable, and returns `Input::Flushed`.
 pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {
@@ -33,7 +34,8 @@ pub(super) fn flush_beyond<S: StateStorage>(
     let flushed = flushed.and_then(|()| Ok((durable_row(&db)?, db.approximate_bytes()?)));
     match (flushed, live.current()) {
         (Ok((row, state_bytes)), _) => {
-            let (index, _) = state::decode_applied(&row)?;
+            let Applied { index, .. } =
+                stored::decode(&row).map_err(|error| StateError::row(Family::Meta, error))?;
             Ok(Input::Flushed { index, state_bytes })
         }
         // An install has closed this generation in the meantime.
@@ -67,12 +69,12 @@ pub(super) fn flush_deletions<S: StateStorage>(
 /// The applied index that would survive a crash. Returns `None` if it cannot be read, and a flush
 /// must not be skipped then.
 fn durable_index(db: &impl StateStorage) -> Option<Index> {
-    let (index, _) = state::decode_applied(&durable_row(db).ok()?).ok()?;
+    let Applied { index, .. } = stored::decode(&durable_row(db).ok()?).ok()?;
     Some(index)
 }
 
 fn durable_row(db: &impl StateStorage) -> Result<Bytes, KvError> {
-    db.get_persisted(Family::Meta, &state::applied_key())?.ok_or_else(|| KvError {
+    db.get_persisted(Family::Meta, Applied::KEY)?.ok_or_else(|| KvError {
         attempted: "reading the applied index after a flush".into(),
         cause: "the row does not exist".into(),
         fault: StoreFault::Corrupt,
@@ -82,9 +84,10 @@ fn durable_row(db: &impl StateStorage) -> Result<Bytes, KvError> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_model::storage::memory::MemoryState;
+
     use super::*;
     use crate::state::testing::Replica;
-    use crate::storage::memory::MemoryState;
 
     fn node() -> (Replica, Live<MemoryState>) {
         let replica = Replica::with_collection();

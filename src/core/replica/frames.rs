@@ -1,13 +1,13 @@
 //! Frames between nodes: Raft messages, and reports about snapshots. They may be lost.
 
 use bytes::Bytes;
+use ratoon_model::codec::DecodeError;
+use ratoon_model::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
+use ratoon_model::types::{Index, NodeId, SnapshotId};
+use ratoon_raft::{Input, PeerReport};
 use ratoon_snapshot::EmbeddedSnapshot;
 
-use crate::codec::DecodeError;
 use crate::health::Health;
-use crate::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
-use crate::raft::{Input, PeerReport};
-use crate::types::{Index, NodeId, SnapshotId};
 
 /// Builds the frame that reports the result of a snapshot that a leader had offered.
 pub(super) fn report(index: Index, id: SnapshotId, ok: bool, reason: String) -> envelope::Body {

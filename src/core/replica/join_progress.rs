@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::{NodeStatus, Transfer};
+use ratoon_model::types::{Node, NodeId, Now, Pin, ShownDuration};
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::{PullCounters, RateMeter};
 
-use crate::kv::View;
-use crate::proto::v1::{NodeStatus, Transfer};
 use crate::state::{StateError, files, read};
-use crate::types::{Node, NodeId, Now, Pin, ShownDuration};
 
 /// The packs that this node has fetched to join.
 #[derive(Debug, Default)]

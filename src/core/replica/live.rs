@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use ratoon_model::kv::{StoreFault, View};
+use ratoon_model::proto::internal::v1::corruption::Cause;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Code, Failure, Index, Register, Release, SnapshotId};
 
 use super::{ReplicaError, TransferChoice};
 use crate::health::Health;
-use crate::kv::{StoreFault, View};
-use crate::proto::internal::v1::corruption::Cause;
 use crate::state::{State, StateError, scrub};
-use crate::storage::StateStorage;
-use crate::types::{Code, Failure, Index, Register, Release, SnapshotId};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::raft::{Input, InstallPlan, LogStart, LogWrite};
-use crate::storage::{LogStorage, StorageError};
+use ratoon_model::log::{InstallPlan, LogStart, LogWrite};
+use ratoon_model::storage::{LogStorage, StorageError};
+use ratoon_raft::Input;
 
 /// Maximum number of writes in one group.
 const GROUP_MAX: usize = 1024;

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ratoon_model::codec;
+use ratoon_model::types::{Code, Command, Failure, MembershipChange, Node, NodeId, Request, Role};
+use ratoon_raft::{ClientRequest, Condition, RaftStatus};
+
 use super::AddressBook;
-use crate::codec;
-use crate::raft::{ClientRequest, Condition, RaftStatus};
-use crate::types::{Code, Command, Failure, MembershipChange, Node, NodeId, Request, Role};
 
 /// Interval at which a node checks whether it must ask another node about its membership.
 const CHECK_MS: u64 = 500;
@@ -133,8 +134,9 @@ impl MembershipWatch {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::{Addresses, ConfState};
+
     use super::*;
-    use crate::types::{Addresses, ConfState};
 
     const OWN: NodeId = NodeId(1);
 

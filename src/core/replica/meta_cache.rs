@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-
-use crate::kv::{Batch, Cursor, Family, KvError, View};
-use crate::limits::MIB;
+use ratoon_model::kv::{Batch, Cursor, Family, KvError, View};
+use ratoon_model::limits::MIB;
 
 /// The size at which the cache is full. A full cache is cleared.
 const BYTES_MAX: usize = 4 * MIB;
@@ -167,9 +166,10 @@ impl Drop for LookupCursor<'_, '_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::storage::memory::MemoryState;
+
     use super::*;
-    use crate::storage::StateStorage;
-    use crate::storage::memory::MemoryState;
 
     #[test]
     fn the_cache_follows_written_batches() {

@@ -22,7 +22,6 @@ mod log_writer;
 mod membership;
 mod meta_cache;
 pub(crate) mod pipeline;
-mod pulls;
 mod readiness;
 mod seeds;
 mod snapshots;
@@ -35,9 +34,7 @@ use thiserror::Error;
 
 pub use address_book::{AddressBook, Probe, refuse_loopback};
 pub use applier::{Applier, ApplierOptions, ApplyJob, ApplyOutput};
-pub use channels::{
-    ChannelProblem, ChannelSample, ConnectionSample, Dialled, PeerChannels, Traffic,
-};
+pub use channels::{ChannelSample, Dialled, PeerChannels};
 pub use commit_clock::CommitClock;
 pub use dialler::Dialler;
 pub use disk_use::{DiskUse, admit_pack, admit_rebuild};
@@ -58,10 +55,11 @@ pub use tasks::Task;
 pub(crate) use transfer_choice::Choice;
 pub use transfer_choice::{Method, RangeOptions, TransferChoice};
 
-use crate::kv::KvError;
-use crate::raft::LogError;
+use ratoon_model::kv::KvError;
+use ratoon_model::log::LogError;
+use ratoon_model::storage::StorageError;
+
 use crate::state::StateError;
-use crate::storage::StorageError;
 
 /// An error after which the node must stop.
 #[derive(Debug, Error)]

@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-
-use crate::limits::PACK_ADD_MS_MIN;
-use crate::types::NodeId;
+use ratoon_model::limits::PACK_ADD_MS_MIN;
+use ratoon_model::types::NodeId;
 
 /// The next trial is due after this many times the duration of the last trial, within these limits.
 const TRIAL_FACTOR: u64 = 20;

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::raft::{Condition, RaftStatus};
-use crate::types::{Now, Role};
+use ratoon_model::types::{Now, Role};
+use ratoon_raft::{Condition, RaftStatus};
 
 /// A node that was not up to date for this long is not ready. The time is longer than a usual
 /// election.
@@ -102,8 +102,9 @@ pub fn data_age_ms(caught_up_ms: Option<u64>, last_unix_ms: u64, now: Now) -> u6
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::{ConfState, NodeId};
+
     use super::*;
-    use crate::types::{ConfState, NodeId};
 
     #[test]
     fn a_stopping_node_waits_only_for_a_load_balancer_that_probes_it() {

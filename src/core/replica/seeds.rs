@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use ratoon_model::types::{Node, NodeId, Register};
+
 use super::LiveState;
-use crate::types::{Node, NodeId, Register};
 
 pub struct Seeds {
     /// The other nodes, without this node.
@@ -47,11 +48,12 @@ impl SeedKeeper {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::storage::memory::MemoryState;
+
     use super::*;
     use crate::memory::testing::Cluster;
     use crate::replica::Live;
     use crate::state::read;
-    use crate::storage::memory::MemoryState;
 
     #[test]
     fn the_other_nodes_are_due_until_they_are_saved_and_again_when_they_change() {

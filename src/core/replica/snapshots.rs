@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use ratoon_model::manifest;
+use ratoon_model::proto::internal::v1::{EmbeddedSnapshot, Envelope};
+use ratoon_model::storage::{Generations, StateStorage, Storage, StorageError};
+use ratoon_model::types::{ClusterId, Index, NodeId, Pin, SnapshotId};
+use ratoon_raft::{Offer, SnapshotMeta};
 use ratoon_snapshot::store::{Retained, SnapshotStore, StoreError};
 use slog::{Logger, debug, info};
 
 use super::{Live, Prepared};
-use crate::proto::internal::v1::{EmbeddedSnapshot, Envelope};
-use crate::raft::{Offer, SnapshotMeta};
 use crate::state::{StateError, load_supported};
-use crate::storage::{Generations, StateStorage, Storage, StorageError};
-use crate::types::{ClusterId, Index, NodeId, Pin, SnapshotId};
 
 /// Why a pulled snapshot did not become a generation.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
     pub fn offer(&self, id: SnapshotId) -> Option<Offer> {
         let stored = self.store.manifest(id).ok()?;
         let manifest = &stored.manifest;
-        crate::manifest::check(manifest).ok()?;
+        manifest::check(manifest).ok()?;
         Some(Offer {
             meta: SnapshotMeta::of(id, manifest),
             total_bytes: manifest.total_bytes(),
@@ -187,13 +188,13 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-
-    use super::*;
-    use crate::limits::{CHUNK_BYTES_MIN, EMBEDDED_BYTES_MAX};
-    use crate::raft::{HardState, LogStart};
-    use crate::storage::memory::MemoryStorage;
+    use ratoon_model::limits::{CHUNK_BYTES_MIN, EMBEDDED_BYTES_MAX};
+    use ratoon_model::log::{HardState, LogStart};
+    use ratoon_model::storage::memory::MemoryStorage;
     use ratoon_snapshot::manifest::{Manifest, Part};
     use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, Sums, sum_bytes};
+
+    use super::*;
 
     #[test]
     fn only_a_small_snapshot_is_embedded() {
@@ -215,7 +216,7 @@ mod tests {
             let name = "000012.sst".to_owned();
             let bytes = bytes as u64;
             let manifest = Manifest {
-                cluster: crate::manifest::cluster_id(cluster),
+                cluster: manifest::cluster_id(cluster),
                 index: bytes,
                 term: 1,
                 metadata: Bytes::new(),

@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::kv::View;
+use ratoon_model::kv::View;
+use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision};
+
 use crate::state::{epochs, read};
-use crate::types::{CommitTime, Consistency, Failure, Index, Revision};
 
 /// An immutable view of the state at one applied index.
 #[derive(Clone)]

@@ -1,12 +1,13 @@
 //! Tasks of a node that may block.
 
+use ratoon_model::log::{LogError, LogStore};
+use ratoon_model::storage::{Generations, Storage};
+use ratoon_model::types::{Index, SnapshotId};
+use ratoon_raft::Input;
 use ratoon_snapshot::store::SnapshotStore;
 
 use super::flushes::{flush_beyond, flush_deletions};
 use super::{Live, ReplicaError, Snapshots};
-use crate::raft::{Input, LogError, LogStore};
-use crate::storage::{Generations, Storage};
-use crate::types::{Index, SnapshotId};
 
 /// A task that may block. Its result goes to the core, as documented at `raft::Output`.
 #[derive(Clone, PartialEq, Debug)]
@@ -86,10 +87,11 @@ fn read_entries(
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
+    use ratoon_model::storage::LogStorage;
+    use ratoon_model::storage::memory::MemoryLog;
+
     use super::*;
-    use crate::raft::{HardState, LogEntry, LogStart, LogWrite};
-    use crate::storage::LogStorage;
-    use crate::storage::memory::MemoryLog;
 
     #[test]
     fn unreadable_entries_are_an_error_and_compacted_ones_are_not() {

@@ -1,7 +1,7 @@
 //! The timeouts and intervals that the server and the simulation share.
 
-use crate::proto::internal::v1::ScrubCall;
-use crate::proto::internal::v1::scrub_call::Kind;
+use ratoon_model::proto::internal::v1::ScrubCall;
+use ratoon_model::proto::internal::v1::scrub_call::Kind;
 
 /// Inputs that the Raft core handles before it advances.
 pub const INPUTS_PER_CYCLE_MAX: usize = 1024;

@@ -20,14 +20,13 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use ratoon_model::limits::MIB;
+use ratoon_model::proto::v1::Transfer;
+use ratoon_model::storage::StagedState;
+use ratoon_model::types::SnapshotId;
+use ratoon_raft::SnapshotMeta;
 use ratoon_snapshot::proto::receiver::Event;
 use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
-
-use crate::limits::MIB;
-use crate::proto::v1::Transfer;
-use crate::raft::SnapshotMeta;
-use crate::storage::StagedState;
-use crate::types::SnapshotId;
 
 /// A state is worth comparing if the snapshot is at most this many times larger.
 const GROWTH_MAX: u64 = 4;

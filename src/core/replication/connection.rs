@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Command, Failure, Name, Scope};
+
 use crate::host::{Host, Remote};
-use crate::proto::v1;
 use crate::state::replication;
-use crate::types::{Code, Command, Failure, Name, Scope};
 
 /// A cache of one remote's client. The client is reused as long as the stored profile of the remote
 /// stays the same.

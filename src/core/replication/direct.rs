@@ -15,6 +15,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
+use ratoon_model::limits::REPLICATION_HEARTBEAT_MS;
+use ratoon_model::proto::{decode_bounded, v1};
+use ratoon_model::types::{
+    Code, Command, Consistency, Failure, Index, Name, RegisteredClient, ReplicationAction, Request,
+    Scope,
+};
 
 use super::{
     note_push_progress, note_refused_start, pack, prepare_pages, push_state, read_pages,
@@ -24,14 +30,8 @@ use crate::files::{
     Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Packs, Upload, User, chunks_of_pages,
 };
 use crate::host::{Host, PackedPages, PageStream, Priority, Remote, TransferOptions};
-use crate::limits::REPLICATION_HEARTBEAT_MS;
-use crate::proto::internal::v1::PageRequest;
-use crate::proto::{decode_bounded, v1};
+use crate::state::replication::messages::PageRequest;
 use crate::state::{admit, replication};
-use crate::types::{
-    Code, Command, Consistency, Failure, Index, Name, RegisteredClient, ReplicationAction, Request,
-    Scope,
-};
 
 /// How often an idle source polls for changes until its heartbeat is due.
 const POLL_MS: u64 = REPLICATION_HEARTBEAT_MS / 4;

@@ -22,6 +22,11 @@ use async_trait::async_trait;
 use futures::future::{Either, select};
 use futures::lock::Mutex;
 use prost::Message;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::limits::REPLICATION_HEARTBEAT_MS;
+use ratoon_model::proto::internal::v1::ReplicationProgress;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Command, Consistency, Failure, Index, Scope};
 
 use super::connection::{Connection, as_job_failure, from_remote};
 use super::pacer::{ReplicationPacer, Setback, is_interruption};
@@ -29,14 +34,10 @@ use super::pages::Arrived;
 use super::receiver::{apply_pages, record_failure, replication_request};
 use super::reports::with_reports;
 use super::{BACKOFF, BACKOFF_MS_MIN};
-use crate::backoff::Backoff;
 use crate::files::{ChunkSource, LocalChunks, Meter, Progress, User};
 use crate::host::{Host, Job, JobStep, PageStream, Priority, Remote, Task, TransferOptions};
-use crate::limits::REPLICATION_HEARTBEAT_MS;
-use crate::proto::internal::v1::{PageRequest, ReplicationProgress};
-use crate::proto::v1;
 use crate::state::replication;
-use crate::types::{Code, Command, Consistency, Failure, Index, Scope};
+use crate::state::replication::messages::PageRequest;
 
 /// The consistency for reading the replication's row: from the state of this node, without asking
 /// other nodes.

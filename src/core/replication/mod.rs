@@ -39,7 +39,7 @@ pub use receiver::{
 pub use sender::{PushedMirror, SinglePush};
 pub use source::{prepare_pages, read_pages};
 
-use crate::backoff::Backoff;
+use ratoon_api::backoff::Backoff;
 
 const BACKOFF_MS_MIN: u64 = 100;
 const BACKOFF: Backoff = Backoff::new(BACKOFF_MS_MIN, 5_000);

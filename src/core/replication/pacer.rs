@@ -14,9 +14,10 @@
 //! Pages shrink to an eighth when the receiver refuses one as too large, and grow by a quarter with
 //! each answer.
 
-use crate::limits::{ANSWERS_AHEAD_MAX, KIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
-use crate::proto::internal::v1::PageRequest;
-use crate::types::{Code, Failure, Retry};
+use ratoon_model::limits::{ANSWERS_AHEAD_MAX, KIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
+use ratoon_model::types::{Code, Failure, Retry};
+
+use crate::state::replication::messages::PageRequest;
 
 const TOTAL_BYTES_FIRST: usize = 64 * KIB;
 const TOTAL_BYTES_MIN: usize = 32 * KIB;

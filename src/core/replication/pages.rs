@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 use prost::Message;
+use ratoon_model::limits::REQUEST_BYTES_MAX;
+use ratoon_model::proto::decode_bounded;
+use ratoon_model::types::{Code, Failure};
 
 use crate::files::{ChunkRef, FILE_TYPE, chunks_of_pages};
 use crate::host::PackedPages;
-use crate::limits::REQUEST_BYTES_MAX;
-use crate::proto::decode_bounded;
-use crate::proto::internal::v1::{Page, Pages};
-use crate::types::{Code, Failure};
+use crate::state::replication::messages::{Page, Pages};
 
 const ZSTD_LEVEL: i32 = 1;
 
@@ -69,8 +69,9 @@ impl Arrived {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::Retry;
+
     use super::*;
-    use crate::types::Retry;
 
     fn unpack(bytes: impl Into<Bytes>) -> Result<Vec<Bytes>, Failure> {
         let packed = PackedPages { bytes: bytes.into(), age_ms: 0 };

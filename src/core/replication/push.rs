@@ -24,20 +24,20 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::limits::REPLICATION_HEARTBEAT_MS;
+use ratoon_model::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
+use ratoon_model::types::{Code, Failure, Index, Retry, Revision, Scope};
 
 use super::connection::as_job_failure;
 use super::pacer::{ReplicationPacer, Setback, is_interruption, storable, storable_text};
 use super::pages::pack;
 use super::reports::with_reports;
 use super::{BACKOFF, BACKOFF_MS_MIN};
-use crate::backoff::Backoff;
 use crate::files::{ChunkRef, ChunkSource, Meter, Progress, chunks_of_pages, content_bytes};
 use crate::host::{Clock, Job, JobStep, Remote, TransferOptions};
-use crate::limits::REPLICATION_HEARTBEAT_MS;
-use crate::proto::internal::v1::{Page, PageRequest};
-use crate::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
 use crate::state::replication;
-use crate::types::{Code, Failure, Index, Retry, Revision, Scope};
+use crate::state::replication::messages::{Page, PageRequest};
 
 /// How often the source of a mirror polls for changes until its heartbeat is due.
 const POLL_MS: u64 = REPLICATION_HEARTBEAT_MS / 4;

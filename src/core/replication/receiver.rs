@@ -12,15 +12,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
+use ratoon_model::proto::{failure_from_proto, v1};
+use ratoon_model::types::{Code, Command, Consistency, Failure, Index, Principal, Request, Scope};
 
 use super::pacer::storable;
 use super::pages::Arrived;
 use crate::host::{Host, PackedPages};
-use crate::limits::KIB;
-use crate::proto::internal::v1::{PageRequest, ReceivePage, ReplicationProgress};
-use crate::proto::{failure_from_proto, v1};
 use crate::state::replication;
-use crate::types::{Code, Command, Consistency, Failure, Index, Principal, Request, Scope};
+use crate::state::replication::messages::PageRequest;
 
 /// The size of a page while this cluster serves clients. Applying it takes about as long as
 /// applying a client's write.

@@ -53,10 +53,10 @@ fn is_worth_reporting(progress: &Progress) -> bool {
 #[cfg(test)]
 mod tests {
     use parking_lot::Mutex;
+    use ratoon_model::proto::v1::Awaited;
 
     use super::*;
     use crate::memory::Machine;
-    use crate::proto::v1::Awaited;
 
     /// The times of the reports while one byte arrives in each of five seconds.
     fn reported_ms(awaited: Awaited) -> Vec<u64> {

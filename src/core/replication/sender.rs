@@ -7,21 +7,22 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::proto::internal::v1::ReportPush;
+use ratoon_model::proto::{failure_to_proto, v1};
+use ratoon_model::types::{
+    Code, Command, Consistency, Failure, Index, RegisteredClient, Request, Retry, Revision,
+};
 
 use super::BACKOFF;
 use super::connection::{Connection, from_remote};
 use super::push::{Push, PushSource, PushStatus};
 use super::source::{prepare_as, read_pages, read_pushed_pages};
-use crate::backoff::Backoff;
 use crate::files::{ChunkSource, Packs, chunks_of};
 use crate::host::{Clock, Host, Job, JobId, JobStep, Priority, Remote, Supervised, Task};
-use crate::proto::internal::v1::{Page, PageRequest, ReportPush, Row};
-use crate::proto::{failure_to_proto, v1};
-use crate::state::replication::PushTarget;
-use crate::state::{Plan, read, replication};
-use crate::types::{
-    Code, Command, Consistency, Failure, Index, RegisteredClient, Request, Retry, Revision,
-};
+use crate::state::replication::messages::{Page, PageRequest, Row};
+use crate::state::replication::{self, PushTarget};
+use crate::state::{Plan, read};
 
 /// How often the reporter checks the status. A new state or failure is reported within this time.
 const CHECK_MS: u64 = 250;

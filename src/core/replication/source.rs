@@ -9,12 +9,13 @@
 
 use std::sync::Arc;
 
+use ratoon_model::proto::revision_from;
+use ratoon_model::types::{Code, Consistency, Failure, RegisteredClient, Request};
+
 use crate::host::Host;
-use crate::proto::internal::v1::{Hold, Page, PageRequest};
-use crate::proto::revision_from;
 use crate::replica::StateView;
+use crate::state::replication::messages::{Hold, Page, PageRequest};
 use crate::state::{RequestError, admit, replication};
-use crate::types::{Code, Consistency, Failure, RegisteredClient, Request};
 
 /// Sets the slot and the fence that a request needs, and limits its size. Afterwards, the state of this
 /// node is newer than the request.

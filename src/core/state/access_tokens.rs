@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::codec::stored;
-use crate::kv::View;
-use crate::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
-use crate::proto::v1;
-use crate::types::{AccessToken, Code, Credential, Failure, Grants, Name, TokenId};
+use ratoon_model::kv::View;
+use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{AccessToken, Code, Credential, Failure, Grants, Name, TokenId};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::rows;
+use super::{rows, stored};
 
 type AccessTokens = BTreeMap<(Name, TokenId), AccessToken>;
 

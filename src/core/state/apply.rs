@@ -7,12 +7,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{self, Applied, CommitTime, OwnedRow};
-use crate::codec::{DecodeError, decode_entry};
-use crate::types::{
-    Code, Committed, EncodedResponse, Failure, Index, Payload, Purged, RegisteredClient, Revision,
-    TEST_LEVEL,
+use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
+use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
+use ratoon_model::types::{
+    Code, Command, CommitTime, Committed, ConfState, EncodedResponse, Failure, Index, Payload,
+    Purged, RegisteredClient, Revision, TEST_LEVEL,
 };
 
 use super::commands::{Effect, Plan, PlannedRequest, plan_request};
@@ -20,9 +19,9 @@ use super::commits::time_row;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::quotas::Ledger;
-use super::rows;
+use super::stored::{self, Applied, OwnedRow};
 use super::transaction::Transaction;
-use super::{Outcome, State};
+use super::{Outcome, State, rows};
 
 /// The entry being applied. Other modules add methods for their commands.
 pub struct Execution<'a> {
@@ -232,4 +231,35 @@ impl<'a> Execution<'a> {
         self.state.applied.chain = self.transaction.chain;
         self.transaction.put(&Key::Applied, &self.state.applied);
     }
+}
+
+/// Converts an entry of a log to the form in which it is applied to `state`.
+pub fn to_committed(entry: LoggedEntry, state: &State) -> Committed {
+    let payload = if entry.is_conf_change {
+        let conf_state = members_after(&entry, state.conf_state().clone());
+        Payload::ConfChange { context: entry.data, conf_state }
+    } else if entry.data.is_empty() {
+        Payload::Empty
+    } else {
+        Payload::Command(entry.data)
+    };
+    Committed { index: entry.index, term: entry.term, payload }
+}
+
+/// The membership after an entry. A replay runs without Raft, which would normally compute
+/// it.
+fn members_after(entry: &LoggedEntry, mut members: ConfState) -> ConfState {
+    let request = decode_entry(entry.data.clone()).and_then(|(_, request)| decode_request(request));
+    let Ok(Command::ChangeMembership(change)) = request.map(|request| request.command) else {
+        return members;
+    };
+
+    members.voters.retain(|id| *id != change.node);
+    members.learners.retain(|id| *id != change.node);
+    match change.kind() {
+        change_membership::Kind::AddLearner => members.learners.push(change.node),
+        change_membership::Kind::Promote => members.voters.push(change.node),
+        change_membership::Kind::Remove => {}
+    }
+    members
 }

@@ -7,14 +7,14 @@
 
 use std::fmt::Display;
 
-use crate::codec::stored::{AuditEntry, AuditShare};
-use crate::limits::AUDIT_ENTRIES_MAX;
-use crate::types::{Index, Scope, escape};
+use ratoon_model::limits::AUDIT_ENTRIES_MAX;
+use ratoon_model::types::{Index, Scope, escape};
 
 use super::apply::Execution;
 use super::error::StateError;
 use super::key::{AuditPart, Key};
 use super::rows;
+use super::stored::{AuditEntry, AuditShare};
 
 /// The line that a command adds to the audit log if it succeeds.
 pub struct Audit {

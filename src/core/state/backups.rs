@@ -1,21 +1,22 @@
 //! The replicated rows of backup destinations, and the commands that change them.
 
 use bytes::Bytes;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::{
+    BACKUP_EVERY_MS_MIN, BACKUP_KEEP_MS_DEFAULT, BACKUP_LATE_MS, BACKUP_PROOF_MS_MAX, BACKUPS_MAX,
+    BULK_RATE_MIN, TTL_MS_MAX,
+};
+use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
+use ratoon_model::types::{
+    BackupCommand, Code, CommitTime, Failure, Index, ShownTime, validate_store_url,
+};
 
 use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
-use crate::kv::{Family, View};
-use crate::limits::{
-    BACKUP_EVERY_MS_MIN, BACKUP_KEEP_MS_DEFAULT, BACKUP_LATE_MS, BACKUP_PROOF_MS_MAX, BACKUPS_MAX,
-    BULK_RATE_MIN, TTL_MS_MAX,
-};
-use crate::proto::internal::v1::BackupRow;
-use crate::proto::v1::{Backup, BackupAction, SetBackupRequest};
-use crate::types::validate_store_url;
-use crate::types::{BackupCommand, Code, CommitTime, Failure, Index, ShownTime};
+use crate::backup::messages::BackupRow;
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
     let row = rows::message(view, &Key::Backup(url.to_owned()))?;

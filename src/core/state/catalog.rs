@@ -7,12 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use crate::codec::stored::{
-    Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement, Retention,
-};
-use crate::kv::View;
-use crate::limits::CLONES_PER_COMMAND_MAX;
-use crate::types::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::CLONES_PER_COMMAND_MAX;
+use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Scope, ShownTime,
 };
 
@@ -20,6 +17,9 @@ use super::commits::time_of;
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
 use super::rows;
+use super::stored::{
+    Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement, Retention,
+};
 
 pub fn require_namespace(view: &dyn View, name: &Name) -> Result<Namespace, RequestError> {
     rows::find(view, &Key::Namespace(name.clone()))?.ok_or_else(|| {

@@ -14,16 +14,15 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{self, Change, ChangeGroup, ChangeLog, Layer};
-use crate::kv::{Family, View};
-use crate::limits::KIB;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::KIB;
+use ratoon_model::types::{Index, LayerId};
 
 use super::apply::Execution;
 use super::error::StateError;
 use super::key::{Key, split_change};
 use super::rows::KeyRange;
+use super::stored::{self, Change, ChangeGroup, ChangeLog, Layer};
 
 /// The maximum number of keys in a group. It is small, because removing one key rewrites its group.
 const GROUP_KEYS_MAX: usize = 32;
@@ -356,14 +355,14 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use ratoon_model::kv::Batch;
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
-    use crate::kv::Batch;
     use crate::state::testing::Replica;
     use crate::state::transaction::Transaction;
     use crate::state::{State, catalog};
-    use crate::storage::StateStorage;
-    use crate::storage::memory::MemoryState;
 
     const LAYER: LayerId = 7;
 

@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use crate::codec::stored;
-use crate::limits::CLIENTS_MAX;
-use crate::types::{Code, Failure, Grants, Name, Principal, RegisteredClient};
+use ratoon_model::limits::CLIENTS_MAX;
+use ratoon_model::types::{Code, Failure, Grants, Name, Principal, RegisteredClient};
 
 use super::apply::Execution;
 use super::commands::Plan;
 use super::error::RequestError;
 use super::key::Key;
+use super::stored;
 
 impl Execution<'_> {
     /// Fails unless the client may execute the command now. From then on, the entry runs with the

@@ -6,13 +6,13 @@
 //!
 //! The time of day can go back. Its difference to the monotonic clock is constant within an *era*.
 
-use crate::codec::stored::{Applied, Cluster, Commit, CommitTime, RunningTime, TimeRow};
-use crate::kv::{Cursor, Family, View};
-use crate::types::{Code, Failure, Index, ShownTime};
+use ratoon_model::kv::{Cursor, Family, View};
+use ratoon_model::types::{Code, CommitTime, Failure, Index, RunningTime, ShownTime};
 
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
+use super::stored::{Applied, Cluster, Commit, TimeRow};
 
 /// A commit, and the monotonic time at which its era began.
 type InEra = (Commit, u64);

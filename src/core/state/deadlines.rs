@@ -4,15 +4,15 @@
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
 
-use crate::codec::stored::{CommitTime, Deadline, RunningTime};
-use crate::kv::View;
-use crate::types::{Dependants, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::types::{CommitTime, Dependants, RunningTime, Scope};
 
 use super::apply::Execution;
 use super::audit::Audit;
 use super::collections::Disposal;
 use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Expiring, Key};
+use super::stored::Deadline;
 use super::{catalog, rows};
 
 /// The maximum number of deadlines that one entry expires. It is small, because each may drop a

@@ -15,10 +15,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::codec::stored::{Applied, Session};
-use crate::kv::{Family, View};
-use crate::limits::KIB;
-use crate::types::{Digest, Index, LayerId};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::KIB;
+use ratoon_model::types::{Digest, Index, LayerId};
 
 use super::catalog;
 use super::error::StateError;
@@ -26,6 +25,7 @@ use super::key::Key;
 use super::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read::read_view::ReadView;
 use super::rows::{self, KeyRange};
+use super::stored::{Applied, Session};
 
 /// The domain separator. It is hashed before the content, so that digests of different algorithms
 /// differ. Change it together with the algorithm.

@@ -20,22 +20,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ratoon_model::codec::keys::encode_keyring;
+use ratoon_model::kv::{Batch, Family, View};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::v1::{FileStorage, Remote};
+use ratoon_model::types::{
+    ClusterId, Code, ConfState, Failure, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
+};
 
 use super::apply::Execution;
 use super::audit::Audit;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::stored::{self, AtIndex, Cluster, Gap};
 use super::transaction::Transaction;
 use super::{State, files, read, rows};
-use crate::codec::keys::encode_keyring;
-use crate::codec::stored::{self, AtIndex, Cluster, Gap};
-use crate::kv::{Batch, Family, View};
-use crate::pack::PackId;
-use crate::proto::internal::v1::BackupRow;
-use crate::proto::v1::{FileStorage, Remote};
-use crate::types::{
-    ClusterId, Code, ConfState, Failure, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
-};
+use crate::backup::messages::BackupRow;
 
 /// The distance of an epoch from the last known index, if the clock cannot be used.
 const STEP: Index = 1 << 32;

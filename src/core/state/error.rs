@@ -3,11 +3,10 @@
 //! The refusal of a command is a reply, which is the same on every replica. A `StateError` concerns
 //! only this node.
 
+use ratoon_model::codec::DecodeError;
+use ratoon_model::kv::{Family, KvError, StoreFault};
+use ratoon_model::types::{Code, Failure, Index};
 use thiserror::Error;
-
-use crate::codec::DecodeError;
-use crate::kv::{Family, KvError, StoreFault};
-use crate::types::{Code, Failure, Index};
 
 /// The state machine cannot continue. Halt: a node that skipped an entry would diverge from its
 /// peers.
@@ -34,11 +33,11 @@ pub enum StateError {
 }
 
 impl StateError {
-    pub(super) fn corrupt(problem: impl Into<String>) -> Self {
+    pub fn corrupt(problem: impl Into<String>) -> Self {
         StateError::Corrupt { problem: problem.into() }
     }
 
-    pub(super) fn row(family: Family, error: DecodeError) -> Self {
+    pub fn row(family: Family, error: DecodeError) -> Self {
         let problem = format!("{} row: {error}", family.name());
         match error {
             DecodeError::Unknown { .. } => StateError::TooOld { problem },
@@ -72,30 +71,13 @@ impl From<KvError> for RequestError {
 impl From<StateError> for Failure {
     fn from(error: StateError) -> Failure {
         let code = match &error {
-            StateError::Store(KvError { fault, .. }) => {
-                match fault {
-                    StoreFault::Corrupt => {
-                        return Failure::new(Code::Unavailable, format!("this node is corrupt: {error}"))
-                        .hint("ask another node; `ratoon status` shows whether this one can be repaired");
-                    }
-                    StoreFault::DiskFull => Code::DiskFull,
-                    // A snapshot replaced the state during the read.
-                    StoreFault::Closed => Code::NotReady,
-                    StoreFault::Other => Code::LocalFault,
-                }
-            }
+            StateError::Store(error) => return error.clone().into(),
             StateError::Corrupt { .. } => Code::Corrupt,
             StateError::Missing => Code::NotReady,
             StateError::Unsupported(failure) => return failure.clone(),
             StateError::OutOfOrder { .. } | StateError::TooOld { .. } => Code::Internal,
         };
         Failure::new(code, error.to_string())
-    }
-}
-
-impl From<KvError> for Failure {
-    fn from(error: KvError) -> Failure {
-        StateError::from(error).into()
     }
 }
 
@@ -112,8 +94,9 @@ impl From<RequestError> for Failure {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::Retry;
+
     use super::*;
-    use crate::types::Retry;
 
     #[test]
     fn a_read_of_a_replaced_state_is_retryable() {

@@ -2,12 +2,13 @@
 //! entry, the state and this level, and never on the release that applies it. docs/compatibility.md
 //! explains how to add a level.
 
+use ratoon_model::kv::View;
+use ratoon_model::types::{Code, Failure, FeatureLevel, NodeId, Release};
+
 use super::apply::Execution;
 use super::audit::Audit;
 use super::error::{RequestError, StateError};
 use super::{State, read};
-use crate::kv::View;
-use crate::types::{Code, Failure, FeatureLevel, NodeId, Release};
 
 /// Fails unless `release` can run a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {
@@ -48,12 +49,11 @@ impl Execution<'_> {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::proto::internal::v1::{RaiseFeatureLevel, RedeemToken};
+    use ratoon_model::types::{FIRST_LEVEL, TEST_LEVEL};
+
     use super::*;
-
-    use crate::proto::internal::v1::{RaiseFeatureLevel, RedeemToken};
-
     use crate::state::testing::*;
-    use crate::types::{FIRST_LEVEL, TEST_LEVEL};
 
     fn raise(level: FeatureLevel, confirmed: &[u64]) -> Command {
         RaiseFeatureLevel { level, confirmed: confirmed.to_vec() }.into()

@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
+use ratoon_fuzz::{Target, Verdict, bounded, canonical};
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::Family;
 
 use super::key::{self, Key, split_version, version_row};
 use super::testing::*;
 use super::{RequestError, State, StateError, content_digest, read};
-use crate::codec::{encode_entry, encode_request};
-use crate::kv::Family;
-use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 
 #[test]
 fn keys() {

@@ -3,18 +3,19 @@
 //! Its index is 1, so the Raft log begins at index 2. Every node that joins later starts from a
 //! snapshot: if it replayed the log from an empty state, the entry that adds it would fail.
 
-use crate::codec::keys::encode_keyring;
-use crate::codec::stored::{self, Applied, ClockSteps, CommitTime, Counters};
-use crate::kv::Batch;
-use crate::limits::ADDRESS_BYTES_MAX;
-use crate::types::{
-    ClusterId, ConfState, FeatureLevel, Index, Keyring, Name, Node, RegisteredClient, Term,
+use ratoon_model::codec::keys::encode_keyring;
+use ratoon_model::kv::Batch;
+use ratoon_model::limits::ADDRESS_BYTES_MAX;
+use ratoon_model::types::{
+    ClusterId, CommitTime, ConfState, FeatureLevel, Index, Keyring, Name, Node, RegisteredClient,
+    Term,
 };
 
 use super::commits::time_row;
 use super::key::Key;
+use super::stored::{self, Applied, ClockSteps, Counters};
 
-pub use crate::types::DEFAULT_NAMESPACE;
+pub use ratoon_model::types::DEFAULT_NAMESPACE;
 const GENESIS_INDEX: Index = 1;
 const GENESIS_TERM: Term = 1;
 

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::codec::stored::{Invitation, Namespace};
-use crate::kv::View;
-use crate::types::{Failure, Invitations, Name, Permission};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Failure, Invitations, Name, Permission};
 
 use super::apply::Execution;
 use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::stored::{Invitation, Namespace};
 use super::{catalog, rows};
 
 type ByGuest = BTreeMap<Name, Arc<Invitations>>;

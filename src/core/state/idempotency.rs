@@ -6,10 +6,9 @@
 //! Each client has its own keys, and at most `IDEMPOTENCY_KEYS_MAX`, so that no client can make the
 //! cluster evict the keys of another client. A command whose key was evicted is executed again.
 
-use crate::codec::stored::{Answer, Session, UsedKey};
-use crate::kv::Family;
-use crate::limits::IDEMPOTENCY_KEYS_MAX;
-use crate::types::{Code, Failure, Name, SessionSequence};
+use ratoon_model::kv::Family;
+use ratoon_model::limits::IDEMPOTENCY_KEYS_MAX;
+use ratoon_model::types::{Code, Failure, Name, SessionSequence};
 
 use super::apply::Execution;
 use super::commands::Plan;
@@ -17,6 +16,7 @@ use super::error::StateError;
 use super::key::Key;
 use super::rows;
 use super::sessions::{Executed, fingerprint, is_passing};
+use super::stored::{Answer, Session, UsedKey};
 
 impl Execution<'_> {
     /// The client of this entry, and its idempotency key. None if the request has an ordinary

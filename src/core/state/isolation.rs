@@ -14,14 +14,14 @@
 //! None of these has a limit for the whole cluster, because a few clients could use that up. Clones
 //! and ordinary tags need `own`, whose holders are trusted with the cluster's shared limits.
 
-use crate::codec::stored::Tag;
-use crate::kv::View;
-use crate::limits::{RANGES_PER_LAYER_MAX, TEMPORARY_TAGS_OF_CLIENT_MAX};
-use crate::types::{Code, CollectionId, Failure, Name, Permission};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{RANGES_PER_LAYER_MAX, TEMPORARY_TAGS_OF_CLIENT_MAX};
+use ratoon_model::types::{Code, CollectionId, Failure, Name, Permission};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::stored::Tag;
 use super::{catalog, quotas, rows};
 
 /// The work of reading one temporary tag.

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use crate::codec::{keys, stored};
-use crate::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys};
+use ratoon_model::codec::keys;
+use ratoon_model::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::rows;
+use super::{rows, stored};
 
 impl Execution<'_> {
     /// Registers the keys of a joining node, and assigns its id.

@@ -15,20 +15,21 @@
 //! - A fence is the index of the entry that acquired the lock, unless an earlier fence was higher. A
 //!   promotion skips far beyond the last fence that the source has reported.
 
+use ratoon_model::kv::View;
+use ratoon_model::limits::{LOCK_TTL_MS_MAX, LOCKS_OF_CLIENT_MAX};
+use ratoon_model::types::{
+    Action, Code, CollectionName, CommitTime, Condition, Failure, LockName, LockTtl, Name,
+    RunningTime, Scope, ShownDuration, Write,
+};
+
 use super::apply::Execution;
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
 use super::rows::{self, Table};
+use super::stored::{Lock, LockCount};
 use super::visibility::require_thawed;
 use super::write::shown_key;
-use crate::codec::stored::{CommitTime, Lock, LockCount, RunningTime};
-use crate::kv::View;
-use crate::limits::{LOCK_TTL_MS_MAX, LOCKS_OF_CLIENT_MAX};
-use crate::types::{
-    Action, Code, CollectionName, Condition, Failure, LockName, LockTtl, Name, Scope,
-    ShownDuration, Write,
-};
 
 /// The fence of a lock that nobody can renew.
 const REVOKED: u64 = 0;

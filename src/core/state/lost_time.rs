@@ -10,18 +10,21 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use ratoon_model::kv::{Family, View};
+use ratoon_model::types::{
+    CollectionId, CollectionName, CommitTime, Index, LayerId, Name, ShownDuration, ShownTime,
+};
+
 use super::deadlines::deadline_of;
 use super::error::StateError;
 use super::key::{Expiring, Key};
-use super::rows::KeyRange;
-use super::{catalog, files, read, rows};
-use crate::codec::stored::{CollectionEntry, Record, Slot};
-use crate::kv::{Family, View};
-use crate::proto::internal::v1::replication::Role;
-use crate::proto::internal::v1::{BackupRow, Merge, Replication};
-use crate::types::{
-    CollectionId, CollectionName, CommitTime, Index, LayerId, Name, ShownDuration, ShownTime,
-};
+use super::merge::messages::Merge;
+use super::replication::messages::Replication;
+use super::replication::messages::replication::Role;
+use super::rows::{self, KeyRange};
+use super::stored::{CollectionEntry, Record, Slot};
+use super::{catalog, files, read};
+use crate::backup::messages::BackupRow;
 
 /// A kind of object that the operator of a takeover must check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -4,9 +4,7 @@
 //! snapshots. The state machine cannot refuse a change, because Raft has adopted it already.
 
 use bytes::Bytes;
-
-use crate::codec::stored::{self, AtIndex};
-use crate::types::{
+use ratoon_model::types::{
     Code, ConfState, Failure, Index, MembershipChange, Node, NodeId, Pin, SnapshotId,
 };
 
@@ -14,6 +12,7 @@ use super::apply::Execution;
 use super::commands::{Effect, PlannedRequest};
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::stored::{self, AtIndex};
 
 impl Execution<'_> {
     /// Stores Raft's new membership, and executes the command in the change's context. The session

@@ -37,9 +37,8 @@ pub mod backups;
 mod catalog;
 mod change_log;
 mod clients;
-mod clock;
 mod collections;
-mod commands;
+pub mod commands;
 mod commits;
 mod deadlines;
 mod digest;
@@ -72,6 +71,7 @@ mod s3_keys;
 pub mod scrub;
 mod sessions;
 mod slots;
+pub mod stored;
 mod tokens;
 mod transaction;
 mod visibility;
@@ -88,14 +88,16 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::codec::stored::{self, Counters};
-use crate::kv::{Batch, View};
-use crate::proto::internal::v1::ChainMark;
-use crate::types::{
+use ratoon_model::kv::{Batch, View};
+use ratoon_model::proto::internal::v1::ChainMark;
+use ratoon_model::types::{
     ClusterId, CommitTime, Committed, ConfState, EncodedResponse, Failure, FeatureLevel, Index,
     Node, NodeId, Pin, Purged, Register, Term,
 };
 
+use self::stored::Counters;
+
+pub use apply::to_committed;
 pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
 pub use digest::{ContentDigest, DigestRun, content_digest};
 pub use error::{RequestError, StateError};
@@ -241,16 +243,4 @@ impl State {
     pub fn nodes(&self) -> Vec<Node> {
         self.nodes.values().cloned().collect()
     }
-}
-
-/// Key of the row in the family `Meta` that records the applied index. A store reads it to learn
-/// what is durable.
-pub fn applied_key() -> Vec<u8> {
-    Key::Applied.encode()
-}
-
-/// Index and term in the row under `applied_key`.
-pub fn decode_applied(row: &[u8]) -> Result<(Index, Term), StateError> {
-    let applied: stored::Applied = rows::decode(&Key::Applied, row)?;
-    Ok((applied.index, applied.term))
 }

@@ -16,14 +16,14 @@
 //! | the permission to use a chunk | its upload | reads by digest, files that name it, deduplication |
 //! | the outcome of a merge | its start | its status |
 
-use crate::codec::stored::Namespace;
-use crate::kv::View;
-use crate::types::{Index, Name, RegisteredClient};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Index, Name, RegisteredClient};
 
 use super::apply::Execution;
 use super::error::StateError;
 use super::key::Key;
 use super::rows;
+use super::stored::Namespace;
 
 /// The index at which the namespace that now has this name was created; None if there is no such
 /// namespace.

@@ -23,20 +23,22 @@
 
 use std::sync::LazyLock;
 
-use crate::codec::stored::{CollectionEntry, Namespace};
-use crate::kv::View;
-use crate::limits::{MIB, PREFIX_COLLECTIONS_MAX, SCAN_PAGE_READ_BYTES_MAX, SCAN_PAGE_ROWS_MAX};
-use crate::proto::internal::v1::PrefixList;
-use crate::types::{Action, Code, CollectionName, Failure, Name, Revision, Scope, Write};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
+    MIB, PREFIX_COLLECTIONS_MAX, SCAN_PAGE_READ_BYTES_MAX, SCAN_PAGE_ROWS_MAX,
+};
+use ratoon_model::types::{Action, Code, CollectionName, Failure, Name, Revision, Scope, Write};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
+use super::files::messages::PrefixList;
 use super::key::Key;
-use super::read::ROW_COST_BYTES;
 use super::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read::read_view::{ReadView, resolve};
-use super::{catalog, read, rows};
+use super::read::{self, ROW_COST_BYTES};
+use super::stored::{CollectionEntry, Namespace};
+use super::{catalog, rows};
 
 /// The name of the collection, in each namespace, that holds the objects whose prefix has no
 /// collection.

@@ -13,13 +13,13 @@
 //! | the expiry of a clone | the removal of its TTL |
 //! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
 
-use crate::codec::stored::Namespace;
-use crate::types::{Code, CollectionName, Failure, Name};
+use ratoon_model::types::{Code, CollectionName, Failure, Name};
 
 use super::apply::Execution;
 use super::commands::Plan;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
+use super::stored::Namespace;
 use super::visibility::require_idle;
 use super::{catalog, rows};
 

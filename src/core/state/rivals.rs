@@ -3,43 +3,12 @@
 //!
 //! No command lifts the refusal: only the next takeover does.
 
+use ratoon_model::proto::v1::{CreateTagRequest, DropTagRequest};
+use ratoon_model::types::{Command, FileCommand, Index, Keyring, Name};
+
 use super::apply::Execution;
 use super::audit::Audit;
 use super::error::RequestError;
-use crate::limits::RIVALS_MAX;
-use crate::proto::internal::v1::TakeOver;
-use crate::proto::v1::{CreateTagRequest, DropTagRequest};
-use crate::types::{Code, Command, Failure, FileCommand, Index, Keyring, Name};
-
-impl TakeOver {
-    /// Whether `RecordRival` would record this epoch.
-    pub fn is_new_rival(&self, epoch: Index) -> bool {
-        let can_record = self.lineage.is_some() && self.rivals.len() < RIVALS_MAX;
-        can_record && !self.includes(epoch) && !self.rivals.contains(&epoch)
-    }
-}
-
-impl Keyring {
-    /// The epochs of the other takeovers that this cluster has detected.
-    pub fn rivals(&self) -> &[Index] {
-        self.take_over.as_ref().map_or(&[], |take_over| &take_over.rivals)
-    }
-
-    /// Fails if the cluster has detected another takeover.
-    pub fn require_no_rival(&self) -> Result<(), Failure> {
-        if self.rivals().is_empty() {
-            return Ok(());
-        }
-        let rivals: Vec<String> = self.rivals().iter().map(Index::to_string).collect();
-        let message = format!(
-            "the cluster was taken over twice, so it refuses writes: this side has epoch {}, and has met {}",
-            self.epoch(),
-            rivals.join(", ")
-        );
-        Err(Failure::new(Code::ReadOnly, message)
-            .hint("an operator must choose one side: see `ratoon status`"))
-    }
-}
 
 /// Whether a cluster executes the command although it has a rival. A command that is not listed is refused.
 pub(super) fn runs_despite_rivals(command: &Command) -> bool {

@@ -4,14 +4,10 @@ use std::iter;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-
-use crate::codec::DecodeError;
-use crate::codec::stored::{
-    self, AtIndex, CollectionEntry, Descriptor, Layer, Namespace, OwnedRow, RangeEnd, Retention,
-    Tag, TimeRow,
-};
-use crate::kv::{Family, View};
-use crate::types::{
+use ratoon_model::codec::DecodeError;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{
     CollectionId, CollectionName, Index, LayerId, LockName, Name, NamespacePattern, NodeId, Scope,
     TokenId,
 };
@@ -19,6 +15,10 @@ use crate::types::{
 use super::error::StateError;
 use super::key::{self, Key, RetainedBy, after_prefix, full_name, tagged};
 use super::replication::PushTarget;
+use super::stored::{
+    self, AtIndex, CollectionEntry, Descriptor, Layer, Namespace, OwnedRow, RangeEnd, Retention,
+    Tag, TimeRow,
+};
 
 pub fn decode<T: OwnedRow>(key: &Key, bytes: &[u8]) -> Result<T, StateError> {
     stored::decode(bytes).map_err(|error: DecodeError| StateError::row(key.family(), error))
@@ -432,7 +432,7 @@ pub fn backups() -> Table<String, stored::Encoded> {
     Table::new(Family::Meta, vec![key::BACKUP], fields!(Key::Backup(url) => url))
 }
 
-pub fn packs() -> Table<crate::pack::PackId, stored::Encoded> {
+pub fn packs() -> Table<PackId, stored::Encoded> {
     Table::new(Family::Meta, vec![key::PACK], fields!(Key::Pack(id) => id))
 }
 

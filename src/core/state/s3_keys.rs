@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::kv::View;
-use crate::proto::internal::v1::S3Key;
-use crate::types::{Name, Register, RegisteredClient, S3KeyHash};
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::S3Key;
+use ratoon_model::types::{Name, Register, RegisteredClient, S3KeyHash};
 
 use super::apply::Execution;
 use super::clients::client_not_found;

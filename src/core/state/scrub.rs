@@ -4,19 +4,20 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::{
+    OpenedView, RowRange, ScrubPosition, ScrubProgress, ScrubRow,
+};
+use ratoon_model::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
+use ratoon_model::types::{LayerId, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
 use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
 use super::key::{KEYED_ANSWER, Key, SESSION};
+use super::stored::{self, Applied, Session};
 use super::{catalog, files, read, rows};
-use crate::codec::stored::{self, Applied, Session};
-use crate::kv::{Family, View};
-use crate::pack::PackId;
-use crate::proto::internal::v1::{OpenedView, RowRange, ScrubPosition, ScrubProgress, ScrubRow};
-use crate::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
-use crate::types::REPAIR_COMPLETED;
-use crate::types::{LayerId, NodeId, ScrubCommand};
 
 /// The limit of each list: running scrubs, finished ones, and repair events.
 const LISTED_MAX: usize = 8;

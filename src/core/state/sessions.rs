@@ -10,18 +10,17 @@
 
 use std::collections::BTreeSet;
 
+use ratoon_model::kv::Family;
+use ratoon_model::limits::SESSIONS_MAX;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, EncodedResponse, Failure, Index, Name, SessionSequence};
 use twox_hash::XxHash3_128;
-
-use crate::codec::stored::{self, Answer};
-use crate::kv::Family;
-use crate::limits::SESSIONS_MAX;
-use crate::proto::v1;
-use crate::types::{Code, EncodedResponse, Failure, Index, Name, SessionSequence};
 
 use super::apply::Execution;
 use super::commands::PlannedRequest;
 use super::error::StateError;
 use super::key::Key;
+use super::stored::{self, Answer};
 
 /// The index at which a command was executed, and its outcome.
 pub(super) type Executed = (Index, Result<EncodedResponse, Failure>);

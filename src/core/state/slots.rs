@@ -7,17 +7,19 @@
 
 use std::cmp::Reverse;
 
-use crate::codec::stored::{CommitTime, LagGuard, Layer, MirrorReport, Slot};
-use crate::kv::View;
-use crate::limits::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
     LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX,
 };
-use crate::proto::v1;
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, SetSlot};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, SetSlot,
+};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::stored::{LagGuard, Layer, MirrorReport, Slot};
 use super::{catalog, quotas, replication, rows, visibility};
 
 /// All slots, by namespace and name.

@@ -2,22 +2,22 @@
 //! commands.
 #![allow(clippy::unwrap_used)]
 
+use ratoon_model::proto::internal::v1 as internal;
+use ratoon_model::proto::{self, v1};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::codec::stored::Counters;
-use crate::codec::{encode_entry, encode_request};
-use crate::kv::{Batch, Family, View};
-pub use crate::proto::internal::v1::{TrimChanges, TrimTimes};
-use crate::proto::v1;
-use crate::storage::StateStorage;
-use crate::storage::memory::MemoryState;
-pub use crate::types::*;
-use crate::types::{JoinKeys, Keyring};
+use ratoon_model::codec::encode_entry;
+use ratoon_model::codec::encode_request;
+use ratoon_model::kv::Batch;
+use ratoon_model::kv::Family;
+use ratoon_model::kv::View;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
 
 use super::key::Key;
 use super::rows::KeyRange;
+use super::stored::Counters;
 use super::transaction::Transaction;
 use super::{
     Genesis, Outcome, Planner, RequestError, State, StateError, Step, StepSizes, catalog,
@@ -25,6 +25,9 @@ use super::{
 };
 
 pub type Rows = BTreeMap<Vec<u8>, Bytes>;
+
+pub use ratoon_model::proto::internal::v1::{TrimChanges, TrimTimes};
+pub use ratoon_model::types::*;
 
 pub fn rows_of(view: &dyn View, family: Family) -> Rows {
     let all = KeyRange { family, start: vec![], end: vec![0xff; 9] };
@@ -304,8 +307,7 @@ impl Replica {
     /// Applies steps of the merge that began at an index. After its end, they do nothing.
     pub fn advance_merge(&mut self, began_index: Index, steps: usize) {
         for _ in 0..steps {
-            let step =
-                crate::proto::internal::v1::AdvanceMerge { began_index, is_disk_full: false };
+            let step = internal::AdvanceMerge { began_index, is_disk_full: false };
             self.run(step).unwrap();
         }
     }
@@ -323,9 +325,7 @@ impl Replica {
         self.advance_merge(began_index, 40);
         let status = read::describe_merge(&self.view(), &name("default"), began_index)?;
         assert_ne!(status.index, 0, "the merge does not end");
-        status
-            .failure
-            .map_or(Ok(status.changed), |failure| Err(crate::proto::failure_from_proto(failure)))
+        status.failure.map_or(Ok(status.changed), |failure| Err(proto::failure_from_proto(failure)))
     }
 
     /// Puts one record into `default/c` by an atomic import, and returns the index of that import.
@@ -336,15 +336,12 @@ impl Replica {
         let began_index = self.state.applied();
         let namespace = "default".to_owned();
 
-        let run =
-            crate::proto::loaded_to(vec![(key.to_owned().into(), put_action(value))]).unwrap();
+        let run = proto::loaded_to(vec![(key.to_owned().into(), put_action(value))]).unwrap();
         self.run(v1::LoadRequest { namespace: namespace.clone(), began_index, ..run })?;
         self.run(v1::EndLoadRequest { namespace, began_index, records: 1, ..Default::default() })?;
         self.advance_merge(began_index, 1);
         let status = read::describe_merge(&self.view(), &name("default"), began_index)?;
-        status
-            .failure
-            .map_or(Ok(status.index), |failure| Err(crate::proto::failure_from_proto(failure)))
+        status.failure.map_or(Ok(status.index), |failure| Err(proto::failure_from_proto(failure)))
     }
 
     /// Advances the clock, then applies steps until none is due.
@@ -639,5 +636,5 @@ pub fn session_in(result: Result<EncodedResponse, Failure>) -> u64 {
 }
 
 pub fn node_in(result: Result<EncodedResponse, Failure>) -> Result<NodeId, Failure> {
-    Ok(NodeId(result?.decode::<crate::proto::internal::v1::RedeemTokenResponse>()?.node))
+    Ok(NodeId(result?.decode::<internal::RedeemTokenResponse>()?.node))
 }

@@ -5,20 +5,20 @@
 //! refused as soon as one of the two clocks passes its expiry, but deleted only by the monotonic
 //! clock: if the time of day was wrong, the token is valid again.
 
-use crate::codec::stored::{self, CommitTime, Token};
-use crate::kv::View;
-use crate::limits::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
     ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
 };
-use crate::types::{
-    Addresses, Code, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Retry, ShownDuration,
-    TokenId,
+use ratoon_model::types::{
+    Addresses, Code, CommitTime, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Retry,
+    ShownDuration, TokenId,
 };
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
+use super::stored::{self, Token};
 
 const NEW_TOKEN: &str = "create a new token on any node: ratoon node add";
 

@@ -6,14 +6,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::codec::rows::Row;
+use ratoon_model::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, View};
+use ratoon_model::types::RegisteredClient;
 use twox_hash::XxHash3_64;
 
-use crate::codec::stored::{self, Row};
-use crate::fault::{self, Point};
-use crate::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, View};
-use crate::types::RegisteredClient;
-
 use super::key::Key;
+use super::stored;
 
 /// Adds a write to the hash chain, which is the hash of all writes since the cluster was created. A
 /// deletion has an empty value. The chain is meant to detect accidents, not attacks, so it uses a
@@ -323,11 +323,11 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
     use crate::state::rows::KeyRange;
-    use crate::storage::StateStorage;
-    use crate::storage::memory::MemoryState;
 
     #[test]
     fn keys_that_are_deleted_together_give_the_same_batch_and_chain() {

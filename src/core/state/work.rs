@@ -5,8 +5,8 @@
 //! applied, and then thousands more may already be committed. So the state keeps an account for each
 //! client, by commit time, and refuses the writes of a client that is too far ahead of its rate.
 
-use crate::limits::{WORK_AHEAD_MS_MAX, WORK_BYTES_PER_MS};
-use crate::types::{Code, Failure};
+use ratoon_model::limits::{WORK_AHEAD_MS_MAX, WORK_BYTES_PER_MS};
+use ratoon_model::types::{Code, Failure};
 
 use super::apply::Execution;
 use super::commands::Plan;

@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use prost::Name;
+use ratoon_model::limits::MESSAGE_FIELDS_MAX;
+use ratoon_model::proto::fields::Fields;
+use ratoon_model::types::{Code, Failure};
 
 use super::schema;
 use crate::pipeline::Budget;
-use ratoon_core::limits::MESSAGE_FIELDS_MAX;
-use ratoon_core::proto::fields::Fields;
-use ratoon_core::types::{Code, Failure};
 
 /// The memory of a decoded list item.
 const ITEM_BYTES: usize = 256;
@@ -62,9 +62,10 @@ pub(super) fn too_many_fields() -> Failure {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::*;
     use prost::Message;
-    use ratoon_core::limits::GRPC_MESSAGE_BYTES_MAX;
+    use ratoon_model::limits::GRPC_MESSAGE_BYTES_MAX;
+
+    use super::*;
 
     #[test]
     fn a_message_of_millions_of_empty_items_is_refused_before_it_is_decoded() {
@@ -75,9 +76,8 @@ mod tests {
 
     #[test]
     fn so_is_a_batch_on_a_multiplexed_stream() {
-        use ratoon_core::proto::v1::{
-            BatchRequest, MultiplexRequest, Write, multiplex_request::Request,
-        };
+        use ratoon_model::proto::v1::multiplex_request::Request;
+        use ratoon_model::proto::v1::{BatchRequest, MultiplexRequest, Write};
         let check = |writes| {
             let batch = BatchRequest { writes: vec![Write::default(); writes], session: None };
             let request = MultiplexRequest { id: 1, request: Some(Request::Batch(batch)) };

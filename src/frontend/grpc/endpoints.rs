@@ -2,10 +2,9 @@
 
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
+use ratoon_model::limits::KIB;
+use ratoon_model::types::Node;
 use tokio::sync::watch;
-
-use ratoon_core::limits::KIB;
-use ratoon_core::types::Node;
 
 /// The size limit of the header. Some gRPC libraries refuse responses whose headers have more than
 /// 8 KiB.
@@ -49,9 +48,10 @@ fn encode(nodes: &[Node]) -> Option<HeaderValue> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX};
+    use ratoon_model::types::{Addresses, NodeId};
+
     use super::*;
-    use ratoon_core::limits::{ADDRESS_BYTES_MAX, NODES_MAX};
-    use ratoon_core::types::{Addresses, NodeId};
 
     fn node(api: &str) -> Node {
         let addresses = Addresses { api: api.to_owned(), ..Addresses::default() };

@@ -15,8 +15,8 @@ use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
 use prost::Message;
 use ratoon_client::status::failure_to_status;
-use ratoon_core::limits::{GRPC_MESSAGE_BYTES_MAX, KIB};
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::limits::{GRPC_MESSAGE_BYTES_MAX, KIB};
+use ratoon_model::types::{Code, Failure};
 use tonic::Status;
 
 use super::Messages;

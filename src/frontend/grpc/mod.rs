@@ -20,8 +20,8 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::{Message, Name};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Failure};
 
 use self::decoding::{decode, malformed};
 use self::framing::{Framed, frame};

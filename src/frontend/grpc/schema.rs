@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use ratoon_api::rpc::{self, Effect};
-use ratoon_core::limits::MESSAGE_FIELDS_MAX;
-use ratoon_core::proto::fields::Fields;
-use ratoon_core::types::{Code, Failure, Release};
+use ratoon_model::limits::MESSAGE_FIELDS_MAX;
+use ratoon_model::proto::fields::Fields;
+use ratoon_model::types::{Code, Failure, Release};
 
 use super::decoding::{malformed, too_many_fields};
 
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_list_is_limited_however_deeply_it_is_nested() {
-        use ratoon_core::proto::v1::{MergeRequest, MergeRules, Resolution};
+        use ratoon_model::proto::v1::{MergeRequest, MergeRules, Resolution};
         let count = |items| {
             let rules = MergeRules {
                 resolutions: vec![Resolution::default(); items],

@@ -12,9 +12,9 @@ use ratoon_client::status::{
     DATA_AGE_HEADER, ENDPOINTS_HEADER, HIGHEST_LEVEL_HEADER, RENEW_HEADER, SESSION_HEADER,
     failure_to_status,
 };
-use ratoon_core::limits::ENROLLMENT_MESSAGE_BYTES_MAX;
-use ratoon_core::proto::{invalid, session_from};
-use ratoon_core::types::{Failure, Release, SessionSequence, from_earlier_release};
+use ratoon_model::limits::ENROLLMENT_MESSAGE_BYTES_MAX;
+use ratoon_model::proto::{invalid, session_from};
+use ratoon_model::types::{Failure, Release, SessionSequence, from_earlier_release};
 use ratoon_net::Validity;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic_health::pb::health_server::HealthServer;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use ratoon_core::files::FILE_TYPE;
-use ratoon_core::proto::v1::{self, condition};
-use ratoon_core::types::{CollectionName, Consistency, Index, Name, Scope, SessionSequence};
+use ratoon_model::proto::v1::{self, condition};
+use ratoon_model::types::{CollectionName, Consistency, Index, Name, Scope, SessionSequence};
 
 use super::Api;
 use super::problem::Problem;

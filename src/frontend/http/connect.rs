@@ -26,9 +26,9 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use ratoon_api::rpc::{self, Effect, Json};
 use ratoon_client::status::{grpc_code, with_usual_hint};
-use ratoon_core::limits::{BATCH_WRITES_MAX, HTTP_DOCUMENT_BYTES_MAX};
-use ratoon_core::proto::{failure_to_proto, invalid};
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::limits::{BATCH_WRITES_MAX, HTTP_DOCUMENT_BYTES_MAX};
+use ratoon_model::proto::{failure_to_proto, invalid};
+use ratoon_model::types::{Code, Failure};
 use ratoon_net::shortened;
 use serde_json::{Value, json};
 
@@ -386,8 +386,8 @@ fn code_of(failure: &Failure) -> (&'static str, StatusCode) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use ratoon_api::rpc::Rpc;
-    use ratoon_core::proto::v1::BatchRequest;
-    use ratoon_core::types::Retry;
+    use ratoon_model::proto::v1::BatchRequest;
+    use ratoon_model::types::Retry;
 
     use super::*;
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Failure};
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 

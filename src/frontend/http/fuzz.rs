@@ -5,8 +5,8 @@
 use hyper::http::request::Parts;
 use ratoon_api::rpc::{self, Json};
 use ratoon_api::testing;
-use ratoon_core::types::Scope;
 use ratoon_fuzz::{Target, Verdict, bounded};
+use ratoon_model::types::{self, Scope};
 
 use super::call::write_condition;
 use super::connect::from_json;
@@ -68,7 +68,7 @@ fn check_value(text: &str) {
     let _duration = parse_milliseconds(text);
     let _cursor = parse_cursor(text);
     let _scope = text.parse::<Scope>();
-    let _id = ratoon_core::types::parse_watch_cursor(text);
+    let _id = types::parse_watch_cursor(text);
     let _condition = write_condition(Some(text), None);
     if let Ok(Some(range)) = parse_range(text, CONTENT_BYTES) {
         assert!(range.start < range.end && range.end <= CONTENT_BYTES, "{range:?}");

@@ -2,8 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt;
-use ratoon_core::limits::{BATCH_WRITES_MAX, HTTP_DOCUMENT_BYTES_MAX, VALUE_BYTES_MAX};
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::limits::{BATCH_WRITES_MAX, HTTP_DOCUMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_model::types::{Code, Failure};
+use ratoon_net::shortened;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -11,9 +12,7 @@ use serde_json::{Value, json};
 
 use super::problem::Problem;
 use super::route::Handled;
-
 use crate::pipeline::{Budget, RequestBody};
-use ratoon_net::shortened;
 
 const PARSED_LISTS_BYTES_MAX: usize = 512 * BATCH_WRITES_MAX;
 pub(super) const SEE_DOCUMENT: &str = "/openapi.json describes the request";

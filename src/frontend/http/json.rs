@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use ratoon_api::parse;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Failure, Revision};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Failure, Revision};
+use ratoon_net::shortened;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::problem::Problem;
 use super::route::Handled;
-use ratoon_net::shortened;
 
 /// A record has `key` or `key_base64`.
 #[derive(Serialize, JsonSchema)]

@@ -1,6 +1,6 @@
 //! The routes for locks. The caller must wait for a lock and renew it by itself.
 
-use ratoon_core::proto::v1;
+use ratoon_model::proto::v1;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -39,8 +39,8 @@ use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
-use ratoon_core::limits::MIB;
-use ratoon_core::types::{BearerToken, Code, Failure, RegisteredClient};
+use ratoon_model::limits::MIB;
+use ratoon_model::types::{BearerToken, Code, Failure, RegisteredClient};
 use ratoon_node::Handle;
 use tokio::sync::Semaphore;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
-use ratoon_core::types::Failure;
+use ratoon_model::types::Failure;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -56,8 +56,8 @@ pub(super) fn write_json(
 
 #[cfg(test)]
 mod tests {
-    use ratoon_core::limits::MIB;
-    use ratoon_core::types::Code;
+    use ratoon_model::limits::MIB;
+    use ratoon_model::types::Code;
 
     use super::*;
 

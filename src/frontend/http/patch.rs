@@ -3,9 +3,9 @@
 use bytes::BytesMut;
 use futures::TryStreamExt;
 use ratoon_api::diff::{Patch, Side};
-use ratoon_core::limits::MIB;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, CollectionName, Revision};
+use ratoon_model::limits::MIB;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, CollectionName, Revision};
 use serde_json::{Value, json};
 
 use super::call::Call;

@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Method, StatusCode};
 use ratoon_client::status::http_status;
-use ratoon_core::types::{Code, Failure, Retry};
+use ratoon_model::types::{Code, Failure, Retry};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -6,8 +6,8 @@
 use percent_encoding::percent_decode_str;
 use prost::encoding::{bytes, message, sint64, uint64};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Consistency, Index, Revision, parse_watch_cursor};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Consistency, Index, Revision, parse_watch_cursor};
 use ratoon_net::shortened;
 
 use super::input::SEE_DOCUMENT;

@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
 use prost::{Message, Name};
 use ratoon_api::rpc;
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
 use schemars::SchemaGenerator;
 use serde_json::Value;
 

@@ -2,9 +2,10 @@
 //! served only by `connect.rs`.
 
 use ratoon_api::rpc::Rpc;
-use ratoon_core::proto::v1::*;
+use ratoon_model::proto::v1::*;
 
-use super::call::Header::{self, IfMatch, IfNoneMatch, IfRange, LastEventId, Range};
+use super::call::Header;
+use super::call::Header::{IfMatch, IfNoneMatch, IfRange, LastEventId, Range};
 use super::route::Route;
 use super::{content, events, locks, patch, records};
 

@@ -3,8 +3,8 @@
 
 use std::net::SocketAddr;
 
-use ratoon_core::limits::CLIENT_REFUSALS_LOGGED_MAX;
-use ratoon_core::types::{Code, Failure, Name};
+use ratoon_model::limits::CLIENT_REFUSALS_LOGGED_MAX;
+use ratoon_model::types::{Code, Failure, Name};
 use ratoon_net::{LogLimit, shortened};
 use slog::{Logger, error, info, warn};
 

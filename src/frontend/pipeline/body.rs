@@ -13,11 +13,10 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::task::AtomicWaker;
 use http_body_util::BodyExt;
-
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use ratoon_client::status::failure_to_status;
-use ratoon_core::limits::{API_IDLE_MS_MAX, API_SMALL_ANSWER_BYTES_MAX};
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::limits::{API_IDLE_MS_MAX, API_SMALL_ANSWER_BYTES_MAX};
+use ratoon_model::types::{Code, Failure};
 use ratoon_node::meters::Protocol;
 
 use super::{Exchange, Units, unread};

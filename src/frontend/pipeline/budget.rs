@@ -15,8 +15,8 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ratoon_core::limits::{API_READ_BYTES, API_SMALL_ANSWER_BYTES_MAX};
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::limits::{API_READ_BYTES, API_SMALL_ANSWER_BYTES_MAX};
+use ratoon_model::types::{Code, Failure, Name};
 
 use super::shares::{Resource, Share, Units};
 
@@ -242,7 +242,7 @@ impl Budget {
     /// The budget of the only request on a node with the minimum of memory.
     pub fn for_tests() -> Arc<Budget> {
         let shares = super::Shares::new(&ratoon_node::MemoryPlan::new(512 << 20));
-        let client = ratoon_core::types::Name::parse("client", "test").expect("it is a name");
+        let client = Name::parse("client", "test").expect("it is a name");
         Budget::new(&shares.of(&client)).expect("there is no other request")
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
-use ratoon_core::limits::KIB;
+use ratoon_model::limits::KIB;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::heads::Scanner;

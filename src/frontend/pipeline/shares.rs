@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
-
-use ratoon_core::types::Name;
+use ratoon_model::types::Name;
 use ratoon_node::MemoryPlan;
+use tokio::sync::Semaphore;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Resource {
@@ -159,12 +158,14 @@ impl Drop for Units {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_model::limits::{API_REQUESTS_MAX, GIB};
+
     use super::*;
 
     #[test]
     fn one_client_leaves_half_to_the_others() {
-        let shares = Shares::new(&ratoon_node::MemoryPlan::new(ratoon_core::limits::GIB as u64));
-        let half = ratoon_core::limits::API_REQUESTS_MAX / 2;
+        let shares = Shares::new(&ratoon_node::MemoryPlan::new(GIB as u64));
+        let half = API_REQUESTS_MAX / 2;
         let take = |client: &str, count| {
             shares.of(&Name::parse("client", client).unwrap()).try_take(Resource::Requests, count)
         };

@@ -12,8 +12,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use h2::{FlowControl, RecvStream};
 use parking_lot::Mutex;
-use ratoon_core::limits::KIB;
-use ratoon_core::types::Failure;
+use ratoon_model::limits::KIB;
+use ratoon_model::types::Failure;
 
 use super::body::incomplete;
 use super::{Exchange, Units};

@@ -11,6 +11,17 @@ use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use ratoon_core::files::{FILE_TYPE, File};
+use ratoon_core::state::prefixes::{self, Place};
+use ratoon_core::state::{RequestError, read};
+use ratoon_model::kv::View;
+use ratoon_model::limits::CLONES_PER_COMMAND_MAX;
+use ratoon_model::proto::internal::v1::{DropBucket, PlacePrefix};
+use ratoon_model::types::{
+    Action, Code, CollectionName, Command, Failure, FileCommand, Index, Name, Permission, Record,
+    Request, Revision, SettingsChange, Write,
+};
+use ratoon_node::{Chunks, Handle};
 use s3s::S3Request;
 use s3s::dto::*;
 use s3s::header::X_AMZ_DELETE_MARKER;
@@ -20,19 +31,9 @@ use super::keys::{Location, PastKey, Reserved, VersionId};
 use super::revisions::Meaning;
 use super::{listing, owner, private_acl, versions};
 use crate::pipeline::Caller;
-use ratoon_core::files::{FILE_TYPE, File};
-use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::{DropBucket, PlacePrefix};
-use ratoon_core::state::prefixes::{self, Place};
-use ratoon_core::state::{RequestError, read};
-use ratoon_core::types::{
-    Action, Code, CollectionName, Command, Failure, FileCommand, Index, Name, Permission, Record,
-    Request, Revision, SettingsChange, Write,
-};
-use ratoon_node::{Chunks, Handle};
 
 /// How many collections of a large bucket one Raft log entry drops.
-const DROPPED_AT_ONCE: usize = ratoon_core::limits::CLONES_PER_COMMAND_MAX / 4;
+const DROPPED_AT_ONCE: usize = CLONES_PER_COMMAND_MAX / 4;
 
 /// A namespace, opened for one request. `new` has checked that the client has the permission for it.
 pub(super) struct Bucket {

@@ -14,13 +14,13 @@ use bytes::{Buf, Bytes};
 use crc_fast::CrcAlgorithm;
 use data_encoding::BASE64;
 use hyper::HeaderMap;
+use ratoon_core::files::File;
+use ratoon_model::proto::v1::S3Checksum;
 use s3s::crypto::{Checksum as Digester, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
 use s3s::dto::{Checksum, ChecksumType};
 
 use super::error::{Outcome, refusal};
 use super::header_text;
-use ratoon_core::files::File;
-use ratoon_core::proto::v1::S3Checksum;
 
 /// The maximum number of part checksums that are stored. More would not fit into the record.
 const PART_CHECKSUMS_MAX: usize = 1_000;

@@ -5,13 +5,13 @@ use std::ops::Range as Span;
 
 use hyper::HeaderMap;
 use hyper::header::{ETAG, HeaderValue};
+use ratoon_core::files::File;
+use ratoon_model::types::Condition;
 use s3s::dto::{ETagCondition, Range, Timestamp, TimestampFormat};
 
 use super::bucket::{Stored, no_such_key};
 use super::error::{Outcome, Refusal, refusal};
 use super::{header_text, timestamp};
-use ratoon_core::files::File;
-use ratoon_core::types::Condition;
 
 /// The conditional headers of a request.
 pub(super) struct Preconditions<'a> {

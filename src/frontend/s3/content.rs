@@ -173,9 +173,10 @@ fn without_framing(list: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::limits::FILE_METADATA_BYTES_MAX;
+
     use super::*;
     use crate::s3::testing::{code, headers};
-    use ratoon_core::limits::FILE_METADATA_BYTES_MAX;
 
     #[test]
     fn the_framing_of_a_request_is_not_stored_as_the_encoding_of_the_object() {

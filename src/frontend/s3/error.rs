@@ -1,10 +1,9 @@
 //! The errors of the endpoint, and how the failures of a node appear to an S3 client.
 
 use hyper::StatusCode;
-use s3s::{S3Error, S3ErrorCode};
-
 use ratoon_core::state::{RequestError, StateError};
-use ratoon_core::types::{Code, Failure, Retry};
+use ratoon_model::types::{Code, Failure, Retry};
+use s3s::{S3Error, S3ErrorCode};
 
 /// An S3 error. It is a type of this crate so that `?` can convert the errors of the core.
 #[derive(Debug)]

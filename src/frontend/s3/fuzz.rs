@@ -9,6 +9,9 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request};
+use ratoon_core::files::File;
+use ratoon_fuzz::{Target, Verdict, bounded};
+use ratoon_model::types::Name;
 use s3s::dto::Range;
 use s3s::service::S3ServiceBuilder;
 
@@ -20,9 +23,6 @@ use super::listing::{KeyEncoding, decode_token, encode_token};
 use super::multipart::parse_copy_range;
 use super::{checksums, content, features, header_text, server};
 use crate::testing::parse_request;
-use ratoon_core::files::File;
-use ratoon_core::types::Name;
-use ratoon_fuzz::{Target, Verdict, bounded};
 
 const NOW_UNIX_SECONDS: u64 = 1_000_000;
 const WORDS: &[&str] = &[

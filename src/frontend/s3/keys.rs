@@ -13,11 +13,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-
 use ratoon_api::parse;
-use ratoon_core::kv::View;
 use ratoon_core::state::{StateError, prefixes};
-use ratoon_core::types::{Action, CollectionName, Index, Name, Revision, Write};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Action, CollectionName, Index, Name, Revision, Write};
 
 /// A collection that belongs to the endpoint. It does not appear as a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,10 +129,11 @@ impl fmt::Display for VersionId {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::types::Command;
+
     use super::*;
     use crate::s3::testing::state_after;
-    use ratoon_core::storage::StateStorage;
-    use ratoon_core::types::Command;
 
     fn assert_located(s3_key: &str, collection: &str, key: &'static str) {
         let state = state_after(vec![Command::create_collection("photos".parse().unwrap())]);

@@ -24,6 +24,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
+use ratoon_core::files::File;
+use ratoon_core::state::read;
+use ratoon_model::kv::View;
+use ratoon_model::limits::MIB;
+use ratoon_model::types::{CollectionName, Index, Name, Record, Revision, ScanOptions, ScanPage};
 use s3s::S3Request;
 use s3s::dto::*;
 
@@ -33,11 +38,6 @@ use super::keys::{Location, Reserved, VersionId};
 use super::range_meter::RangeMeter;
 use super::revisions::Meaning;
 use super::{etag, owner, summary, timestamp};
-use ratoon_core::files::File;
-use ratoon_core::kv::View;
-use ratoon_core::limits::MIB;
-use ratoon_core::state::read;
-use ratoon_core::types::{CollectionName, Index, Name, Record, Revision, ScanOptions, ScanPage};
 
 const PAGE_ENTRIES_MAX: i32 = 1_000;
 /// The size limit for the records of a page; the last record may exceed it. Values count because
@@ -615,10 +615,11 @@ fn seek_all<'a>(
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::types::{Action, Command, Condition, DeleteRange, Expiry, Write, WriteBatch};
+
     use super::*;
     use crate::s3::testing::{code, state_after};
-    use ratoon_core::storage::StateStorage;
-    use ratoon_core::types::{Action, Command, Condition, DeleteRange, Expiry, Write, WriteBatch};
 
     #[test]
     fn range_deletions_end_a_page_even_among_empty_directories() {

@@ -33,8 +33,12 @@ mod writes;
 use std::sync::Arc;
 
 use hyper::HeaderMap;
+use ratoon_core::files::File;
+use ratoon_core::state::read;
+use ratoon_model::limits::MIB;
+use ratoon_model::types::{Name, Permission, RegisteredClient};
+use ratoon_node::Handle;
 use s3s::access::{S3Access, S3AccessContext};
-
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result};
 use time::OffsetDateTime;
@@ -44,11 +48,6 @@ use self::content::StoredHeaders;
 use self::error::{Outcome, Refusal, refusal};
 use crate::methods::{Effect, Method};
 use crate::pipeline::{Admission, Caller};
-use ratoon_core::files::File;
-use ratoon_core::limits::MIB;
-use ratoon_core::state::read;
-use ratoon_core::types::{Name, Permission, RegisteredClient};
-use ratoon_node::Handle;
 
 pub(crate) use server::Server;
 

@@ -15,6 +15,9 @@
 use std::ops::Range as Span;
 
 use hyper::HeaderMap;
+use ratoon_core::files::{File, UPLOAD_ID_HEADER, concatenate};
+use ratoon_model::limits::MIB;
+use ratoon_model::types::{Action, Consistency, Expiry, Index, Revision, Write};
 use s3s::S3Request;
 use s3s::dto::*;
 
@@ -28,9 +31,6 @@ use super::listing::{
 };
 use super::range_meter::RangeMeter;
 use super::{etag, summary, timestamp};
-use ratoon_core::files::{File, UPLOAD_ID_HEADER, concatenate};
-use ratoon_core::limits::MIB;
-use ratoon_core::types::{Action, Consistency, Expiry, Index, Revision, Write};
 
 const PARTS_MAX: i32 = 10_000;
 /// The smallest size of every part except the last.

@@ -13,12 +13,13 @@
 //! So no tag hides an object, no write changes what a tag shows, and a misspelt tag is not an empty
 //! directory, from which `sync --delete` would delete everything.
 
+use ratoon_core::state::{RequestError, prefixes, read};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Code, CollectionName, Name, Revision};
+
 use super::error::{Outcome, refusal};
 use super::keys::{PastKey, Reserved};
 use super::listing::{Directory, first_record};
-use ratoon_core::kv::View;
-use ratoon_core::state::{RequestError, prefixes, read};
-use ratoon_core::types::{Code, CollectionName, Name, Revision};
 
 /// What the top-level prefix of a key stands for.
 pub(super) enum Meaning {

@@ -2,17 +2,17 @@
 #![allow(clippy::unwrap_used)]
 
 use hyper::HeaderMap;
-
-use super::error::Outcome;
-use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::kv::Batch;
 use ratoon_core::state::{Genesis, State, genesis};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::Batch;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{
     Addresses, ClusterId, Command, Committed, Keyring, Node, NodeId, Payload, RegisteredClient,
     Release,
 };
+
+use super::error::Outcome;
 
 /// The S3 error code, or `OK`.
 pub(super) fn code<T>(outcome: Outcome<T>) -> String {

@@ -14,6 +14,9 @@
 //! Deletions do not appear as delete markers. A deleted key is listed only if it is the whole
 //! prefix.
 
+use ratoon_core::state::read;
+use ratoon_model::kv::View;
+use ratoon_model::types::{HistoryOptions, Index, Name};
 use s3s::S3Request;
 use s3s::dto::*;
 
@@ -23,9 +26,6 @@ use super::keys::{Location, VersionId};
 use super::listing::{Entry, KeyEncoding, PAGE_BYTES_MAX, Page, Query, cost};
 use super::range_meter::RangeMeter;
 use super::{etag, owner, timestamp};
-use ratoon_core::kv::View;
-use ratoon_core::state::read;
-use ratoon_core::types::{HistoryOptions, Index, Name};
 
 /// The version that was written at exactly this index.
 pub(super) fn at(view: &dyn View, location: &Location, index: Index) -> Outcome<Option<Stored>> {

@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 use std::ops::Range as Span;
 
 use hyper::HeaderMap;
+use ratoon_core::files::{FILE_TYPE, File, FileReader};
+use ratoon_model::limits::{BATCH_READ_BYTES_MAX, CHUNKS_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_model::types::{Action, Permission, Write};
 use s3s::S3Request;
 use s3s::dto::*;
 use serde_json::value::RawValue;
@@ -20,9 +23,6 @@ use super::error::{Outcome, Refusal, refusal};
 use super::keys::VersionId;
 use super::{etag, timestamp};
 use crate::content::upload;
-use ratoon_core::files::{FILE_TYPE, File, FileReader};
-use ratoon_core::limits::{BATCH_READ_BYTES_MAX, CHUNKS_READ_BYTES_MAX, VALUE_BYTES_MAX};
-use ratoon_core::types::{Action, Permission, Write};
 
 const DELETIONS_MAX: usize = 1_000;
 

@@ -1,20 +1,19 @@
 //! Change feeds, diffs and merges.
 
-use futures::StreamExt;
-use futures::stream;
-use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{
+use futures::{StreamExt, stream};
+use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
+use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{
     bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
 };
-use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
-use ratoon_core::types::{self, Failure, Index, Permission, RegisteredClient, Scope};
+use ratoon_model::types::{self, Failure, Index, Permission, RegisteredClient, Scope};
+use ratoon_node::StateView;
 
 use super::Services;
 use super::collections::may_read;
 use super::watch::Watcher;
 use crate::grpc::{Changes, Messages};
 use crate::pipeline::Caller;
-use ratoon_node::StateView;
 
 /// What a diff compares, if the client may read it.
 fn diff_options(

@@ -1,16 +1,15 @@
 //! The clients of the cluster and their permissions.
 
-use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{client_from, consistency_from};
 use ratoon_core::state::read;
-use ratoon_core::types::{self, BearerToken, Command, Failure, Grants, TokenId};
+use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{client_from, consistency_from};
+use ratoon_model::types::{self, BearerToken, Command, Failure, Grants, TokenId};
+use ratoon_net::PublicKey;
+use ratoon_node::StateView;
 
 use super::Services;
 use crate::grpc::Clients;
 use crate::pipeline::Caller;
-
-use ratoon_net::PublicKey;
-use ratoon_node::StateView;
 
 fn own_or_named(caller: &types::RegisteredClient, name: &str) -> Result<types::Name, Failure> {
     if name.is_empty() { Ok(caller.name.clone()) } else { Ok(client_from(name)?) }

@@ -1,15 +1,16 @@
 //! Nodes, membership, join tokens and content digests.
 
 use data_encoding::HEXLOWER;
+use ratoon_core::admin;
+use ratoon_core::state::admit;
+use ratoon_model::limits;
+use ratoon_model::proto::invalid;
+use ratoon_model::proto::v1::*;
+use ratoon_model::types::{self, Code, Command, Failure, MembershipChange, NodeId};
 
 use super::Services;
 use crate::grpc::Cluster;
 use crate::pipeline::Caller;
-use ratoon_core::proto::invalid;
-use ratoon_core::proto::v1::*;
-use ratoon_core::state::admit;
-use ratoon_core::types::{self, Code, Command, Failure, MembershipChange, NodeId};
-use ratoon_core::{admin, limits};
 
 /// Validates a node id; 0 means that the caller set none.
 pub(super) fn node(id: u64) -> Result<NodeId, Failure> {

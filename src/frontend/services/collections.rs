@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_core::state::{RequestError, files, read};
+use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{
     collection_from, consistency_from, cursor_from, namespace_from, scope_from,
 };
-use ratoon_core::state::{RequestError, files, read};
-use ratoon_core::types::{
+use ratoon_model::types::{
     Failure, Index, Name, Permission, RegisteredClient, Retry, validate_store_url,
 };
+use ratoon_node::StateView;
 use ratoon_storage::objects::Store;
 
 use super::Services;
 use crate::grpc::Collections;
 use crate::pipeline::{Caller, spawn};
-use ratoon_node::StateView;
 
 impl Services {
     async fn read<T: Send + 'static>(
@@ -47,7 +47,7 @@ fn within(client: &RegisteredClient, name: &str) -> Result<Option<Name>, Failure
 fn readable(
     client: &RegisteredClient,
     name: Option<CollectionName>,
-) -> Result<ratoon_core::types::CollectionName, Failure> {
+) -> Result<ratoon_model::types::CollectionName, Failure> {
     let name = collection_from(name)?;
     client.require(&name.namespace, Permission::Read)?;
     Ok(name)

@@ -4,14 +4,16 @@
 
 use std::sync::Arc;
 
+use ratoon_core::recovery;
+use ratoon_model::limits;
+use ratoon_model::proto::addresses_from;
+use ratoon_model::proto::v1::*;
+use ratoon_model::types::{ClusterId, Code, Failure};
+use ratoon_node::Joining;
+
 use super::Services;
 use crate::grpc::Enrollment;
 use crate::pipeline::Connection;
-use ratoon_core::proto::addresses_from;
-use ratoon_core::proto::v1::*;
-use ratoon_core::types::{ClusterId, Code, Failure};
-use ratoon_core::{limits, recovery};
-use ratoon_node::Joining;
 
 pub(super) fn joining(request: JoinRequest, cluster: ClusterId) -> Result<Joining, Failure> {
     let invalid = |message: &str| {

@@ -8,18 +8,18 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, chunk_pieces, chunks_of, first_chunks};
-use ratoon_core::limits::{
+use ratoon_core::state::{backups, files, read};
+use ratoon_model::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
 };
-use ratoon_core::proto::internal::v1::S3Key;
-use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{collection_from, consistency_from, revision_from};
-use ratoon_core::state::{backups, files, read};
-use ratoon_core::types::{
+use ratoon_model::proto::internal::v1::S3Key;
+use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{collection_from, consistency_from, revision_from};
+use ratoon_model::types::{
     self, BackupCommand, Code, Command, Failure, FileCommand, Index, Name, Permission,
-    RegisteredClient,
+    RegisteredClient, validate_key, validate_store_url,
 };
-use ratoon_core::types::{validate_key, validate_store_url};
+use ratoon_node::{Chunks, StateView};
 use tokio::time::{Instant, timeout_at};
 
 use super::Services;
@@ -27,7 +27,6 @@ use super::pieces::{Incoming, Purpose, next, too_many};
 use crate::content::{download, upload};
 use crate::grpc::{Backups, Files, Messages};
 use crate::pipeline::{Caller, spawn};
-use ratoon_node::{Chunks, StateView};
 
 impl Services {
     fn chunks(

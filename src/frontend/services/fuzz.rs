@@ -2,19 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 use prost::Message;
+use ratoon_api::rpc;
+use ratoon_client::status::{failure_in_status, failure_to_status};
+use ratoon_core::state::{Plan, plan_request};
+use ratoon_fuzz::{Target, Verdict, bounded};
+use ratoon_model::codec::{decode_request, encode_request};
+use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{collection_from, consistency_from, namespace_from, session_from};
+use ratoon_model::types::{self, ClusterId, Failure, HistoryOptions, Request, ScanOptions};
 
 use super::cluster::{node, token_ttl};
 use super::enrollment::joining;
 use super::snapshots::snapshot_id;
 use crate::grpc::decoding;
-use ratoon_api::rpc;
-use ratoon_client::status::{failure_in_status, failure_to_status};
-use ratoon_core::codec::{decode_request, encode_request};
-use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{collection_from, consistency_from, namespace_from, session_from};
-use ratoon_core::state::{Plan, plan_request};
-use ratoon_core::types::{ClusterId, Failure, HistoryOptions, Request, ScanOptions};
-use ratoon_fuzz::{Target, Verdict, bounded};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -257,8 +257,7 @@ fn requests_of_every_method() {
 
 #[test]
 fn details_of_a_status() {
-    let failure =
-        Failure::new(ratoon_core::types::Code::KeyEmpty, "the key is empty").hint("name one");
+    let failure = Failure::new(types::Code::KeyEmpty, "the key is empty").hint("name one");
     let details = failure_to_status(&failure).details().to_vec();
     Target::new("status-details", vec![("failure", details)]).run(|input| {
         let status = |details: &[u8]| {

@@ -20,10 +20,10 @@ mod snapshots;
 mod watch;
 
 use ratoon_api::rpc::WriteRequest;
-use ratoon_core::proto::v1::SessionSequence;
-use ratoon_core::proto::{invalid, session_from};
 use ratoon_core::state::admit;
-use ratoon_core::types::{Code, Command, EncodedResponse, Failure, Index, Request};
+use ratoon_model::proto::v1::SessionSequence;
+use ratoon_model::proto::{invalid, session_from};
+use ratoon_model::types::{Code, Command, EncodedResponse, Failure, Index, Request};
 use ratoon_node::{Handle, MemoryPlan};
 use tokio_util::sync::CancellationToken;
 

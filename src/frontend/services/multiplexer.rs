@@ -9,13 +9,13 @@ use futures::stream::{self, FuturesUnordered, StreamExt};
 use prost::Message;
 use ratoon_api::rpc::Rpc;
 use ratoon_client::status::with_usual_hint;
-use ratoon_core::limits::KIB;
-use ratoon_core::proto::failure_to_proto;
-use ratoon_core::proto::v1::{
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::failure_to_proto;
+use ratoon_model::proto::v1::{
     BatchRequest, GetRequest, MultiplexRequest, MultiplexResponse, multiplex_request,
     multiplex_response,
 };
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
 use tokio::sync::mpsc;
 
 use super::Services;

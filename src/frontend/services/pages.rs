@@ -3,29 +3,27 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::stream;
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use ratoon_core::files::{chunks_of_pages, corrupt_content, digest_from, pieces};
-
-use ratoon_core::limits::{
-    ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX, PIECE_BYTES,
-    REPLICATION_HEARTBEAT_MS,
-};
-use ratoon_core::proto::decode_bounded;
-use ratoon_core::proto::internal::v1::PageRequest;
-use ratoon_core::proto::v1::*;
 use ratoon_core::replication::{
     note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed,
 };
 use ratoon_core::state::replication;
-use ratoon_core::types::{Consistency, Digest, Failure, Permission, RegisteredClient, Scope};
+use ratoon_core::state::replication::messages::PageRequest;
+use ratoon_model::limits::{
+    ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX, PIECE_BYTES,
+    REPLICATION_HEARTBEAT_MS,
+};
+use ratoon_model::proto::decode_bounded;
+use ratoon_model::proto::v1::*;
+use ratoon_model::types::{Consistency, Digest, Failure, Permission, RegisteredClient, Scope};
+use ratoon_node::StateView;
 
 use super::Services;
 use super::pieces::{ClientPartials, Incoming, Purpose, interrupted, next};
 use super::reads::Poll;
 use crate::grpc::Messages;
 use crate::pipeline::{Caller, Resource, Units, spawn};
-use ratoon_node::StateView;
 
 /// One call of `ReadPages`.
 #[derive(Clone)]

@@ -10,22 +10,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
-
 use ratoon_core::files::{Assembly, Chunk, Partials, Piece, digest_from};
-use ratoon_core::limits::{
+use ratoon_model::limits::{
     API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
 };
-use ratoon_core::proto::v1::{self, PushState, Receipt};
-use ratoon_core::types::{Code, Digest, Failure, Name, Scope};
+use ratoon_model::proto::v1::{self, PushState, Receipt};
+use ratoon_model::types::{Code, Digest, Failure, Name, Scope};
+use ratoon_storage::objects::ended;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::grpc::Messages;
 use crate::pipeline::{Caller, Units, spawn};
-use ratoon_storage::objects::ended;
 
 /// Timeout for the next message of a stream. Several streams may share a slow connection.
 const MESSAGE_TIME_MAX: Duration = Duration::from_millis(5 * API_REQUEST_MS_MAX);

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
 use ratoon_core::files::{ChunkRef, ChunkWalk, FILE_TYPE};
-use ratoon_core::limits::{LIST_BYTES_MAX, MIB};
-use ratoon_core::proto::v1::{Collection, CollectionChunk, FileChunk, PullCollectionRequest};
-use ratoon_core::proto::{collection_from, consistency_from, cursor_from, revision_from};
 use ratoon_core::state::read;
-use ratoon_core::types::{
+use ratoon_model::limits::{LIST_BYTES_MAX, MIB};
+use ratoon_model::proto::v1::{Collection, CollectionChunk, FileChunk, PullCollectionRequest};
+use ratoon_model::proto::{collection_from, consistency_from, cursor_from, revision_from};
+use ratoon_model::types::{
     CollectionName, Consistency, Failure, Permission, Record, RegisteredClient, ScanOptions,
     ScanPage,
 };

@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use crate::pipeline::{Caller, blocking};
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::proto::{consistency_from, v1};
+use ratoon_model::types::{Code, Consistency, Failure, Index, Record, RegisteredClient};
+use ratoon_node::{Handle, StateView};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::grpc::Messages;
-use ratoon_core::backoff::Backoff;
-use ratoon_core::proto::{consistency_from, v1};
-use ratoon_core::types::{Code, Consistency, Failure, Index, Record, RegisteredClient};
-use ratoon_node::{Handle, StateView};
+use crate::pipeline::{Caller, blocking};
 
 const POLL_PAUSES: Backoff = Backoff::new(2, 100);
 

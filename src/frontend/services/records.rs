@@ -1,17 +1,17 @@
 //! Records: put, get, patch, delete, batch, scan, history, sessions, locks.
 
-use ratoon_core::proto::v1::*;
-use ratoon_core::proto::{collection_from, consistency_from, keys_from, revision_from};
 use ratoon_core::state::{admit, read};
-use ratoon_core::types::{
+use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{collection_from, consistency_from, keys_from, revision_from};
+use ratoon_model::types::{
     self, Code, Consistency, DeleteRange, Failure, HistoryOptions, Index, Permission,
     RegisteredClient, ScanOptions,
 };
+use ratoon_node::StateView;
 
 use super::Services;
 use crate::grpc::Records;
 use crate::pipeline::Caller;
-use ratoon_node::StateView;
 
 impl Services {
     /// Returns the current log index if the range contains no records. Returns `None` if it has

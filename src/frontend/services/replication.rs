@@ -3,28 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use futures::stream;
+use futures::{TryStreamExt, stream};
 use prost::Message;
 use ratoon_core::files::Chunk;
 use ratoon_core::host::Priority;
-use ratoon_core::limits::{API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX};
-use ratoon_core::proto::collection_from;
-use ratoon_core::proto::internal::v1 as internal;
-use ratoon_core::proto::v1::*;
 use ratoon_core::replication::{
     SinglePush, drop_remote_slot, note_refused_start, replication_request,
 };
 use ratoon_core::state::replication;
-use ratoon_core::types::{
+use ratoon_model::limits::{API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX};
+use ratoon_model::proto::collection_from;
+use ratoon_model::proto::internal::v1 as internal;
+use ratoon_model::proto::v1::*;
+use ratoon_model::types::{
     self, Code, Command, Consistency, Failure, Index, Permission, RegisteredClient, Scope,
 };
+use ratoon_node::Handle;
 
 use super::pieces::too_many;
 use super::{Services, pull};
 use crate::grpc::{Messages, Replications};
 use crate::pipeline::{Caller, spawn};
-use ratoon_node::Handle;
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
 const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);

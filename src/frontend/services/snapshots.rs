@@ -1,11 +1,12 @@
 //! Stored snapshots of the called node, and transfers between nodes.
 
+use ratoon_model::proto::v1::*;
+use ratoon_model::types::{Code, Failure, SnapshotId};
+
 use super::Services;
 use super::cluster::node;
 use crate::grpc::Snapshots;
 use crate::pipeline::Caller;
-use ratoon_core::proto::v1::*;
-use ratoon_core::types::{Code, Failure, SnapshotId};
 
 /// Validates a snapshot id and returns it in lower case.
 pub(super) fn snapshot_id(text: &str) -> Result<String, Failure> {

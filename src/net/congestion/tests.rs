@@ -1,16 +1,16 @@
 //! What the congestion controller guarantees, on real QUIC connections in virtual time. A share of
 //! 0.96 is the most that a link permits, and a cost of 1.04 the least: the rest is headers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quinn_proto::TransportConfig;
 use quinn_proto::congestion::CubicConfig;
 use ratoon_harness::proxy::{Bottleneck, Link};
+use ratoon_model::limits::PULL_STREAMS_DEFAULT;
 
 use super::simulation::{Network, Outcome};
 use crate::Channel;
-use ratoon_core::limits::PULL_STREAMS_DEFAULT;
-use std::sync::Arc;
 
 const SECONDS: f64 = 20.0;
 

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use ratoon_model::codec::bulk::{
+    BulkRequest, ContentResponse, decode_content_response, encode_bulk_request,
+};
+use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, PACK_WRITE_BYTES_MAX};
+use ratoon_model::types::{Failure, NodeId};
+use ratoon_net::{NetError, RecvStream, SendStream};
+use ratoon_snapshot::transport::fill_piece;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use super::pool::Patience;
 use super::{Transport, TransportError};
-use ratoon_core::codec::bulk::{
-    BulkRequest, ContentResponse, decode_content_response, encode_bulk_request,
-};
-use ratoon_core::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, PACK_WRITE_BYTES_MAX};
-use ratoon_core::types::{Failure, NodeId};
-use ratoon_net::{NetError, RecvStream, SendStream};
-use ratoon_snapshot::transport::fill_piece;
 
 /// What the requests to and from one node share.
 pub(super) struct Peer {

@@ -1,11 +1,10 @@
 //! Why a request on the bulk channel has failed.
 
-use thiserror::Error;
-
-use ratoon_core::limits::BULK_NO_PROGRESS_MS;
-use ratoon_core::types::{Code, Failure, NodeId};
+use ratoon_model::limits::BULK_NO_PROGRESS_MS;
+use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_net::NetError;
 use ratoon_snapshot::proto::wire::WireError;
+use thiserror::Error;
 
 #[derive(Debug, Error)]
 pub enum TransportError {

@@ -1,6 +1,6 @@
 //! The bulk transport: snapshots, packs and the rows for repairs, between the nodes of a cluster.
 //!
-//! All of them share one pool of connections, one request enum (`ratoon_core::codec::bulk`) and one
+//! All of them share one pool of connections, one request enum (`ratoon_model::codec::bulk`) and one
 //! rate limit in each direction. Timeouts count the time without progress, never the total time.
 //! The transport does not know where content is stored: the node passes it a [`Holder`].
 
@@ -20,14 +20,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use parking_lot::Mutex;
-use ratoon_core::files::Partials;
-use ratoon_core::replica::{AddressBook, ChannelSample};
-use ratoon_core::types::NodeId;
-
 use content::Peer;
 pub use error::TransportError;
+use parking_lot::Mutex;
 use pool::{Patience, Pool};
+use ratoon_core::files::Partials;
+use ratoon_core::replica::{AddressBook, ChannelSample};
+use ratoon_model::types::NodeId;
 use ratoon_net::Endpoint;
 use ratoon_snapshot::Limiter;
 pub use serve::Holder;

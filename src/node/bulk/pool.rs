@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ratoon_api::backoff::Backoff;
+use ratoon_core::replica::Dialled;
+use ratoon_model::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN};
+use ratoon_model::types::{ChannelProblem, NodeId};
+use ratoon_net::{Connection, Endpoint};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::TransportError;
-use ratoon_core::backoff::Backoff;
-use ratoon_core::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN};
-use ratoon_core::replica::{ChannelProblem, Dialled};
-use ratoon_core::types::NodeId;
-use ratoon_net::{Connection, Endpoint};
 
 /// The age at which a handshake counts as slow. By then it has begun to back off, and a new
 /// handshake is faster.

@@ -4,16 +4,16 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use ratoon_core::files::Piece;
+use ratoon_model::codec::bulk::{
+    BulkFile, BulkRequest, ContentResponse, ReadRequest, encode_bulk_request,
+};
+use ratoon_model::proto::internal::v1::RowsRequest;
+use ratoon_model::types::{Digest, Failure, NodeId};
 use tokio::time::Instant;
 
 use super::content::{Peer, read_response};
 use super::{Transport, TransportError};
-use ratoon_core::codec::bulk::{
-    BulkFile, BulkRequest, ContentResponse, ReadRequest, encode_bulk_request,
-};
-use ratoon_core::files::Piece;
-use ratoon_core::proto::internal::v1::RowsRequest;
-use ratoon_core::types::{Digest, Failure, NodeId};
 
 /// Content that is arriving.
 #[derive(Default)]

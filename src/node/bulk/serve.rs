@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ratoon_model::codec::bulk::{
+    BulkFile, BulkRequest, ContentResponse, ReadRequest, decode_bulk_request,
+    encode_content_response,
+};
+use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, CHUNKS_READ_BYTES_MAX};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::RowsRequest;
+use ratoon_model::types::{Code, Failure, NodeId};
+use ratoon_net::{Connection, NetError, RecvStream, SendStream};
+use ratoon_snapshot::runtime::{SenderHandle, Session};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Transport, TransportError};
-use ratoon_core::codec::bulk::{
-    BulkFile, BulkRequest, ContentResponse, ReadRequest, decode_bulk_request,
-    encode_content_response,
-};
-use ratoon_core::files::PackId;
-use ratoon_core::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, CHUNKS_READ_BYTES_MAX};
-use ratoon_core::proto::internal::v1::RowsRequest;
-use ratoon_core::types::{Code, Failure, NodeId};
-use ratoon_net::{Connection, NetError, RecvStream, SendStream};
-use ratoon_snapshot::runtime::{SenderHandle, Session};
 
 /// Responses to range calls of up to this size are sent first. So outlines and sums overtake the
 /// rows of ranges, and the next calls are ready in time.

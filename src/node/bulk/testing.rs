@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
-
-use super::{Holder, Transport};
-use ratoon_core::files::PackId;
-use ratoon_core::proto::internal::v1::RowsRequest;
 use ratoon_core::replica::AddressBook;
-use ratoon_core::types::{Addresses, Digest, Failure, NodeId};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::RowsRequest;
+use ratoon_model::types::{Addresses, Digest, Failure, NodeId};
 use ratoon_net::testing::{endpoint, identity, logger};
 use ratoon_net::{Channel, Identity};
 use ratoon_snapshot::runtime::SenderHandle;
 use ratoon_snapshot::store::{DiskSnapshotStore, PinPolicy, Staging, StagingOptions};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Holder, Transport};
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use ratoon_harness::proxy::{Direction, Proxy, ProxyOptions};
+use ratoon_model::codec::bulk::BulkFile;
+use ratoon_model::limits::{KIB, MIB};
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{Code, NodeId};
+use ratoon_net::testing::founder;
 use tempfile::TempDir;
 
 use super::Holder;
 use super::pool::Patience;
 use super::testing::{TestNode, content, pack_id, until};
-use ratoon_core::codec::bulk::BulkFile;
-use ratoon_core::files::PackId;
-use ratoon_core::limits::{KIB, MIB};
-use ratoon_core::types::{Code, NodeId};
-use ratoon_net::testing::founder;
 
 const SIZE: usize = MIB;
 /// Slow enough to interrupt a pack.

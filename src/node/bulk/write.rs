@@ -9,19 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use ratoon_core::files::Piece;
+use ratoon_model::codec::bulk::{
+    BulkRequest, ContentResponse, WriteRequest, encode_content_response,
+};
+use ratoon_model::limits::RECONNECT_MS_MIN;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{Failure, NodeId};
+use ratoon_net::{NetError, RecvStream, SendStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::content::{Peer, read_response};
 use super::{Holder, Transport, TransportError};
-use ratoon_core::codec::bulk::{
-    BulkRequest, ContentResponse, WriteRequest, encode_content_response,
-};
-use ratoon_core::files::{PackId, Piece};
-use ratoon_core::limits::RECONNECT_MS_MIN;
-use ratoon_core::types::{Failure, NodeId};
-use ratoon_net::{NetError, RecvStream, SendStream};
 
 /// How often a receiver confirms that bytes arrive.
 const RECEIVING_EVERY: Duration = Duration::from_secs(1);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ratoon_client::status::http_status;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Name};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Name};
 
 use super::Histogram;
 use super::trace::{Pace, Trace};

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, Name};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Name};
+use ratoon_net::LogLimit;
 use slog::{Logger, warn};
 
 use super::Histogram;
 use super::recent::Recent;
 use super::trace::{CURRENT, Stage, Trace};
-use ratoon_net::LogLimit;
 
 /// The maximum number of slow requests that are logged per minute.
 const SLOW_LINES_MAX: u64 = 20;

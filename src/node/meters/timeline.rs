@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ratoon_core::types::Index;
+use ratoon_model::types::Index;
 
 use super::Histogram;
 use super::trace::{self, Stage};

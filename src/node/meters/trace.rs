@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use ratoon_core::types::{Code, Name};
+use ratoon_model::types::{Code, Name};
 
 tokio::task_local! {
     pub(super) static CURRENT: Arc<Mutex<Trace>>;

@@ -10,8 +10,8 @@ use std::fmt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use ratoon_core::proto::v1;
-use ratoon_core::types::ConditionCode;
+use ratoon_model::proto::v1;
+use ratoon_model::types::ConditionCode;
 
 use super::{Sources, shortened};
 use crate::meters::trace::Stage;

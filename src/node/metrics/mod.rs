@@ -12,10 +12,10 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
-
-use ratoon_core::proto::v1;
-use ratoon_core::proto::v1::peer_channel::State;
 use ratoon_core::replica::Collected;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::peer_channel::State;
+use ratoon_model::types::NodeId;
 
 pub(super) use labelled::Timings;
 
@@ -296,7 +296,7 @@ fn files(sources: &Sources) -> Vec<Metric> {
     let oldest =
         scheduled().map(|it| it.progress.as_ref().map_or(0, |it| it.current_unix_ms)).min();
     let warnings = backups.iter().filter(|it| !it.warning.is_empty()).count() as u64;
-    let missing = files.lacking(ratoon_core::types::NodeId(status.id));
+    let missing = files.lacking(NodeId(status.id));
 
     vec![
         ("ratoon_packs_bytes", "Content of files on each node.", files.bytes),

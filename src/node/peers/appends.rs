@@ -11,9 +11,8 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-
-use ratoon_core::limits::{KIB, RAFT_STREAM_WINDOW_BYTES};
-use ratoon_core::types::Digest;
+use ratoon_model::limits::{KIB, RAFT_STREAM_WINDOW_BYTES};
+use ratoon_model::types::Digest;
 use ratoon_net::{Connection, FrameAssembler, NetError, RecvStream, SendStream};
 
 /// The first frame of the stream. It cannot be mistaken for a call, because a protobuf message

@@ -8,13 +8,13 @@ use std::convert::Infallible;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use ratoon_core::replica::{Claim, ClaimVerdict, ProcessId, judge_claims};
+use ratoon_model::limits::{KIB, RAFT_IDLE_TIMEOUT_MS};
+use ratoon_net::{Connection, NetError};
 use slog::{Logger, warn};
 use tokio::time::{Instant, timeout};
 
 use super::{Context, Inbound};
-use ratoon_core::limits::{KIB, RAFT_IDLE_TIMEOUT_MS};
-use ratoon_core::replica::{Claim, ClaimVerdict, ProcessId, judge_claims};
-use ratoon_net::{Connection, NetError};
 
 /// Asks for the `ProcessId`.
 const IDENTIFY: &[u8] = b"identify";

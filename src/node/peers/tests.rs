@@ -4,10 +4,11 @@
 
 use std::net::SocketAddr;
 
-use super::*;
-use ratoon_core::limits::MIB;
+use ratoon_model::limits::MIB;
 use ratoon_net::testing::{endpoint, endpoint_at, founder, identity, logger};
 use ratoon_net::{Channel, Identity};
+
+use super::*;
 
 /// Long enough for any step that works, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);

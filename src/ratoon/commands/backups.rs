@@ -6,10 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
-use serde_json::json;
-
-use crate::config::Config;
-use crate::service::{BackupReader, FirstBackup, InitOptions, Losses, Succession};
 use ratoon_cli::backup::{command, read_key};
 use ratoon_cli::context::Context;
 use ratoon_cli::end::interrupted;
@@ -17,14 +13,18 @@ use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, InitArguments};
 use ratoon_cli::progress::Progress;
 use ratoon_cli::{describe, parse, text};
+use ratoon_core::backup::messages::BackupPoint;
 use ratoon_core::backup::{Download, Restore, restore_points};
-use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::BackupPoint;
-use ratoon_core::proto::v1::BackupAction;
 use ratoon_core::state::files;
 use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{Code, Failure, Revision};
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::BackupAction;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{Code, Failure, Revision};
+use serde_json::json;
+
+use crate::config::Config;
+use crate::service::{BackupReader, FirstBackup, InitOptions, Losses, Succession};
 
 /// The backup that the flags name. Fails, with its URL, if the key cannot be read.
 pub fn first_backup(flags: &BootstrapFlags) -> Result<Option<FirstBackup>, (&str, CliError)> {

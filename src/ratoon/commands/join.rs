@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
+use ratoon_cli::context::Context;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::InitArguments;
+use ratoon_model::types::{Failure, JoinToken, NodeId};
 use serde_json::json;
 
 use super::init::quoted;
 use super::settings;
 use crate::config::Config;
 use crate::service;
-use ratoon_cli::context::Context;
-use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::InitArguments;
-use ratoon_core::types::{Failure, JoinToken, NodeId};
 
 /// Reads the join token from an argument, a variable or a file. Errors do not echo it.
 pub fn read_token(text: Option<&str>, file: Option<&Path>) -> Result<Option<JoinToken>, CliError> {

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use ratoon_model::limits::LOG_LINES_WAITING_MAX;
+use ratoon_node::LOST_LOG_LINES;
 use slog::{
     BorrowedKV, Drain, KV, Key, Logger, Never, OwnedKVList, Record, RecordStatic, Serializer, b, o,
     record,
@@ -18,8 +20,6 @@ use slog_async::{AsyncCore, AsyncGuard};
 use slog_term::{Decorator, FullFormat, RecordDecorator};
 
 use crate::config::{Log, LogFormat, LogLevel};
-use ratoon_core::limits::LOG_LINES_WAITING_MAX;
-use ratoon_node::LOST_LOG_LINES;
 
 /// Bounds the flush: a pipe that nobody reads would block it forever.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(3);

@@ -1,11 +1,11 @@
 //! Reports what a restore or a recovery could not recover.
 
 use bytes::Bytes;
+use ratoon_cli::describe;
+use ratoon_model::types::{CollectionName, escape};
 use serde_json::{Value, json};
 
 use crate::service::Losses;
-use ratoon_cli::describe;
-use ratoon_core::types::{CollectionName, escape};
 
 /// Items listed in the text output. JSON lists everything.
 const LISTED_MAX: usize = 100;

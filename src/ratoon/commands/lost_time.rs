@@ -3,7 +3,7 @@
 //! was extended.
 
 use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::types::printable;
+use ratoon_model::types::printable;
 use serde_json::{Value, json};
 
 /// Objects of each kind that are listed in the text output. JSON lists everything.

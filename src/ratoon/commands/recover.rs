@@ -1,5 +1,11 @@
 //! `cluster recover`: turns a surviving node into a single-node cluster after quorum loss.
 
+use ratoon_cli::context::Context;
+use ratoon_cli::describe;
+use ratoon_cli::failure::CliError;
+use ratoon_cli::node_commands::RecoverArguments;
+use ratoon_core::state::lost_time::LostTime;
+use ratoon_model::types::{Code, Failure};
 use serde_json::{Value, json};
 
 use super::init::{next_steps, quoted};
@@ -8,12 +14,6 @@ use super::lost_time::{lost_time_json, lost_time_text};
 use super::settings;
 use crate::config::Config;
 use crate::service::{self, Findings, InitOptions, LaterBackup, Recovery, Succession};
-use ratoon_cli::context::Context;
-use ratoon_cli::describe;
-use ratoon_cli::failure::CliError;
-use ratoon_cli::node_commands::RecoverArguments;
-use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::types::{Code, Failure};
 
 pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), CliError> {
     let RecoverArguments { take_over, force, undo, node } = arguments;
@@ -208,7 +208,7 @@ fn files_finding(found: &Findings) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_core::types::{ClusterId, NodeId};
+    use ratoon_model::types::{ClusterId, NodeId};
 
     use super::*;
 

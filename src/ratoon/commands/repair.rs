@@ -6,10 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::json;
-
-use super::backups::with_state;
-use crate::service::BackupReader;
 use ratoon_cli::backup::read_key;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
@@ -19,11 +15,15 @@ use ratoon_cli::text;
 use ratoon_client::Client;
 use ratoon_core::backup::{Restore, points_before_losses};
 use ratoon_core::files::{ChunkRef, ChunkSource, content_bytes, first_chunks};
-use ratoon_core::kv::View;
-use ratoon_core::limits::{API_REQUEST_MS_MAX, MIB};
-use ratoon_core::proto::v1::{ListLossesRequest, RepairChunksRequest};
 use ratoon_core::state::files;
-use ratoon_core::types::{Code, Failure, Revision};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{API_REQUEST_MS_MAX, MIB};
+use ratoon_model::proto::v1::{ListLossesRequest, RepairChunksRequest};
+use ratoon_model::types::{Code, Failure, Revision};
+use serde_json::json;
+
+use super::backups::with_state;
+use crate::service::BackupReader;
 
 /// A batch of this size fits into one message, including its framing.
 const BATCH_BYTES_MAX: u64 = 3 * MIB as u64;

@@ -13,10 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use serde_json::json;
-
-use super::backups::{Restored, with_state};
-use super::losses::{losses_json, losses_text};
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::parse;
@@ -26,16 +22,20 @@ use ratoon_client::Client;
 use ratoon_core::backup::{self, RestoredChunks};
 use ratoon_core::files::ChunkSource;
 use ratoon_core::host::{Clock, Remote};
-use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::{Page, PageRequest};
-use ratoon_core::proto::v1::{self, ConfigureNamespaceRequest, StartReplicationRequest};
 use ratoon_core::replication::{Push, PushSource};
+use ratoon_core::state::replication::messages::{Page, PageRequest};
 use ratoon_core::state::{read, replication};
-use ratoon_core::types::{
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::{self, ConfigureNamespaceRequest, StartReplicationRequest};
+use ratoon_model::types::{
     Code, CollectionName, Failure, Index, KeyBounds, Name, Note, Now, ReplicationAction, Retry,
     Revision, Scope, Write,
 };
 use ratoon_node::ClientRemote;
+use serde_json::json;
+
+use super::backups::{Restored, with_state};
+use super::losses::{losses_json, losses_text};
 
 /// The number of consecutive failed rounds after which a push gives up.
 const FAILURES_MAX: u32 = 30;

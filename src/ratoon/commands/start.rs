@@ -1,19 +1,18 @@
 //! `start`: runs a node until SIGTERM or SIGINT.
 
+use ratoon_cli::context::Context;
+use ratoon_cli::end::{end_soon, exec, first_signal};
+use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
+use ratoon_cli::node_commands::StartArguments;
+use ratoon_model::types::Retry;
 use slog::{Logger, info, warn};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::join::{enrol, read_token};
-use super::settings;
-use super::{backups, logging};
+use super::{backups, logging, settings};
 use crate::config::{self, Config};
 use crate::service::{self, Ended, FirstBackup, InitOptions, Place};
-use ratoon_cli::context::Context;
-use ratoon_cli::end::{end_soon, exec, first_signal};
-use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
-use ratoon_cli::node_commands::StartArguments;
-use ratoon_core::types::Retry;
 
 /// Pause between attempts to join. Each attempt uses up a join token, and a cluster has only a
 /// limited number.

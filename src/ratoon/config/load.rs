@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use ratoon_api::parse;
-use ratoon_core::limits;
-use ratoon_core::proto::check_address;
+use ratoon_model::limits;
+use ratoon_model::proto::check_address;
 use toml::{Table, Value};
 
 use super::settings::{SETTINGS, Setting};

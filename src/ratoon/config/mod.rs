@@ -12,7 +12,7 @@ mod tests;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ratoon_core::types::Addresses;
+use ratoon_model::types::Addresses;
 use ratoon_node::MemoryPlan;
 use thiserror::Error;
 

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use ratoon_core::limits::{self, GIB, MIB};
-use ratoon_core::types::{Code, Failure, FeatureLevel, Release};
+use ratoon_model::limits::{self, GIB, MIB};
+use ratoon_model::types::{Code, Failure, FeatureLevel, Release};
 use serde::{Deserialize, Serialize};
 
 pub struct Setting {

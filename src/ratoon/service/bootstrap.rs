@@ -13,18 +13,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use ratoon_client::{Client, ClientOptions, Profile};
+use ratoon_frontend::ListenError;
+use ratoon_model::proto::v1::RequestTokenRequest;
+use ratoon_model::storage::Generations;
+use ratoon_model::types::{Code, Failure, JoinToken};
+use ratoon_net::{BootstrapSecret, Machine, PresentedCluster, certificate_pem, probe_cluster};
 use slog::{Logger, info};
 use tokio::net::TcpListener;
 
 use super::failure::{of_listener, of_storage};
 use super::{JOIN_TIMEOUT, open_data};
 use crate::config::Config;
-use ratoon_client::{Client, ClientOptions, Profile};
-use ratoon_core::proto::v1::RequestTokenRequest;
-use ratoon_core::storage::Generations;
-use ratoon_core::types::{Code, Failure, JoinToken};
-use ratoon_frontend::ListenError;
-use ratoon_net::{BootstrapSecret, Machine, PresentedCluster, certificate_pem, probe_cluster};
 
 const PAUSE: Duration = Duration::from_millis(500);
 /// The log repeats an unchanged reason for waiting after this time.

@@ -7,14 +7,14 @@
 use std::fmt::Display;
 use std::io;
 
-use ratoon_core::kv::StoreFault;
-use ratoon_core::raft::Halt;
 use ratoon_core::state::StateError;
-use ratoon_core::storage::StorageError;
-use ratoon_core::types::{Code, Failure};
 use ratoon_frontend::ListenError;
+use ratoon_model::kv::StoreFault;
+use ratoon_model::storage::StorageError;
+use ratoon_model::types::{Code, Failure};
 use ratoon_net::NetError;
 use ratoon_node::NodeError;
+use ratoon_raft::Halt;
 use ratoon_snapshot::store::StoreError;
 
 /// The hint for lost or corrupt data on this node.
@@ -156,10 +156,11 @@ fn is_address(cause: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::kv::KvError;
+    use ratoon_model::log::LogError;
+    use ratoon_model::types::{NodeId, Retry};
+
     use super::*;
-    use ratoon_core::kv::KvError;
-    use ratoon_core::raft::LogError;
-    use ratoon_core::types::{NodeId, Retry};
 
     fn io(kind: io::ErrorKind) -> NetError {
         NetError::Io { attempted: "listen on UDP 0.0.0.0:7400".into(), cause: kind.into() }

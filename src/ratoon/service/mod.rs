@@ -17,14 +17,14 @@ mod succession;
 mod tests;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{OptionFuture, pending};
+use ratoon_model::limits::{RAFT_MEMTABLE_BYTES_MAX, SCRUB_RANGE_BYTES};
 use slog::{Discard, Logger, info, o, warn};
 use tokio_util::sync::CancellationToken;
 
@@ -36,23 +36,19 @@ pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo
 pub use self::replace::{Replaced, replace};
 pub use self::restore::{BackupReader, FirstBackup, Losses};
 pub use self::succession::{Succession, administrators, adopt_profile, lost_time};
-use crate::config::{Config, FILE_NAME, SnapshotMethod, SnapshotMode};
+use ratoon_api::fault::{self, Point};
 use ratoon_client::{Client, ClientOptions, Profile};
-use ratoon_core::codec::keys::decode_join_register;
-use ratoon_core::fault::{self, Point};
 use ratoon_core::host::{FileOptions, JobOptions, PackSizes, ReplicationOptions, ScrubOptions};
-use ratoon_core::proto::v1;
-use ratoon_core::raft::Halt;
 use ratoon_core::replica::{Method, RangeOptions};
-use ratoon_core::state::Genesis;
-use ratoon_core::state::StepSizes;
-use ratoon_core::storage::Generations;
-use ratoon_core::storage::StorageError;
-use ratoon_core::types::{
+use ratoon_core::state::{Genesis, StepSizes};
+use ratoon_frontend::{Endpoint, Listeners};
+use ratoon_model::codec::keys::decode_join_register;
+use ratoon_model::proto::v1;
+use ratoon_model::storage::{Generations, StorageError};
+use ratoon_model::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
     RegisteredClient, Release, Retry,
 };
-use ratoon_frontend::{Endpoint, Listeners};
 use ratoon_net::{
     CertificateAuthority, CertificateFiles, Identity, NetError, PrivateKey, advertised, api_tls,
     encryption_key, probe_ca,
@@ -61,7 +57,10 @@ use ratoon_node::{
     ChannelRuntimes, Handle, Node, NodeError, Options, RaftOptions, SnapshotOptions, create_first,
     create_joiner,
 };
+use ratoon_raft::Halt;
 use ratoon_storage::DataDir;
+
+use crate::config::{Config, FILE_NAME, SnapshotMethod, SnapshotMode};
 
 /// A client's request fails if the Raft log makes no progress for this time.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
@@ -568,7 +567,7 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             scrub: ScrubOptions {
                 every_ms: config.scrub.every_ms,
                 bytes_per_second: config.scrub.bytes_per_second_max,
-                range_bytes: ratoon_core::limits::SCRUB_RANGE_BYTES,
+                range_bytes: SCRUB_RANGE_BYTES,
             },
         },
         catch_up_ms: raft.catch_up_ms,
@@ -596,8 +595,7 @@ fn storage_options(config: &Config) -> ratoon_storage::Options {
     ratoon_storage::Options {
         memtable_bytes: plan.memtable_bytes,
         block_cache_bytes: plan.block_cache_bytes,
-        raft_memtable_bytes: (plan.memtable_bytes / 2)
-            .min(ratoon_core::limits::RAFT_MEMTABLE_BYTES_MAX),
+        raft_memtable_bytes: (plan.memtable_bytes / 2).min(RAFT_MEMTABLE_BYTES_MAX),
         ..ratoon_storage::Options::default()
     }
 }

@@ -6,18 +6,17 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-
-use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::{Authority, TakeOver};
-use ratoon_core::proto::v1::{AnnounceTakeOverRequest, TakeOverNotice};
 use ratoon_core::recovery;
 use ratoon_core::state::lost_time::{LostTime, Risk};
 use ratoon_core::state::{backups, files, read};
-use ratoon_core::types::{ClusterId, Code, Failure, Index};
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::{Authority, TakeOver};
+use ratoon_model::proto::v1::{AnnounceTakeOverRequest, TakeOverNotice};
+use ratoon_model::types::{ClusterId, Code, Failure, Index};
 use ratoon_node::announce;
 use ratoon_storage::objects::Store;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
 
 /// Fails if root is about to write to the data directory of another user. Call it before the first
 /// write, which may be the creation of the lock file.

@@ -3,16 +3,17 @@
 
 use std::path::PathBuf;
 
-use super::failure::{of_net, of_storage};
-use super::{InitOptions, endpoints, storage_options, unix_ms};
-use crate::config::Config;
 use ratoon_client::Profile;
 use ratoon_core::state::read;
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ClusterId, Code, Failure, Name, Node};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{ClusterId, Code, Failure, Name, Node};
 use ratoon_net::{CertificateAuthority, Identity, PrivateKey};
 use ratoon_node::read_state;
 use ratoon_storage::DataDir;
+
+use super::failure::{of_net, of_storage};
+use super::{InitOptions, endpoints, storage_options, unix_ms};
+use crate::config::Config;
 
 /// A profile with a new certificate for the client `name`.
 pub(super) fn issue(

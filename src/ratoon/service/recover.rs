@@ -6,6 +6,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_core::recovery::{Survivor, replay_log};
+use ratoon_core::state::epochs::Tail;
+use ratoon_core::state::lost_time::LostTime;
+use ratoon_core::state::{StateError, backups, files, read};
+use ratoon_model::kv::View;
+use ratoon_model::log::LogStore;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::Authority;
+use ratoon_model::storage::{Generations, LogStorage, StateStorage, StorageError};
+use ratoon_model::types::{ClusterId, Code, CollectionName, Failure, Index, NodeId, Term};
+use ratoon_net::{CertificateAuthority, Identity, NetError};
+use ratoon_storage::objects::{PackDirectory, Store};
+use ratoon_storage::{DataDir, RaftLog, RecoveryDirectory, Remains, StateDb};
 use slog::{Discard, Logger, o};
 
 use super::failure::{of_net, of_storage};
@@ -13,21 +28,6 @@ use super::others::{OldNodes, OtherTakeOvers, survey};
 use super::succession::{Inherited, Predecessor, Succession};
 use super::{BackupReader, InitOptions, open_data, storage_options};
 use crate::config::Config;
-use ratoon_core::fault::{self, Point};
-use ratoon_core::files::PackId;
-use ratoon_core::kv::View;
-use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::internal::v1::Authority;
-use ratoon_core::raft::LogStore;
-use ratoon_core::recovery::{Survivor, replay_log};
-use ratoon_core::state::epochs::Tail;
-use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::state::{StateError, backups, files, read};
-use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
-use ratoon_core::types::{ClusterId, Code, CollectionName, Failure, Index, NodeId, Term};
-use ratoon_net::{CertificateAuthority, Identity, NetError};
-use ratoon_storage::objects::{PackDirectory, Store};
-use ratoon_storage::{DataDir, RaftLog, RecoveryDirectory, Remains, StateDb};
 
 /// What a survivor has, after its whole Raft log is applied.
 pub struct Findings {

@@ -14,16 +14,17 @@
 
 use std::path::Path;
 
-use super::failure::{of_net, of_storage};
-use super::owner::require_owner;
-use crate::config::{Config, FILE_NAME};
 use ratoon_client::Client;
-use ratoon_core::proto::v1;
-use ratoon_core::storage::StorageError;
-use ratoon_core::types::{ClusterId, Code, Failure, JoinToken, NodeId, Retry};
+use ratoon_model::proto::v1;
+use ratoon_model::storage::StorageError;
+use ratoon_model::types::{ClusterId, Code, Failure, JoinToken, NodeId, Retry};
 use ratoon_net::{Identity, NetError};
 use ratoon_storage::DataDir;
 use ratoon_storage::set_aside::{self, Replacement};
+
+use super::failure::{of_net, of_storage};
+use super::owner::require_owner;
+use crate::config::{Config, FILE_NAME};
 
 const NO_QUORUM: &str =
     "start the other nodes; after a permanent quorum loss, use `ratoon cluster recover`";

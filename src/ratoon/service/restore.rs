@@ -13,35 +13,35 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use slog::{Discard, Logger, info, o};
-
-use super::failure::{of_net, of_storage};
-use super::succession::{Inherited, Predecessor, Succession};
-use super::{InitOptions, open_data, storage_options};
-use crate::config::Config;
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_core::backup::messages::{BackupManifest, BackupPoint, ObjectRef, StoredPart};
 use ratoon_core::backup::{Download, Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
-use ratoon_core::fault::{self, Point};
-use ratoon_core::files::{PackId, digest_of};
+use ratoon_core::files::digest_of;
 use ratoon_core::host::Host;
-use ratoon_core::kv::View;
-use ratoon_core::manifest::is_part_name;
-use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::proto::internal::v1::{
-    BackupManifest, BackupPoint, ObjectRef, PackRow, StoredPart,
-};
-use ratoon_core::raft::{HardState, InstallPlan, LogStart};
 use ratoon_core::ranges::BackupPull;
 use ratoon_core::state::epochs::Tail;
+use ratoon_core::state::files::messages::PackRow;
 use ratoon_core::state::lost_time::LostTime;
 use ratoon_core::state::{State, StateError, files};
-use ratoon_core::storage::{Generations, StateStorage, StorageError};
-use ratoon_core::types::{
+use ratoon_model::kv::View;
+use ratoon_model::log::{HardState, InstallPlan, LogStart};
+use ratoon_model::manifest::is_part_name;
+use ratoon_model::pack::PackId;
+use ratoon_model::storage::{Generations, StateStorage, StorageError};
+use ratoon_model::types::{
     ClusterId, Code, CollectionName, Failure, Index, NodeId, Release, Revision, SnapshotId,
 };
 use ratoon_net::Identity;
 use ratoon_node::create_joiner;
 use ratoon_storage::objects::{Encrypted, PackDirectory, Store};
 use ratoon_storage::{DataDir, StateDb};
+use slog::{Discard, Logger, info, o};
+
+use super::failure::{of_net, of_storage};
+use super::succession::{Inherited, Predecessor, Succession};
+use super::{InitOptions, open_data, storage_options};
+use crate::config::Config;
 
 /// How many packs are downloaded concurrently.
 const DOWNLOADS: usize = 4;

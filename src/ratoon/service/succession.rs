@@ -3,6 +3,19 @@
 
 use std::collections::BTreeSet;
 
+use ratoon_client::Profile;
+use ratoon_core::recovery;
+use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
+use ratoon_core::state::lost_time::LostTime;
+use ratoon_core::state::{Genesis, StateError, read};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::Authority;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{ClusterId, Failure, Index, Keyring, Node};
+use ratoon_net::{CertificateAuthority, Identity, advertised};
+use ratoon_node::{make_first, read_state};
+use ratoon_storage::{DataDir, StateDb};
+
 use super::failure::{of_net, of_node, of_storage};
 use super::others::{OldNodes, OtherTakeOvers, survey};
 use super::{
@@ -10,18 +23,6 @@ use super::{
     init_again, save_settings, storage_options, unix_ms,
 };
 use crate::config::Config;
-use ratoon_client::Profile;
-use ratoon_core::files::PackId;
-use ratoon_core::proto::internal::v1::Authority;
-use ratoon_core::recovery;
-use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
-use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::state::{Genesis, StateError, read};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{ClusterId, Failure, Index, Keyring, Node};
-use ratoon_net::{CertificateAuthority, Identity, advertised};
-use ratoon_node::{make_first, read_state};
-use ratoon_storage::{DataDir, StateDb};
 
 /// The highest plausible epoch, which no clock reaches before the year 2112. A higher epoch is
 /// forged, and would exhaust the indexes.

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, io};
 
 use bytes::Bytes;
-use ratoon_core::objects::{Objects, PutMode};
-use ratoon_core::types::{Code, Failure};
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_model::types::{Code, Failure};
 use tokio::sync::Mutex;
 
 /// A file takes up whole blocks of the disk.

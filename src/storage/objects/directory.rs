@@ -13,9 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use ratoon_core::fault::{self, Point};
-use ratoon_core::objects::{Listing, Objects, PutMode};
-use ratoon_core::types::{Code, Failure};
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::{Listing, Objects, PutMode};
+use ratoon_model::types::{Code, Failure};
 
 use super::blocking;
 

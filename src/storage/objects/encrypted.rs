@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
 use bytes::Bytes;
-use ratoon_core::host::BackupTraffic;
-use ratoon_core::objects::{Listing, Objects, PutMode};
-use ratoon_core::types::{Code, Failure};
+use ratoon_api::objects::{Listing, Objects, PutMode};
+use ratoon_model::types::{BackupTraffic, Code, Failure};
 use tokio::sync::Mutex;
 
 use super::{Store, blocking};

@@ -6,7 +6,7 @@ mod encrypted;
 
 use std::any::Any;
 
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
 
 pub use cache::Cache;
 pub use directory::PackDirectory;

@@ -5,14 +5,14 @@ mod staging;
 use std::fs;
 
 use bytes::Bytes;
+use ratoon_core::state::stored;
+use ratoon_fuzz::{Target, Verdict, bounded, canonical};
+use ratoon_model::codec::{encode_install_plan, frame, local};
+use ratoon_model::log::{HardState, InstallPlan, LogEntry, LogStart};
+use ratoon_model::storage::{Generations, StorageError};
 
 use crate::DataDir;
 use crate::log_records::*;
-use ratoon_core::codec::{encode_install_plan, frame, local, stored};
-use ratoon_core::raft::{HardState, InstallPlan, LogEntry, LogStart};
-use ratoon_core::storage::Generations;
-use ratoon_core::storage::StorageError;
-use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 
 #[test]
 fn records_of_the_raft_log() {

@@ -2,20 +2,20 @@
 //! live and retained versions.
 
 use bytes::Bytes;
+use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, genesis};
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::Batch;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::types::{
+    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, CreateTag,
+    EncodedResponse, Keyring, Name, Node, NodeId, Payload, RegisteredClient, Release, Request,
+    Revision, SettingsChange, Write, WriteBatch,
+};
 use tempfile::TempDir;
 
 use super::state::wait_for_compactions;
 use super::{filler, options, shared};
 use crate::StateDb;
-use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::kv::Batch;
-use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, genesis};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::types::{
-    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, CreateTag,
-    EncodedResponse, Keyring, Name, Node, NodeId, Payload, Request, Revision, SettingsChange,
-    Write, WriteBatch,
-};
 
 const RECORDS: u64 = 200;
 const VALUE_BYTES: usize = 8 << 10;
@@ -48,8 +48,8 @@ impl Replica {
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_unix_ms: 1_000,
-            client: ratoon_core::types::RegisteredClient::first([0; 32]),
-            feature_level: ratoon_core::types::Release::THIS.levels.highest,
+            client: RegisteredClient::first([0; 32]),
+            feature_level: Release::THIS.levels.highest,
         }))
         .unwrap();
         let state = State::load(&*db.view()).unwrap();

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use ratoon_model::kv::{Batch, Family, View};
+use ratoon_model::log::{HardState, InstallPlan, LogStart, LogStore};
+use ratoon_model::storage::{Generations, LogStorage, StateStorage, StorageError};
+
 use super::{entries, hard_state, options, shared};
 use crate::{DataDir, RaftLog, StateDb};
-use ratoon_core::kv::{Batch, Family, View};
-use ratoon_core::raft::{HardState, InstallPlan, LogStart, LogStore};
-use ratoon_core::storage::{Generations, LogStorage, StateStorage, StorageError};
 
 const OLD_HARD: HardState = HardState { term: 3, vote: 1, commit: 4 };
 const NEW_START: LogStart = LogStart { index: 100, term: 5 };

@@ -5,16 +5,15 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use proptest::prelude::*;
+use ratoon_model::limits::ENTRY_BYTES_MAX;
+use ratoon_model::log::{HardState, LogEntry, LogStart, LogStore, LogWrite};
+use ratoon_model::storage::memory::MemoryLog;
+use ratoon_model::storage::{LogStorage, StorageError};
 use tempfile::TempDir;
 
 use super::{entries, hard_state, kill, options, shared};
 use crate::RaftLog;
 use crate::log_records::entry_key;
-use ratoon_core::limits::ENTRY_BYTES_MAX;
-use ratoon_core::raft::{HardState, LogEntry, LogStart, LogStore, LogWrite};
-use ratoon_core::storage::LogStorage;
-use ratoon_core::storage::StorageError;
-use ratoon_core::storage::memory::MemoryLog;
 
 const START: LogStart = LogStart { index: 10, term: 2 };
 

@@ -14,11 +14,11 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
+use ratoon_model::log::{HardState, LogEntry, LogWrite};
 use rocksdb::DB;
 use slog::{Discard, Logger, o};
 
 use super::{Options, Shared};
-use ratoon_core::raft::{HardState, LogEntry, LogWrite};
 
 pub fn options() -> Options {
     Options::small()

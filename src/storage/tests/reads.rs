@@ -1,18 +1,19 @@
 //! Reads that use cursors over rows: RocksDB and its in-memory fake return the same.
 
 use bytes::Bytes;
-
-use super::state::{CrashingState, Disk};
-use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::kv::{Batch, Family, StoreFault, View};
-use ratoon_core::state::{Genesis, State, applied_key, genesis, read};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::memory::MemoryState;
-use ratoon_core::types::{
+use ratoon_core::state::stored::Applied;
+use ratoon_core::state::{Genesis, State, genesis, read};
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::{Batch, Family, StoreFault, View};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{
     Action, Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Condition,
     DeleteRange, Dependants, HistoryOptions, HistoryPage, Keyring, Node, NodeId, Payload, Purge,
-    Request, Revision, SettingsChange, Write, WriteBatch,
+    RegisteredClient, Release, Request, Revision, SettingsChange, Write, WriteBatch,
 };
+
+use super::state::{CrashingState, Disk};
 
 const FOUNDED_MS: u64 = 1_000_000;
 
@@ -85,8 +86,8 @@ fn apply_commands(store: &impl StateStorage) {
         },
         keyring: Keyring::of_node((NodeId(1), [0; 32])),
         created_unix_ms: FOUNDED_MS,
-        client: ratoon_core::types::RegisteredClient::first([0; 32]),
-        feature_level: ratoon_core::types::Release::THIS.levels.highest,
+        client: RegisteredClient::first([0; 32]),
+        feature_level: Release::THIS.levels.highest,
     });
     store.write(&genesis).unwrap();
     let mut state = State::load(&store.latest()).unwrap();
@@ -153,7 +154,7 @@ fn a_cached_view_fails_instead_of_missing_what_is_only_on_disk() {
     disk.state().flush().unwrap();
     disk.crash();
     let get = |view: &dyn View| read::get(view, &collection("c"), b"k1", &Revision::Now);
-    let row = |view: &dyn View| view.get(Family::Meta, &applied_key()).map_err(|error| error.fault);
+    let row = |view: &dyn View| view.get(Family::Meta, Applied::KEY).map_err(|error| error.fault);
     let cached = disk.state().cached_view();
     assert_eq!(row(&*cached), Err(StoreFault::Closed));
     // With the metadata in memory, only the lookup of the record needs the disk.

@@ -6,14 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use ratoon_model::kv::{Batch, Cursor, Family, StoreFault, VERSION_BYTES, View};
+use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::storage::{StateStorage, StorageError};
 use tempfile::TempDir;
 
 use super::{filler, kill, options, shared};
 use crate::StateDb;
-use ratoon_core::kv::{Batch, Cursor, Family, StoreFault, VERSION_BYTES, View};
-use ratoon_core::storage::StateStorage;
-use ratoon_core::storage::StorageError;
-use ratoon_core::storage::memory::MemoryState;
 
 /// A state that can crash, so that the same steps run on both implementations.
 pub(super) trait CrashingState {

@@ -3,15 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ratoon_model::log::{LogStart, LogStore};
+use ratoon_model::storage::{LogStorage, StorageError};
 use rocksdb::DB;
 use tempfile::TempDir;
 
 use super::{copy_directory, entries, hard_state, kill, options, shared};
 use crate::options::raft_database;
 use crate::raft_log::RaftLog;
-use ratoon_core::raft::{LogStart, LogStore};
-use ratoon_core::storage::LogStorage;
-use ratoon_core::storage::StorageError;
 
 const BLOCK: usize = 32 * 1024;
 

@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
+use ratoon_fuzz::{Target, Verdict, bounded};
+use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
+use ratoon_model::storage::LogStorage;
 
 use super::*;
 use crate::RaftLog;
 use crate::tests::{options, shared};
-use ratoon_core::raft::{HardState, LogEntry, LogStart, LogWrite};
-use ratoon_core::storage::LogStorage;
-use ratoon_fuzz::{Target, Verdict, bounded};
 
 /// The write-ahead log that RocksDB produces for entries of these sizes, one write each.
 fn wal(sizes: &[usize]) -> Vec<u8> {

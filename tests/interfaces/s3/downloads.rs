@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use ratoon_core::limits::{KIB, MIB};
+use ratoon_model::limits::{KIB, MIB};
 
 use super::server::Server;
 

@@ -1,7 +1,8 @@
 //! Multipart uploads, from creation to completion or abort.
 
+use ratoon_model::limits::MIB;
+
 use super::server::{S3Client, Server};
-use ratoon_core::limits::MIB;
 
 /// Returns the URI of a new upload.
 async fn create(s3: &S3Client, key: &str, header_lines: &str) -> String {

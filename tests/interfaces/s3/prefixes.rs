@@ -1,7 +1,7 @@
 //! Buckets with many, or with unusual, top-level prefixes. `test_large_buckets.py` has the full size.
 
 use futures::{StreamExt, stream};
-use ratoon_core::limits::{PREFIX_COLLECTIONS_MAX, REPLICATIONS_MAX};
+use ratoon_model::limits::{PREFIX_COLLECTIONS_MAX, REPLICATIONS_MAX};
 
 use super::server::{S3Client, Server};
 

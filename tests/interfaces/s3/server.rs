@@ -9,12 +9,12 @@ use data_encoding::HEXLOWER;
 use futures::TryStreamExt;
 use hyper::HeaderMap;
 use hyper::http::request::Parts;
+use ratoon_client::Client;
+use ratoon_harness::Ports;
+use ratoon_model::types::{CollectionName, CreateTag, Grants, Name, Revision, ScanOptions, Write};
+use ratoon_net::PrivateKey;
 
 use crate::support::Cluster;
-use ratoon_client::Client;
-use ratoon_core::types::{CollectionName, CreateTag, Grants, Name, Revision, ScanOptions};
-use ratoon_harness::Ports;
-use ratoon_net::PrivateKey;
 
 const CONTENT_SHA256: &str = "x-amz-content-sha256";
 /// Web pages of this origin may call the node (CORS).
@@ -112,7 +112,7 @@ impl Server {
     /// Writes empty plain records in one batch.
     pub async fn put_records(&self, collection: &str, keys: impl Iterator<Item = Vec<u8>>) {
         let collection = CollectionName::parse("media", collection).unwrap();
-        let writes = keys.map(|key| ratoon_core::types::Write::put(&collection, key, ""));
+        let writes = keys.map(|key| Write::put(&collection, key, ""));
         self.native.write(writes.collect::<Vec<_>>()).await.unwrap();
     }
 

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ratoon_core::limits::*;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Code, JoinToken};
+use ratoon_model::limits::*;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, JoinToken, Release};
 use ratoon_net::{Channel, PrivateKey};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -150,7 +150,7 @@ fn used_and_expired_tokens_cost_no_log_entries() {
             addresses: Some(v1::Addresses { raft, bulk, api, version: 0 }),
             certificate_request: PrivateKey::generate().unwrap().request().unwrap().into(),
             encryption_key: vec![9; 32].into(),
-            supported_levels: Some(ratoon_core::types::Release::THIS.levels),
+            supported_levels: Some(Release::THIS.levels),
         }
     };
     let send = |cluster: &_, request| {

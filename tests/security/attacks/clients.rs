@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use ratoon_core::limits::*;
-use ratoon_core::proto::v1;
-use ratoon_core::types::Code;
+use ratoon_model::limits::*;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Consistency};
 use tokio::time::timeout;
 
 use super::attacker::{Attacker, Connection, GET, hostile_client};
@@ -114,7 +114,7 @@ fn unfinished_requests_stay_within_the_share_of_their_client() {
     runtime().block_on(async {
         let api = api_of(&cluster, &client);
         // These reads wait for an index that is never reached. An unknown field makes them large.
-        let consistency = ratoon_core::types::Consistency::Stale { min_index: u64::MAX };
+        let consistency = Consistency::Stale { min_index: u64::MAX };
         let request = v1::GetRequest { consistency: Some(consistency.into()), ..get("small") };
         let padding = crate::security::bad_input::callers::field(15, &vec![0; 8 * MIB]);
         let request = [prost::Message::encode_to_vec(&request), padding].concat();

@@ -1,7 +1,7 @@
 //! Attempts to flood or forge the server log of a node, or to evade it.
 
-use ratoon_core::proto::v1;
-use ratoon_core::types::Code;
+use ratoon_model::proto::v1;
+use ratoon_model::types::Code;
 
 use super::attacker::hostile_client;
 use super::{anonymous, api_of, get, quic_endpoint, target};

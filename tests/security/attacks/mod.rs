@@ -10,12 +10,12 @@ mod local_users;
 mod logs;
 mod parsers;
 
+use attacker::Attacker;
 use ratoon_client::Profile;
-use ratoon_core::proto::v1;
+use ratoon_model::proto::v1;
 
 use crate::security::bad_input::callers::{Api, name, profile};
 use crate::support::Cluster;
-use attacker::Attacker;
 
 /// One node with the record `small` in `default/notes`.
 fn target() -> Cluster {

@@ -5,15 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use rand::RngExt;
-use ratoon_core::limits::HANDSHAKES_MAX;
-use ratoon_core::types::NodeId;
+use ratoon_harness::Addresses;
+use ratoon_model::limits::HANDSHAKES_MAX;
+use ratoon_model::types::NodeId;
 use ratoon_net::Channel;
 
 use crate::security::bad_input::callers::{bind, runtime};
 use crate::security::bad_input::peers::{enrol, identity, remove};
 use crate::security::bad_input::{assert_unaffected, cluster_with_records, read_content};
-use ratoon_harness::Addresses;
-
 use crate::support::Cluster;
 
 /// Random datagrams for each UDP port.

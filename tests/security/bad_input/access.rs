@@ -6,7 +6,7 @@ use ratoon_api::rpc::{Access, Effect, Json, METHODS, Method};
 use ratoon_api::testing::example;
 use ratoon_client::status::failure_in_status;
 use ratoon_client::{Client, Profile, ScanOptions};
-use ratoon_core::types::{Code, CollectionName as Collection, Name};
+use ratoon_model::types::{Code, CollectionName as Collection, Name};
 
 use super::callers::{Api, runtime};
 use crate::support::Cluster;

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use ratoon_client::Profile;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{ClusterId, Code, JoinToken, Name};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{ClusterId, Code, JoinToken, Name};
 use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 use serde_json::Value;
 

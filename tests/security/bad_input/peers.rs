@@ -3,17 +3,18 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use ratoon_core::codec::peer::{decode_answer, encode_call, encode_envelope};
-use ratoon_core::codec::{encode_entry, encode_request};
-use ratoon_core::limits::{
+use ratoon_harness::Addresses;
+use ratoon_model::codec::peer::{decode_answer, encode_call, encode_envelope};
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::limits::{
     BULK_FRAME_BYTES_MAX, CALL_FRAME_BYTES_MAX, CONNECTIONS_PER_IDENTITY_MAX, KEY_BYTES_MAX, MIB,
     RAFT_FRAME_BYTES_MAX, REQUESTS_PER_RECEIVER_MAX,
 };
-use ratoon_core::proto::internal::v1::{
+use ratoon_model::proto::internal::v1::{
     ChangeMembership, Envelope, MembershipCall, PeerRequest, ProposeCall, SnapshotReport, envelope,
     peer_request,
 };
-use ratoon_core::types::{
+use ratoon_model::types::{
     Action, Code, CollectionName, Command, Condition, NodeId, Request, Write, WriteBatch,
 };
 use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
@@ -22,8 +23,6 @@ use ratoon_snapshot::proto::{ByteRange, PullRequest, PullResponse, RefusalReason
 
 use super::callers::{bind, field, runtime, wait_for};
 use super::{assert_unaffected, cluster_with_records, read_content};
-use ratoon_harness::Addresses;
-
 use crate::support::Cluster;
 
 /// Enrols a node without starting it. Returns its number.

@@ -1,12 +1,12 @@
 //! Invalid requests of an authenticated client.
 
 use bytes::Bytes;
-use ratoon_core::limits::{
+use ratoon_model::limits::{
     BATCH_WRITES_MAX, CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, MIB, SCAN_BOUND_BYTES_MAX,
     TOKEN_TTL_MS_MAX, VALUE_BYTES_MAX,
 };
-use ratoon_core::proto::v1::{self, condition, write};
-use ratoon_core::types::Code;
+use ratoon_model::proto::v1::{self, condition, write};
+use ratoon_model::types::Code;
 
 use super::callers::{Api, field, name, refused, runtime};
 use super::revisions::check_collection_requests;

@@ -1,12 +1,12 @@
 //! Invalid requests about settings, clones, tags and history.
 
 use bytes::Bytes;
-use ratoon_core::limits::{
+use ratoon_model::limits::{
     HISTORY_MS_MAX, HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
     SCHEMA_LABEL_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use ratoon_core::proto::v1::{self, revision};
-use ratoon_core::types::Code;
+use ratoon_model::proto::v1::{self, revision};
+use ratoon_model::types::Code;
 
 use super::callers::{Api, name, refused};
 

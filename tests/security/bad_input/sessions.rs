@@ -1,8 +1,8 @@
 //! Sessions: a retried command is deduplicated, and invalid sequence numbers are refused.
 
 use bytes::Bytes;
-use ratoon_core::proto::v1;
-use ratoon_core::types::Code;
+use ratoon_model::proto::v1;
+use ratoon_model::types::Code;
 
 use super::callers::{Api, failure_of, name, refused, runtime};
 use super::{COLLECTION, assert_unaffected, cluster_with_records, read_content};

@@ -4,18 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ratoon_core::host::Priority;
-use ratoon_core::proto::v1::{HealthCondition, ReplicationState};
 use ratoon_core::state::{backups, read, replication};
-use ratoon_core::types::{Command, Index, NodeId, Severity};
+use ratoon_history::random::Random;
+use ratoon_model::proto::v1::{HealthCondition, ReplicationState};
+use ratoon_model::types::{Command, Index, NodeId, Severity};
 
 use crate::cluster::{Cluster, Event};
 use crate::trace::Listener;
 use crate::workloads::{Features, Workloads};
 use crate::world::{Site, World};
-use ratoon_history::random::Random;
 
 const SEEDS: u64 = 40;
 /// Work that was in flight when the faults were frozen finishes within this time.

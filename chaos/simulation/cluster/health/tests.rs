@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use ratoon_core::host::Priority;
-use ratoon_core::types::{Command, Severity};
+use ratoon_history::random::Random;
+use ratoon_model::types::{Command, Severity};
 
 use super::*;
 use crate::trace::Listener;
 use crate::workloads::{Features, Workloads};
 use crate::world::World;
-use ratoon_history::random::Random;
 
 const CLUSTERS: usize = 4;
 

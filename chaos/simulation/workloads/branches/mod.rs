@@ -7,10 +7,10 @@ mod replacement;
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1;
 use ratoon_core::state::read;
-use ratoon_core::types::{
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     CollectionName, Command, MergeOptions, MergeRules, Name, OnConflict, Resolution, Revision,
     SettingsChange, Write,
 };

@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{Code, CollectionName, Command, Index, Revision, ScanOptions};
+use ratoon_model::kv::View;
+use ratoon_model::proto::{collection_from, v1};
+use ratoon_model::types::{Code, CollectionName, Command, Index, Revision, ScanOptions};
 
 use super::replacement::Replacement;
 use super::{CLONE, SOURCE, collection, exists, name};

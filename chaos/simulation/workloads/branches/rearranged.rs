@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::{collection_from, v1};
 use ratoon_core::state::read;
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::proto::{collection_from, v1};
+use ratoon_model::types::{
     Code, Command, Dependants, Index, MergeOptions, OnConflict, Revision, ScanOptions, Write,
 };
-use ratoon_history::random::Random;
 
 use super::{collection, create, exists, name};
 use crate::cluster::Entry;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::proto::v1::{self, replacement::RemovedMax};
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::replacement::RemovedMax;
 
 pub struct Replacement {
     intent: v1::Replacement,

@@ -6,9 +6,10 @@ use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use ratoon_core::files::{File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::kv::View;
 use ratoon_core::state::{files, read};
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::types::{
     CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry, Failure,
     Name, NodeId, OnConflict, Revision, SettingsChange, Write,
 };
@@ -16,7 +17,6 @@ use ratoon_core::types::{
 use super::{Contents, Files, checks};
 use crate::workloads::replication;
 use crate::world::{Site, World};
-use ratoon_history::random::Random;
 
 const CHUNK_BYTES: usize = 256;
 const RUNNING_MAX: usize = 6;

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, ensure};
 use bytes::Buf;
-use ratoon_core::files::{ChunkSource, File, FileReader, PackId, Packs};
+use ratoon_core::files::{ChunkSource, File, FileReader, Packs};
 use ratoon_core::host::Host;
-use ratoon_core::kv::View;
 use ratoon_core::memory::MemoryObjects;
 use ratoon_core::state::{files, read};
-use ratoon_core::types::{Code, Failure, Name, NodeId, Revision, ScanOptions};
+use ratoon_model::kv::View;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{Code, Failure, Name, NodeId, Revision, ScanOptions};
 
 use super::actors::namespace;
 use super::{Contents, Losses};

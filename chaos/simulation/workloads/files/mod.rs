@@ -8,21 +8,21 @@ mod losses;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use actors::namespace;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::FutureExt;
+use losses::Losses;
 use parking_lot::Mutex;
-use ratoon_core::files::PackId;
 use ratoon_core::host::{Priority, Task};
-use ratoon_core::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_core::state::{files, read};
-use ratoon_core::types::{Command, Dependants, Digest, FileCommand, NodeId};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
+use ratoon_model::types::{Command, Dependants, Digest, FileCommand, NodeId};
 
 use super::{Features, Stage, Workload};
 use crate::cluster::Entry;
 use crate::world::{Site, World};
-use actors::namespace;
-use losses::Losses;
 
 pub use checks::{compare, visible_files};
 

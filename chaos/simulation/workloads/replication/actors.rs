@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use ratoon_core::host::Priority;
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::replication::SinglePush;
 use ratoon_core::state::read;
-use ratoon_core::types::{
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::{
     CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, Expiry, Name,
     OnConflict, RegisteredClient, ReplicationAction, Revision, SetSlot, SettingsChange, Write,
 };

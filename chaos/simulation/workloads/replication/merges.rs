@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::types::{Code, Index, OnConflict};
+use ratoon_model::types::{Code, Index, OnConflict};
 
 use super::oracle::Records;
 use crate::workloads::three_way::three_way;

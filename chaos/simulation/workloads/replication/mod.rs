@@ -12,21 +12,23 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use oracle::Oracle;
 use prost::Message;
 use ratoon_core::host::Task;
-use ratoon_core::kv::View;
-use ratoon_core::proto::failure_from_proto;
-use ratoon_core::proto::internal::v1::{FeedCursor, Page, ReceivePage};
-use ratoon_core::proto::v1::ReplicationState;
+use ratoon_core::state::replication::messages::Page;
 use ratoon_core::state::{read, replication};
-use ratoon_core::types::{Code, Command, Index, Scope};
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::proto::failure_from_proto;
+use ratoon_model::proto::internal::v1::FeedCursor;
+use ratoon_model::proto::internal::v1::ReceivePage;
+use ratoon_model::proto::v1::ReplicationState;
+use ratoon_model::types::{Code, Command, Index, Scope};
+use watcher::Watcher;
 
 use super::{Stage, Workload};
 use crate::cluster::{Cluster, Entry};
 use crate::world::{Site, World};
-use oracle::Oracle;
-use ratoon_history::random::Random;
-use watcher::Watcher;
 
 pub const NAMESPACE: &str = "data";
 

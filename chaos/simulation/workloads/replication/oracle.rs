@@ -9,14 +9,17 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::{
-    Page, ReceivePage, ReplicationProgress, ReportReplicationFailure,
-};
-use ratoon_core::proto::v1::{self, ReplicationState};
 use ratoon_core::state::read::{self, Against, DiffOptions};
 use ratoon_core::state::replication;
-use ratoon_core::types::{
+use ratoon_core::state::replication::messages::Page;
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::proto;
+use ratoon_model::proto::internal::v1::{
+    ReceivePage, ReplicationProgress, ReportReplicationFailure,
+};
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::{
     Code, CollectionName, Command, Failure, Index, Record, ReplicationAction, Revision,
     ScanOptions, Scope,
 };
@@ -29,7 +32,6 @@ use crate::figures::Figures;
 use crate::model::draw::is_about_collection;
 use crate::model::fields::{collection_in, revision_in, scope_of};
 use crate::responses::is_running;
-use ratoon_history::random::Random;
 
 /// Values by key, each with whether it expires.
 pub type Records = BTreeMap<Bytes, (Bytes, bool)>;
@@ -160,7 +162,7 @@ impl Oracle {
         let applied = read::applied(view)?;
         let listed = read::list_collections(view, Some(&name(namespace)), &Bytes::new(), |_| true);
         for listed in listed.unwrap_or_default().collections {
-            let name = ratoon_core::proto::collection_from(listed.name)?;
+            let name = proto::collection_from(listed.name)?;
             let (records, index) = scan(view, &name, Revision::Now)?;
             let is_counted =
                 listed.inexact || self.plan.expiring > 0 || listed.records == records.len() as u64;

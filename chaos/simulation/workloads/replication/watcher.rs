@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::proto::internal::v1::FeedCursor;
-use ratoon_core::proto::v1::{self, event::Kind};
 use ratoon_core::state::read::{self, ScanBudget};
-use ratoon_core::types::{Code, Command, Failure, Index, Revision, Scope, SetSlot};
+use ratoon_history::random::Random;
+use ratoon_model::proto::internal::v1::FeedCursor;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::event::Kind;
+use ratoon_model::types::{Code, Command, Failure, Index, Revision, Scope, SetSlot};
 
 use super::actors::name;
 use super::oracle::{Oracle, Records, entry_of};
 use super::{NAMESPACE, some_replica};
 use crate::cluster::Cluster;
 use crate::figures::Figures;
-use ratoon_history::random::Random;
 
 pub struct Watcher {
     at: usize,

@@ -3,9 +3,8 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::types::{Index, Keyring};
-
 use ratoon_history::random::Random;
+use ratoon_model::types::{Index, Keyring};
 
 pub struct Client {
     /// The only authority that it trusts. The same authority has issued its certificate.
@@ -46,7 +45,7 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_core::proto::internal::v1::TakeOver;
+    use ratoon_model::proto::internal::v1::TakeOver;
 
     use super::*;
 

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1;
 use ratoon_core::state::{read, replication};
-use ratoon_core::types::{
+use ratoon_history::random::Random;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Action, CollectionName, Command, Condition, Dependants, Expiry, Index, Name, Record,
     ScanOptions, Write,
 };
 
 use crate::cluster::{Cluster, Entry};
-use ratoon_history::random::Random;
 
 /// The mirrored namespace. The file workload writes to it, too.
 pub const SOURCE: &str = "files";

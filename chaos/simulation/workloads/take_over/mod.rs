@@ -10,10 +10,10 @@ mod rivals;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
-use ratoon_core::kv::View;
-use ratoon_core::proto::v1::ReplicationState;
 use ratoon_core::state::{backups, epochs, files, read};
-use ratoon_core::types::{Action, Command, Condition, Index, Revision, Write};
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::ReplicationState;
+use ratoon_model::types::{Action, Command, Condition, Index, Revision, Write};
 
 use self::client::Client;
 use self::mirror::{COPY, Content, LOST, Mirror, SOURCE, content};

@@ -4,8 +4,8 @@
 //! Both must learn of each other, neither may execute a write afterwards, and neither may stop the other's nodes.
 
 use anyhow::{Result, ensure};
-use ratoon_core::proto::internal::v1::TakeOver;
-use ratoon_core::types::{Command, Index, NodeId};
+use ratoon_model::proto::internal::v1::TakeOver;
+use ratoon_model::types::{Command, Index, NodeId};
 
 use super::{CALM_MS_MAX, SUCCESSOR, mirror};
 use crate::cluster::Cluster;

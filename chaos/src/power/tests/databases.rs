@@ -5,16 +5,14 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use ratoon_core::kv::{Batch, Family};
-use ratoon_core::raft::{HardState, LogEntry, LogStart, LogStore, LogWrite};
-use ratoon_core::storage::LogStorage;
-use ratoon_core::storage::StateStorage;
+use ratoon_history::random::Random;
+use ratoon_model::kv::{Batch, Family};
+use ratoon_model::log::{HardState, LogEntry, LogStart, LogStore, LogWrite};
+use ratoon_model::storage::{LogStorage, StateStorage};
 use ratoon_storage::{Options, RaftLog, Shared, StateDb};
 use slog::{Discard, Logger, o};
 
-use super::child;
-use super::{mount, pattern, sync};
-use ratoon_history::random::Random;
+use super::{child, mount, pattern, sync};
 
 /// Number of kills and power losses.
 const LOSSES: u64 = 24;

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes};
 use futures::stream;
 use ratoon_client::{Client, CollectionName, Failure};
-use ratoon_core::limits::BULK_IDLE_TIMEOUT_MS;
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::{Cluster, ClusterOptions, Launcher};
+use ratoon_model::limits::BULK_IDLE_TIMEOUT_MS;
 
 use super::membership::crash_at;
 use super::rig::{

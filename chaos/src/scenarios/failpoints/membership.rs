@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_client::Client;
-use ratoon_core::types::{CollectionName, Name};
 use ratoon_harness::{Cluster, ClusterOptions, Launcher, Outcome};
+use ratoon_model::types::{CollectionName, Name};
 
 use super::rig::{FAULT_VARIABLE, Rig, has_reached, restart};
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use ratoon_client::Client;
-use ratoon_core::types::Digest;
 use ratoon_harness::files::files_ending;
+use ratoon_model::types::Digest;
 
 use super::membership::crash_at;
 use super::rig::{Rig, restart};

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use ratoon_core::proto::v1::Repair;
-use ratoon_core::types::{REPAIR_COMPLETED, Write};
 use ratoon_harness::files::{files_ending, flip_bit};
+use ratoon_model::proto::v1::Repair;
+use ratoon_model::types::{REPAIR_COMPLETED, Write};
 
 use super::rig::{Rig, TIMEOUT, name_of, start_with_failpoint};
 

@@ -9,10 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use ratoon_client::Client;
-use ratoon_core::proto::v1;
-use ratoon_core::types::{Action, CollectionName, Condition, Name, ScanOptions, Write, WriteBatch};
 use ratoon_harness::{
     Cluster, ClusterOptions, Exit, Launcher, Node, NodeNumber, POLL_INTERVAL, Role,
+};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Action, CollectionName, Condition, Name, ScanOptions, Write, WriteBatch,
 };
 
 pub use ratoon_harness::TIMEOUT;

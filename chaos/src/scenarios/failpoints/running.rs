@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use anyhow::{Result, bail};
-use ratoon_core::types::NodeId;
 use ratoon_harness::POLL_INTERVAL;
+use ratoon_model::types::NodeId;
 
 use super::rig::{Rig, TIMEOUT, has_reached, start_with_failpoint, wait_for_crash};
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use ratoon_client::v1::ReplicationState;
 use ratoon_client::{Client, Code, CollectionName, Revision, Write};
-use ratoon_core::limits::{CLIENT_STREAM_WINDOW_BYTES, PAGES_BYTES_MAX};
 use ratoon_harness::measure::shown;
+use ratoon_model::limits::{CLIENT_STREAM_WINDOW_BYTES, PAGES_BYTES_MAX};
+use ratoon_runner::random_bytes;
 
 use super::{Pair, Writers, content, kill_leader};
-use ratoon_runner::random_bytes;
 
 const VALUE_BYTES: u64 = 10_000;
 const BATCH_RECORDS: u64 = 100;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_model::types::Failure;
 
 use crate::host::Host;
 use crate::state::files;
-use crate::types::Failure;
 
 /// The interval between counts. The count is repeated, because files are copied and deleted even
 /// while the same packs stay corrupt.

@@ -2,15 +2,16 @@
 //! finds them by paginated listings, one page per step.
 
 use futures::{StreamExt, TryStreamExt};
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::{Listing, PutMode};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::HoldPacks;
+use ratoon_model::types::{Code, Failure, FileCommand};
 
-use crate::fault::{self, Point};
-use crate::files::{PackId, Packs};
+use crate::files::Packs;
 use crate::host::Place;
-use crate::objects::{Listing, PutMode};
-use crate::proto::internal::v1::HoldPacks;
 use crate::recovery::{EPOCHS, marked_epochs, record_rivals};
 use crate::state::{files, read};
-use crate::types::{Code, Failure, FileCommand};
 
 const LOST_PACKS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 
@@ -134,8 +135,9 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::pack::Pack;
+
     use super::*;
-    use crate::files::Pack;
     use crate::memory::MemoryObjects;
     use crate::memory::testing::Cluster;
 

@@ -12,16 +12,18 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::try_join;
 use futures::stream::FuturesUnordered;
+use ratoon_api::fault::{self, Point};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{PACK_FETCH_BYTES_MAX, PACK_FETCHES_MAX};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::HoldPacks;
+use ratoon_model::types::{Code, Failure, FileCommand};
 
-use crate::fault::{self, Point};
-use crate::files::{PackId, Packs};
+use crate::files::Packs;
 use crate::host::Place;
-use crate::kv::View;
-use crate::limits::{PACK_FETCH_BYTES_MAX, PACK_FETCHES_MAX};
-use crate::proto::internal::v1::{HoldPacks, PackRow};
-use crate::state::files::PackWalk;
-use crate::state::{files, read};
-use crate::types::{Code, Failure, FileCommand};
+use crate::state::files::messages::PackRow;
+use crate::state::files::{self, PackWalk};
+use crate::state::read;
 
 /// How many fetched packs one log entry reports.
 const REPORTED_MAX: usize = 256;

@@ -9,13 +9,14 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt};
+use ratoon_api::objects::Listing;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::Failure;
 
+use crate::files::Packs;
 use crate::files::proof::Sought;
-use crate::files::{PackId, Packs};
-use crate::objects::Listing;
-use crate::proto::internal::v1::PackRow;
+use crate::state::files::messages::PackRow;
 use crate::state::files::{self, PackWalk};
-use crate::types::Failure;
 
 /// A regular inventory reads about this many pages of packs even though they are listed.
 const SAMPLED_PAGES: u64 = 4;

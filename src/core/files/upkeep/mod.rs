@@ -34,19 +34,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
+use ratoon_api::backoff::Backoff;
+use ratoon_model::kv::View;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::SweepChunks;
+use ratoon_model::types::{Command, EncodedResponse, Failure, FileCommand, Purged};
 
 use self::census::Census;
 use self::cleaner::Cleaner;
 use self::fetcher::Fetcher;
 use self::inventory::Inventory;
 use self::repacker::Repacker;
-use super::{PackId, Packs};
-use crate::backoff::Backoff;
+use super::Packs;
 use crate::host::{Host, Job, JobStep, Place};
-use crate::kv::View;
-use crate::proto::internal::v1::{PackRow, SweepChunks};
+use crate::state::files::messages::PackRow;
 use crate::state::files::{self, PackWalk};
-use crate::types::{Command, EncodedResponse, Failure, FileCommand, Purged};
 
 const PAUSE_MS: u64 = 1_000;
 /// Listings of an object store cost money, so they begin once in this many grace periods.

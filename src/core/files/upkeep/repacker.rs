@@ -6,13 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::files::{ChunkRef, PackId, Packs};
+use ratoon_model::kv::View;
+use ratoon_model::limits::CHUNKS_PER_CALL_MAX;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::AddChunks;
+use ratoon_model::types::{CommitTime, Failure, FileCommand};
+
+use crate::files::{ChunkRef, Packs};
 use crate::host::FileOptions;
-use crate::kv::View;
-use crate::limits::CHUNKS_PER_CALL_MAX;
-use crate::proto::internal::v1::{AddChunks, PackRow};
+use crate::state::files::messages::PackRow;
 use crate::state::{backups, files};
-use crate::types::{CommitTime, Failure, FileCommand};
 
 /// Rewriting yields to the other work after this time.
 const REPACK_MS_MAX: u64 = 10_000;
@@ -202,9 +205,10 @@ impl Repacker {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::Digest;
+
     use super::*;
     use crate::host::PackSizes;
-    use crate::types::Digest;
 
     const OPTIONS: FileOptions = FileOptions {
         upload_ms: 10,

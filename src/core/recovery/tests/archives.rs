@@ -1,7 +1,8 @@
 //! Mirrors that keep deleted records, after a takeover of their site or of their hub.
 
+use ratoon_model::proto::v1::ReplicationState;
+
 use super::*;
-use crate::proto::v1::ReplicationState;
 use crate::state::replication;
 
 const MINUTE_MS: u64 = 60_000;

@@ -1,7 +1,8 @@
 //! Two takeovers of one cluster.
 
+use ratoon_model::proto::v1::AnnounceTakeOverRequest;
+
 use super::*;
-use crate::proto::v1::AnnounceTakeOverRequest;
 use crate::recovery::rivals::own_take_over;
 
 fn successor(old: &Cluster) -> Cluster {

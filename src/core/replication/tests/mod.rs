@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
+use ratoon_model::kv::{Batch, Family};
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::Flip;
 
 use super::*;
 use crate::host::{Host, Priority};
-use crate::kv::Family;
 use crate::memory::testing::{Cluster, noise, shown_in};
-use crate::proto::v1::{self, ReplicationState};
 use crate::state::replication;
 use crate::state::testing::*;
-use crate::storage::memory::Flip;
 
 const SCOPE: &str = "default/c";
 
@@ -184,7 +185,7 @@ fn a_row_that_the_source_cannot_read_does_not_end_a_mirror() {
     source.stop_jobs();
     let (key, _) = rows_of(&*source.view(), Family::Records).pop_first().unwrap();
     let db = &source.nodes[0].db;
-    let mut batch = crate::kv::Batch::default();
+    let mut batch = Batch::default();
     batch.put(
         Family::Records,
         key.clone(),
@@ -194,7 +195,7 @@ fn a_row_that_the_source_cannot_read_does_not_end_a_mirror() {
     receiver.start_replication(mirror_of("source"));
     receiver.until(|| receiver.replication().failure.is_some());
     assert_eq!(receiver.replication().state(), ReplicationState::Disconnected);
-    crate::storage::StateStorage::write(db, &batch).unwrap();
+    StateStorage::write(db, &batch).unwrap();
     receiver.until(|| receiver.shown() == "a=1 b=2");
 }
 

@@ -1,9 +1,11 @@
 //! Mirrors that their source, the site, pushes to the hub.
 
+use ratoon_model::storage::StateStorage;
+
 use super::*;
-use crate::proto::internal::v1::{FeedCursor, Page, PageRequest, Row};
 use crate::state::read;
-use crate::storage::StateStorage;
+use crate::state::replication::messages::{Page, PageRequest, Row};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// The longest time for which a stall may go unnoticed.
 const MINUTE_MS: u64 = 60_000;

@@ -1,9 +1,10 @@
 //! Replications that leave files out.
 
 use prost::Message;
+use ratoon_model::proto::internal::v1::ReceivePage;
 
 use super::*;
-use crate::proto::internal::v1::{PageRequest, ReceivePage};
+use crate::state::replication::messages::PageRequest;
 
 fn without_files(options: v1::StartReplicationRequest) -> v1::StartReplicationRequest {
     v1::StartReplicationRequest { without_files: true, ..options }

@@ -7,12 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::{
-    CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
-};
-use crate::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
-use crate::proto::v1;
-use crate::types::{
+use ratoon_model::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Name,
     Permission, RegisteredClient, Revision, Scope, SettingsChange,
 };
@@ -26,6 +23,9 @@ use crate::state::read::read_view::{
     ReadView, index_of, read_view_at, resolve, revision_collected,
 };
 use crate::state::rows;
+use crate::state::stored::{
+    CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
+};
 use crate::state::visibility::{Published, adoption, require_idle};
 
 /// A collection at the revision of the clone.

@@ -4,15 +4,15 @@
 //! entry of the purge also deletes its rows if they are few, so that garbage collection need not
 //! keep up with a test suite.
 
-use crate::codec::stored::{CollectionEvent, Layer};
-use crate::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
-use crate::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Scope};
+use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
+use ratoon_model::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Scope};
 
 use crate::state::apply::Execution;
 use crate::state::deadlines::deadline_of;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key, RetainedBy};
 use crate::state::read::merge_iterator::ScanBudget;
+use crate::state::stored::{CollectionEvent, Layer};
 use crate::state::{catalog, rows};
 
 /// The age until which a clone without a TTL counts as disposable.

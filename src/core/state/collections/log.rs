@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::stored::{Commit, Layer};
-use crate::limits::LOG_ENTRIES_MAX;
-use crate::proto::internal::v1::{LayerAt, LogRow};
-use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{CollectionId, Index, Note};
+use ratoon_model::limits::LOG_ENTRIES_MAX;
+use ratoon_model::proto::internal::v1::{LayerAt, LogRow};
+use ratoon_model::proto::v1::LogEntry;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::types::{CollectionId, Index, Note};
 
 use crate::state::apply::Execution;
 use crate::state::commits::last_of_age;
@@ -20,6 +20,7 @@ use crate::state::error::StateError;
 use crate::state::key::{Expiring, Key, RetainedBy};
 use crate::state::read::read_view::ReadView;
 use crate::state::rows;
+use crate::state::stored::{Commit, Layer};
 
 /// The entries beyond the history among which each new entry looks for outdated deletions.
 const PRUNED_ENTRIES_MAX: usize = 16;

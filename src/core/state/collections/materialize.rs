@@ -13,25 +13,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::codec::stored::{
-    self, CollectionEntry, Copies, Layer, LayerRef, Record as Row, RunningTime,
+use ratoon_model::kv::{Family, View};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission, RunningTime,
 };
-use crate::kv::{Family, View};
-use crate::proto::v1;
-use crate::state::visibility::adoption;
-use crate::types::{Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission};
 
 use crate::state::apply::Execution;
-use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
 use crate::state::expiries::ExpiryKey;
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
 use crate::state::quotas::{type_charge, with_overhead};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
-use crate::state::rows;
+use crate::state::stored::{self, CollectionEntry, Copies, Layer, LayerRef, Record as Row};
+use crate::state::visibility::adoption;
 use crate::state::write::earliest;
+use crate::state::{catalog, rows};
 
 impl Execution<'_> {
     /// Starts or cancels a materialization.

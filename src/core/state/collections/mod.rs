@@ -13,29 +13,29 @@ mod log;
 mod materialize;
 mod retention;
 
-use crate::codec::stored::{
-    AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Commit, Copies, Counts,
-    Descriptor, Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings,
-    SourceNamespace,
-};
-use crate::limits::{
-    COLLECTIONS_MAX, EVENTS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
+use ratoon_api::limits::EVENTS_MAX;
+use ratoon_model::limits::{
+    COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
     RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
 };
-use crate::proto::v1;
-use crate::proto::v1::log_entry::Kind;
-use crate::types::{
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::types::{
     Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, SettingsChange,
 };
 
 use super::apply::Execution;
 use super::audit::shown_range;
-use super::catalog;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
 use super::read::range_deletions::RangeDeletion;
-use super::rows;
+use super::stored::{
+    AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Commit, Copies, Counts,
+    Descriptor, Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings,
+    SourceNamespace,
+};
 use super::visibility::require_idle;
+use super::{catalog, rows};
 
 pub use disposal::Disposal;
 pub use log::count_all;

@@ -7,11 +7,11 @@
 //!
 //! The TTL of a tag is a deadline (`deadlines.rs`). `isolation.rs` limits the temporary tags of readers.
 
-use crate::codec::stored::{Commit, CommitTime, Layer, Retention, Tag};
-use crate::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
-use crate::proto::v1;
-use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Note, Revision, Scope,
+use ratoon_model::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, Note, Revision,
+    Scope,
 };
 
 use super::decrement;
@@ -24,6 +24,7 @@ use crate::state::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
 use crate::state::rows;
+use crate::state::stored::{Commit, Layer, Retention, Tag};
 
 /// The work of tagging one collection, without the note.
 const TAG_COST_BYTES: usize = 4 * KIB;

@@ -1,20 +1,21 @@
 //! Commands on slots, merges and loads. `changes.proto` explains their fields.
 
-use super::{Planned, Rules};
-use crate::limits::{LOAD_IDLE_MS_MAX, SLOT_BYTES_DEFAULT};
-use crate::proto::internal::v1 as internal;
-use crate::proto::v1::cancel_merge_request::Which;
-use crate::proto::{
+use ratoon_model::limits::{LOAD_IDLE_MS_MAX, SLOT_BYTES_DEFAULT};
+use ratoon_model::proto::internal::v1 as internal;
+use ratoon_model::proto::v1::cancel_merge_request::Which;
+use ratoon_model::proto::{
     bounds_from, collection_from, invalid, loaded_from, namespace_from, note_from, revision_from,
     rules_from, v1,
 };
-use crate::state::audit::{Audit, shown_range};
-use crate::state::read::Restore;
-use crate::state::read::branch::Direction;
-use crate::types::{
+use ratoon_model::types::{
     CollectionName, KeyBounds, MergeOptions, Name, Permission, Scope, SetSlot,
     validate_content_type,
 };
+
+use super::{Planned, Rules};
+use crate::state::audit::{Audit, shown_range};
+use crate::state::read::Restore;
+use crate::state::read::branch::Direction;
 
 pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
     let internal::SetSlot { watch, lag_ms_max, published_ms, is_mirror } = message;

@@ -1,11 +1,12 @@
 //! Commands on the registered clients.
 
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::proto::internal::v1::{CreateAccessToken, CreateClient, UpdateClient};
+use ratoon_model::proto::{DecodeError, client_from, v1};
+use ratoon_model::types::{Grants, RegisteredClient, ShownDuration, TokenId};
+
 use super::{Planned, Rules, hash_from};
-use crate::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use crate::proto::internal::v1::{CreateAccessToken, CreateClient, UpdateClient};
-use crate::proto::{DecodeError, client_from, v1};
 use crate::state::audit::Audit;
-use crate::types::{Grants, RegisteredClient, ShownDuration, TokenId};
 
 pub fn create_client(message: CreateClient) -> Planned<()> {
     let client = RegisteredClient::new(

@@ -2,15 +2,15 @@
 //! scrubs.
 
 use bytes::Bytes;
+use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX, PRIORITY_MAX};
+use ratoon_model::proto::internal::v1 as internal;
+use ratoon_model::proto::keyring::decode_keyring;
+use ratoon_model::proto::{DecodeError, addresses_from, node_id, v1};
+use ratoon_model::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 
 use super::{Effect, Planned, Rules, hash_from, known};
-use crate::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX, PRIORITY_MAX};
-use crate::proto::internal::v1 as internal;
-use crate::proto::keyring::decode_keyring;
-use crate::proto::{DecodeError, addresses_from, node_id, v1};
 use crate::state::audit::Audit;
 use crate::state::key::AuditPart;
-use crate::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
 pub fn create_token(message: internal::CreateToken) -> Planned<()> {

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Planned, Rules, enumerated};
-use crate::limits::{GUESTS_MAX, TTL_MS_MAX};
-use crate::proto::{collection_from, invalid, namespace_from, revision_from, settings_from, v1};
-use crate::state::audit::Audit;
-use crate::state::catalog;
-use crate::state::collections::Disposal;
-use crate::types::{
+use ratoon_model::limits::{GUESTS_MAX, TTL_MS_MAX};
+use ratoon_model::proto::{
+    collection_from, invalid, namespace_from, revision_from, settings_from, v1,
+};
+use ratoon_model::types::{
     CloneCollection, Dependants, Failure, Name, NamespacePattern, Permission, Scope,
     SettingsChange, ShownDuration, ShownSize,
 };
+
+use super::{Planned, Rules, enumerated};
+use crate::state::audit::Audit;
+use crate::state::catalog;
+use crate::state::collections::Disposal;
 
 pub fn create_namespace(
     request: v1::CreateNamespaceRequest,

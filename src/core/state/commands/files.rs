@@ -1,9 +1,10 @@
 //! Commands on the content of files, and on backups. Their effects validate the fields.
 
+use ratoon_model::proto::internal::v1 as internal;
+use ratoon_model::types::{BackupCommand, FileCommand, Permission, Purged};
+
 use super::{Planned, Rules, known};
-use crate::proto::internal::v1 as internal;
 use crate::state::audit::Audit;
-use crate::types::{BackupCommand, FileCommand, Permission, Purged};
 
 /// The response is empty, except for a sweep.
 pub fn file(message: internal::FileCommand) -> Planned<Purged> {

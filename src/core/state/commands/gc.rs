@@ -1,12 +1,13 @@
 //! Commands of the leader: steps of garbage collection, of materializations and of merges.
 
-use super::{Plan, Planned, Rules};
-use crate::proto::internal::v1::{
+use ratoon_model::proto::internal::v1::{
     AdvanceLayer, AdvanceMerge, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,
 };
+use ratoon_model::types::Purged;
+
+use super::{Plan, Planned, Rules};
 use crate::state::apply::Execution;
 use crate::state::error::RequestError;
-use crate::types::Purged;
 
 pub fn purge(step: Purge) -> Planned<Purged> {
     Ok(deletion(move |execution| execution.purge(&step)))

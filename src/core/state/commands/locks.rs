@@ -1,9 +1,10 @@
 //! Commands on locks. `state/locks.rs` explains them.
 
+use ratoon_model::proto::{DecodeError, collection_from, v1};
+use ratoon_model::types::{LockName, LockTtl, Permission};
+
 use super::{Planned, Rules};
-use crate::proto::{DecodeError, collection_from, v1};
 use crate::state::audit::{Audit, shortened};
-use crate::types::{LockName, LockTtl, Permission};
 
 const HOLDER_BYTES_MAX: usize = 128;
 

@@ -9,7 +9,11 @@ mod changes;
 mod clients;
 mod cluster;
 mod collections;
+#[cfg(test)]
+mod entry_tests;
 mod files;
+#[cfg(test)]
+pub mod fuzz;
 mod gc;
 mod locks;
 mod plan;
@@ -21,19 +25,27 @@ mod retention;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod validation_tests;
 
 use bytes::Bytes;
-
-use crate::codec::{DecodeError, decode_request};
-use crate::proto::internal::v1 as internal;
-use crate::proto::v1;
-use crate::types::{
+use ratoon_model::codec::{DecodeError, decode_request};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Command, Failure, Principal, RegisteredClient, Request, SessionSequence, validate_writes,
 };
 
+use self::changes::*;
+use self::clients::*;
+use self::cluster::*;
+use self::collections::*;
+use self::files::*;
+use self::gc::*;
+use self::locks::*;
 use self::plan::{Planned, Rules};
-use self::{changes::*, clients::*, cluster::*, collections::*, files::*};
-use self::{gc::*, locks::*, records::*, replication::*, retention::*};
+use self::records::*;
+use self::replication::*;
+use self::retention::*;
 pub(super) use plan::Effect;
 pub use plan::Plan;
 

@@ -5,15 +5,15 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use prost::Message;
-
-use crate::proto::DecodeError;
-use crate::state::apply::Execution;
-use crate::state::audit::Audit;
-use crate::state::error::RequestError;
-use crate::types::{
+use ratoon_model::proto::DecodeError;
+use ratoon_model::types::{
     Action, EncodedResponse, Failure, MembershipChange, Name, Permission, RegisteredClient,
     TokenId, WriteBatch,
 };
+
+use crate::state::apply::Execution;
+use crate::state::audit::Audit;
+use crate::state::error::RequestError;
 
 /// The result of the function of a command, whose response is `R`.
 pub type Planned<R = EncodedResponse> = Result<Plan<R>, DecodeError>;

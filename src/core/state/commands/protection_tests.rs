@@ -1,6 +1,8 @@
 //! Every command against protected namespaces.
 #![allow(clippy::unwrap_used)]
 
+use ratoon_model::proto::v1;
+
 use super::tests::table;
 use crate::state::read;
 use crate::state::testing::*;
@@ -115,7 +117,7 @@ fn a_namespace_cannot_be_protected_while_a_change_is_in_flight() {
 fn the_settings_of_a_namespace_change_together_or_not_at_all() {
     let mut replica = Replica::with_records();
     replica.run(Command::clone_namespace(name("default"), name("pr"), Revision::Now)).unwrap();
-    let request = |namespace: &str, is_protected| crate::proto::v1::ConfigureNamespaceRequest {
+    let request = |namespace: &str, is_protected| v1::ConfigureNamespaceRequest {
         namespace: namespace.to_owned(),
         quota_bytes: Some(1 << 20),
         is_protected: Some(is_protected),

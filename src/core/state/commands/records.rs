@@ -1,9 +1,10 @@
 //! Commands that write records, and the sessions that make their retries safe.
 
+use ratoon_model::proto::v1;
+use ratoon_model::types::{DeleteRange, Permission};
+
 use super::{Effect, Planned, Rules};
-use crate::proto::v1;
 use crate::state::audit::{Audit, shown_range};
-use crate::types::{DeleteRange, Permission};
 
 pub fn batch(request: v1::BatchRequest) -> Planned<v1::BatchResponse> {
     let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();

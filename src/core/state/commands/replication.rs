@@ -4,14 +4,18 @@
 //! refused if there was a later change.
 
 use prost::Message;
+use ratoon_model::limits::{
+    EPOCHS_MAX, LAG_MS_MIN, NODES_MAX, REMOTE_BYTES_MAX, REPLICATION_RATE_MIN,
+};
+use ratoon_model::proto::internal::v1 as internal;
+use ratoon_model::proto::{
+    DecodeError, check_address, failure_from_proto, invalid, revision_from, v1,
+};
+use ratoon_model::types::{ClusterId, Name, Permission, ReplicationAction, Revision, Scope};
 
 use super::{Planned, Rules, enumerated};
-use crate::limits::{EPOCHS_MAX, LAG_MS_MIN, NODES_MAX, REMOTE_BYTES_MAX, REPLICATION_RATE_MIN};
-use crate::proto::internal::v1 as internal;
-use crate::proto::{DecodeError, check_address, failure_from_proto, invalid, revision_from, v1};
 use crate::state::audit::Audit;
 use crate::state::replication::PushTarget;
-use crate::types::{ClusterId, Name, Permission, ReplicationAction, Revision, Scope};
 
 /// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
 /// cluster call a remote again.

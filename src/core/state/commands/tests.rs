@@ -1,18 +1,21 @@
 //! The rules of every command, in one table.
 #![allow(clippy::unwrap_used)]
 
+use ratoon_model::proto::internal::v1 as internal;
 use std::mem::discriminant;
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key};
+use ratoon_model::codec::encode_request;
+use ratoon_model::limits::SLOT_BYTES_DEFAULT;
+use ratoon_model::types::{Action, TEST_LEVEL};
 
 use super::*;
-use crate::codec::encode_request;
-use crate::limits::SLOT_BYTES_DEFAULT;
 use crate::state::testing::*;
 // The functions of the commands have the same names.
+use ratoon_model::types::Keyring;
+
 use crate::state::testing::{acquire_lock, delete_range, purge, trim_changes};
-use crate::types::Keyring;
 
 /// A command, and its rules as `rules_of` shows them.
 type Row = (Command, &'static str);
@@ -107,7 +110,7 @@ fn changes_and_replications() -> Vec<Row> {
         (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop watch <a/s>"),
         (v1::BeginLoadRequest { collection: Some((&named("a/c")).into()), idle_ms: 1, ..Default::default() }.into(), "a=write, stores, metered, Data of clients: begin load <a/c>"),
         (v1::LoadRequest { namespace: "a".into(), ..Default::default() }.into(), "a=write, metered"),
-        (v1::LoadRequest { namespace: "a".into(), ..crate::proto::loaded_to(vec![("k".into(), crate::types::Action::Delete)]).unwrap() }.into(), "a=write, stores, metered"),
+        (v1::LoadRequest { namespace: "a".into(), ..ratoon_model::proto::loaded_to(vec![("k".into(), Action::Delete)]).unwrap() }.into(), "a=write, stores, metered"),
         (v1::EndLoadRequest { namespace: "a".into(), ..Default::default() }.into(), "a=write"),
         (v1::CancelMergeRequest { namespace: "a".into(), which: Some(v1::cancel_merge_request::Which::Target("c".into())), session: None }.into(), "a=write, metered, Data of clients: cancel merge <a/c>"),
         (Command::merge_clone(named("a/c"), OnConflict::Refuse, 0), "a=own, stores, metered, Data of clients: merge clone <a/c>"),
@@ -249,8 +252,7 @@ fn commands_that_may_change_nothing_are_audited_only_if_they_do() {
         reason: "corruption".into(),
         ..Default::default()
     };
-    let raise =
-        internal::RaiseFeatureLevel { level: crate::types::TEST_LEVEL, confirmed: vec![1, 2] };
+    let raise = internal::RaiseFeatureLevel { level: TEST_LEVEL, confirmed: vec![1, 2] };
     for command in [
         raise.into(),
         ScrubCommand::Repair(repair).into(),

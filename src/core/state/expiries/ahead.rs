@@ -8,9 +8,10 @@
 //! expire the records and locks of other collections early. A clone of the mirror also uses the
 //! time of this cluster, and is refused until that time has reached those deadlines.
 
+use ratoon_model::kv::Family;
+use ratoon_model::types::{Code, CollectionName, CommitTime, Failure, LayerId};
+
 use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX, decode_key};
-use crate::codec::stored::{CommitTime, Encoded, Layer};
-use crate::kv::Family;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
@@ -18,8 +19,8 @@ use crate::state::read::ScanBudget;
 use crate::state::read::lookup::Lookup;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows::KeyRange;
+use crate::state::stored::{Encoded, Layer};
 use crate::state::write::Values;
-use crate::types::{Code, CollectionName, Failure, LayerId};
 
 impl Execution<'_> {
     /// Whether a frozen layer needs `delete_expired_ahead` before it thaws.

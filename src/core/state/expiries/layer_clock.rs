@@ -6,15 +6,16 @@
 
 use std::ops::RangeInclusive;
 
-use crate::codec::stored::{Commit, CommitTime, Layer, RunningTime};
-use crate::kv::View;
+use ratoon_model::kv::View;
+use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
+
 use crate::state::commits::{first_index_past, known_time_of, oldest_timed_index};
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
+use crate::state::stored::{Commit, Layer};
 use crate::state::visibility::watermark_at;
-use crate::types::{Index, LayerId};
 
 /// The maximum number of watermarks that one call of `end_of_stretch` reads.
 const STRETCH_WATERMARKS_MAX: usize = 1_000;

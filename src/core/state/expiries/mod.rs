@@ -23,13 +23,13 @@ mod set_back;
 mod upkeep;
 
 use bytes::Bytes;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
 
 use super::error::StateError;
 use super::key::{self, Key, after_prefix, tagged};
 use super::rows::{self, KeyRange};
-use crate::codec::stored::{AtIndex, CommitTime, LayerRef, RunningTime};
-use crate::kv::{Family, View};
-use crate::types::{Index, LayerId};
+use super::stored::{AtIndex, LayerRef};
 
 pub use layer_clock::LayerClock;
 pub use set_back::{for_all_readers, set_back_at};

@@ -5,15 +5,16 @@
 //! not, so the layer remembers the last such watermark. It already remembers the pages that lead up
 //! to the watermark, because they skip the records that are equal on both sides.
 
-use crate::codec::stored::{AtIndex, Commit, CommitTime, Layer};
-use crate::kv::View;
+use ratoon_model::kv::View;
+use ratoon_model::types::{CommitTime, Index, LayerId};
+
 use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows;
+use crate::state::stored::{AtIndex, Commit, Layer};
 use crate::state::visibility::watermark_at;
-use crate::types::{Index, LayerId};
 
 /// The last index at which expired records may have returned in a layer, or were about to; 0 if there
 /// is none.

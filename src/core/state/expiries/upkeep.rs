@@ -1,9 +1,10 @@
 //! Keeps the expiry index in sync with the versions of a layer.
 
+use ratoon_model::kv::View;
+use ratoon_model::limits::GARBAGE_STEP_ROWS_MAX;
+use ratoon_model::types::{Index, LayerId, RunningTime};
+
 use super::{ExpiryKey, ExpiryTable, LayerClock, decode_key, set_back_at, trimmed_to};
-use crate::codec::stored::{AtIndex, Commit, Layer, Record, RunningTime};
-use crate::kv::View;
-use crate::limits::GARBAGE_STEP_ROWS_MAX;
 use crate::state::apply::Execution;
 use crate::state::change_log::change_bytes;
 use crate::state::error::StateError;
@@ -11,9 +12,8 @@ use crate::state::gc::rules::{GcDecision, KeyVersions};
 use crate::state::key::Key;
 use crate::state::read::range_deletions::RangeDeletion;
 use crate::state::rows;
-use crate::state::visibility::window_at;
-use crate::state::visibility::{oldest_readable, published_at};
-use crate::types::{Index, LayerId};
+use crate::state::stored::{AtIndex, Commit, Layer, Record};
+use crate::state::visibility::{oldest_readable, published_at, window_at};
 
 /// The lowest index up to which `trim_expiries` would delete a row.
 pub fn first_to_trim(

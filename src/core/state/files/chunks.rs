@@ -13,13 +13,12 @@
 //! Every change of a row is `take_chunk` followed by `put_chunk`, which keeps the queue in sync.
 
 use bytes::Bytes;
-
-use crate::codec::stored::Encoded;
-use crate::limits::{REFERENCE_COST_BYTES, SWEEP_ROWS_MAX};
-use crate::proto::internal::v1::{AddChunks, ChunkRow, SweepChunks};
-use crate::types::{CollectionId, Name, Purged};
 use ratoon_api::files::{Chunk, ChunkRef, chunks_of, content_bytes};
+use ratoon_model::limits::{REFERENCE_COST_BYTES, SWEEP_ROWS_MAX};
+use ratoon_model::proto::internal::v1::{AddChunks, SweepChunks};
+use ratoon_model::types::{CollectionId, Name, Purged};
 
+use super::messages::ChunkRow;
 use super::{
     chunk, expired_chunks, expired_uploads, just_deleted, list, miscounted, require_chunks,
 };
@@ -28,6 +27,7 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::quotas::{FULL_OVERDRAFT, overdraft_for_packs, require_swept};
 use crate::state::rows;
+use crate::state::stored::Encoded;
 
 /// The ratio of content to list bytes that is free of charge. A list of chunks of the usual size
 /// stays within it, and costs nothing. A list that is padded, or references tiny chunks, is charged

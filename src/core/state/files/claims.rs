@@ -20,15 +20,16 @@
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
+use ratoon_model::limits::CHUNK_NAMESPACES_MAX;
+use ratoon_model::proto::internal::v1::SweepChunks;
+use ratoon_model::types::{CollectionId, CommitTime, Name};
 
+use super::messages::{ChunkClaim, ChunkRow, ChunkUse};
 use super::miscounted;
-use crate::limits::CHUNK_NAMESPACES_MAX;
-use crate::proto::internal::v1::{ChunkClaim, ChunkRow, ChunkUse, SweepChunks};
 use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::{quotas, rows};
-use crate::types::{CollectionId, CommitTime, Name};
 
 /// The maximum number of collections that a claim remembers: the first ones that hold it, and the
 /// latest.

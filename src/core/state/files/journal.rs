@@ -8,17 +8,18 @@
 
 use std::collections::BTreeSet;
 
+use ratoon_model::kv::View;
+use ratoon_model::limits::PACK_JOURNAL_ROWS;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::v1::FileStorage;
+
+use super::messages::PackRow;
 use super::storage;
-use crate::codec::stored::Encoded;
-use crate::kv::View;
-use crate::limits::PACK_JOURNAL_ROWS;
-use crate::pack::PackId;
-use crate::proto::internal::v1::PackRow;
-use crate::proto::v1::FileStorage;
 use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
+use crate::state::stored::Encoded;
 
 impl Execution<'_> {
     /// Appends a pack to the journal. The caller stores `totals`.
@@ -86,10 +87,11 @@ impl PackWalk {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::proto::internal::v1::HoldPacks;
+    use ratoon_model::types::{Command, FileCommand};
+
     use super::*;
     use crate::memory::testing::{Cluster, noise};
-    use crate::proto::internal::v1::HoldPacks;
-    use crate::types::{Command, FileCommand};
 
     fn with_packs(count: u8) -> (Cluster, Vec<PackId>) {
         let cluster = Cluster::of(1);

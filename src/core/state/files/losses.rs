@@ -7,18 +7,18 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::{ChunkRef, chunks_of};
+use ratoon_model::kv::{Batch, Family, View};
+use ratoon_model::limits::KIB;
+use ratoon_model::pack::{Extent, PackId};
+use ratoon_model::proto::v1::{CorruptFile, ListLossesResponse};
+use ratoon_model::types::{Code, CollectionName, Failure, ScanOptions};
 
+use super::messages::{ChunkRow, PackRow};
 use super::{chunk, list, pack_of, references, storage};
-use crate::codec::stored::{self, Record};
-use crate::kv::{Batch, Family, View};
-use crate::limits::KIB;
-use crate::pack::{Extent, PackId};
-use crate::proto::internal::v1::{ChunkRow, PackRow};
-use crate::proto::v1::{CorruptFile, ListLossesResponse};
 use crate::state::error::RequestError;
 use crate::state::key::Key;
+use crate::state::stored::{self, Record};
 use crate::state::{read, rows};
-use crate::types::{Code, CollectionName, Failure, ScanOptions};
 
 /// The approximate number of rows that one page reads.
 const PAGE_ROWS: usize = if cfg!(test) { 5 } else { 10_000 };
@@ -219,10 +219,11 @@ pub fn find_extents(
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::storage::StateStorage;
+
     use super::*;
     use crate::memory::testing::{Cluster, noise};
     use crate::state::testing::collection;
-    use crate::storage::StateStorage;
 
     #[test]
     fn only_the_files_of_a_lost_pack_are_listed_and_hidden() {

@@ -14,24 +14,26 @@ mod chunks;
 mod claims;
 mod journal;
 mod losses;
+pub mod messages;
 mod packs;
 mod read;
 mod sharing;
 mod uploads;
 
-use crate::codec::stored::Record;
-use crate::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
-use crate::proto::internal::v1::{ChunkRow, DropBucket};
-use crate::types::{
+use ratoon_api::files::{ChunkRef, chunks_of};
+use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
+use ratoon_model::proto::internal::v1::DropBucket;
+use ratoon_model::types::{
     Code, CollectionName, Dependants, Failure, FileCommand, Name, Scope, validate_store_url,
 };
-use ratoon_api::files::{ChunkRef, chunks_of};
 
+use self::messages::ChunkRow;
 use super::apply::Execution;
 use super::collections::{Disposal, limit_reached};
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
+use super::stored::Record;
 
 pub use super::s3_keys::s3_client;
 pub use claims::Wait;

@@ -11,11 +11,12 @@
 //! A new pack comes either from an upload, or from the leader, which rewrites sparse packs and
 //! lists them in `replaces`.
 
-use crate::pack::{Extent, PackId, parse_index};
-use crate::proto::internal::v1::{AddChunks, ChunkRow, HoldPacks, NewPack, PackRow};
-use crate::types::{Code, Digest, Failure, Name, Node, NodeId};
 use ratoon_api::files::ChunkRef;
+use ratoon_model::pack::{Extent, PackId, parse_index};
+use ratoon_model::proto::internal::v1::{AddChunks, HoldPacks, NewPack};
+use ratoon_model::types::{Code, Digest, Failure, Name, Node, NodeId};
 
+use super::messages::{ChunkRow, PackRow};
 use super::{is_quorum, is_reusable, miscounted, pack, pack_of, storage, too_late};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};

@@ -7,20 +7,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use super::{miscounted, references};
-use crate::codec::stored::Encoded;
-use crate::kv::View;
-use crate::pack::{Extent, IndexVersion, PackId};
-use crate::proto::internal::v1::{ChunkClaim, ChunkRow, FileStores, PackRow, SweepChunks};
-use crate::proto::v1::FileStorage;
-use crate::state::error::{RequestError, StateError};
-use crate::state::key::Key;
-use crate::state::{namesakes, read, rows};
-use crate::types::{
+use ratoon_api::files::{Chunk, ChunkRef};
+use ratoon_model::kv::View;
+use ratoon_model::pack::{Extent, IndexVersion, PackId};
+use ratoon_model::proto::internal::v1::SweepChunks;
+use ratoon_model::proto::v1::FileStorage;
+use ratoon_model::types::{
     ClusterId, Code, CommitTime, Failure, Index, Name, NodeId, Permission, RegisteredClient,
 };
-use ratoon_api::files::{Chunk, ChunkRef};
+
+use super::messages::{ChunkClaim, ChunkRow, FileStores, PackRow};
+use super::{miscounted, references};
+use crate::state::error::{RequestError, StateError};
+use crate::state::key::Key;
+use crate::state::stored::Encoded;
+use crate::state::{namesakes, read, rows};
 
 /// A pack, and chunks that are adjacent in it.
 pub type Location = (PackId, PackRow, Vec<Extent>);

@@ -10,17 +10,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ratoon_api::files::{Chunk, ChunkRef};
+use ratoon_model::kv::View;
+use ratoon_model::limits::REFERENCE_COST_BYTES;
+use ratoon_model::proto::internal::v1::{AddChunks, SharedChunk};
+use ratoon_model::types::{CollectionId, Index, Name, RegisteredClient};
 
+use super::messages::{ChunkRow, ChunkUse};
 use super::{chunk, just_deleted, list};
-use crate::codec::stored::Layer;
-use crate::kv::View;
-use crate::limits::REFERENCE_COST_BYTES;
-use crate::proto::internal::v1::{AddChunks, ChunkRow, ChunkUse, SharedChunk};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::stored::Layer;
 use crate::state::{catalog, rows};
-use crate::types::{CollectionId, Index, Name, RegisteredClient};
 
 /// The collections that a namespace reads through, each with the last index that it sees there.
 type Sources = BTreeMap<CollectionId, Index>;

@@ -11,16 +11,17 @@
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{SWEEP_ROWS_MAX, UPLOAD_IDLE_MS};
+use ratoon_model::proto::internal::v1::{SweepChunks, UploadedChunk};
+use ratoon_model::types::{CollectionId, CommitTime, Name, NamespacePattern};
 
-use crate::codec::stored::Upload;
-use crate::kv::View;
-use crate::limits::{SWEEP_ROWS_MAX, UPLOAD_IDLE_MS};
-use crate::proto::internal::v1::{ChunkRow, SweepChunks, UploadedChunk};
+use super::messages::ChunkRow;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::stored::Upload;
 use crate::state::{quotas, rows};
-use crate::types::{CollectionId, CommitTime, Name, NamespacePattern};
 
 /// The namespaces and digests of the oldest uploads that were not renewed in time.
 pub fn expired_uploads(

@@ -11,12 +11,10 @@ pub(super) mod rules;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::codec::stored::{
-    Commit, CommitTime, Copies, Frozen, Horizons, Layer, Pass, RunningTime,
-};
-use crate::kv::{Family, View};
-use crate::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
-use crate::types::{Code, Failure, Index, LayerId, Purge, Purged};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
+use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime};
+use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 use super::apply::Execution;
 use super::catalog::{descriptor_at, is_restorable, name_in};
@@ -33,9 +31,9 @@ use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::replication::Holds;
 use super::rows::{self, KeyRange};
 use super::slots::Slots;
+use super::stored::{Commit, Copies, Frozen, Horizons, Layer, Pass};
 use super::visibility::{self, DeletedRows, next_watermark, oldest_readable, published_at};
 use super::write::earliest;
-use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 pub use planner::{Planner, Step, StepSizes};
 

@@ -25,29 +25,23 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::codec::encode_request;
-use crate::codec::stored::{
-    Applied, Commit, CommitTime, Counters, FreezeReason, Horizons, Layer, LayerRef, Pass,
-    RunningTime,
-};
-use crate::kv::View;
-use crate::limits::{
+use ratoon_model::codec::encode_request;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
     CURSOR_PROOF_MS, GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, LAYERS_PER_PLAN_MAX,
     PASS_INTERVAL_MS_MIN, PASS_UNCOUNTED_ROWS_PER_MS, SUPERFLUOUS_SHARE, TIME_STEP_MS_MIN,
     TIMES_TRIMMED_MIN,
 };
-use crate::types::{Command, Index, LayerId, Purge, Request};
+use ratoon_model::proto::internal::v1::{
+    AdvanceLayer, AdvanceMerge, Expire, TrimChanges, TrimTimes,
+};
+use ratoon_model::types::{Command, CommitTime, Index, LayerId, Purge, Request, RunningTime};
 
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
-use crate::proto::internal::v1::{AdvanceLayer, AdvanceMerge, Expire, TrimChanges, TrimTimes};
-use crate::state::change_log;
 use crate::state::collections::next_step;
 use crate::state::commits::last_of_age;
-use crate::state::deadlines;
 use crate::state::error::StateError;
-use crate::state::expiries;
 use crate::state::isolation::yielding_tags;
 use crate::state::key::Key;
 use crate::state::merge::first_to_advance;
@@ -59,6 +53,10 @@ use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::replication::Holds;
 use crate::state::rows::{self, KeyRange};
 use crate::state::slots::Slots;
+use crate::state::stored::{
+    Applied, Commit, Counters, FreezeReason, Horizons, Layer, LayerRef, Pass,
+};
+use crate::state::{change_log, deadlines, expiries};
 
 /// The number of consecutive steps that a merge or a rollback gets, because clients wait for it.
 const ADVANCES_PER_TURN: u32 = 50;

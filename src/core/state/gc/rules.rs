@@ -12,16 +12,15 @@
 //! copies, because readers find the originals.
 
 use bytes::Bytes;
-
-use crate::codec::stored::{Commit, Record, RunningTime, Stamp};
-use crate::kv::View;
-use crate::limits::REFERENCE_COST_BYTES;
-use crate::types::Index;
 use ratoon_api::files::ChunkRef;
+use ratoon_model::kv::View;
+use ratoon_model::limits::REFERENCE_COST_BYTES;
+use ratoon_model::types::{Index, RunningTime};
 
 use crate::state::error::StateError;
 use crate::state::key::{record_key, split_version};
 use crate::state::rows::{self, KeyRange};
+use crate::state::stored::{Commit, Record, Stamp};
 use crate::state::visibility::Window;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -14,10 +14,9 @@ mod records;
 pub mod tests;
 
 use bytes::Bytes;
-
-use crate::kv::Family;
-use crate::pack::PackId;
-use crate::types::{
+use ratoon_model::kv::Family;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{
     CollectionId, CollectionName, Index, LayerId, LockName, Name, NamespacePattern, NodeId, Scope,
     TokenId,
 };

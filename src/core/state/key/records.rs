@@ -6,12 +6,11 @@
 //! newest version of a key comes first and one seek finds it.
 
 use bytes::Bytes;
-
-use crate::kv::{Family, VERSION_BYTES};
-use crate::state::error::StateError;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::{Family, VERSION_BYTES};
+use ratoon_model::types::{Index, LayerId};
 
 use super::decode::unknown;
+use crate::state::error::StateError;
 
 /// Ends an escaped user key.
 const TERMINATOR: [u8; 2] = [0x00, 0x01];

@@ -3,11 +3,12 @@
 //! The Raft log orders a cancellation before or after the entry that publishes. So it either rolls
 //! back everything or comes too late, and its reply says which.
 
-use crate::proto::internal::v1::{Merge, merge::Phase};
-use crate::proto::v1::cancel_merge_request::Which;
-use crate::types::{Code, CollectionName, Failure, LayerId, Name, Permission, Scope};
+use ratoon_model::proto::v1::cancel_merge_request::Which;
+use ratoon_model::types::{Code, CollectionName, Failure, LayerId, Name, Permission, Scope};
 
 use super::ROW_COST_BYTES;
+use super::messages::Merge;
+use super::messages::merge::Phase;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;

@@ -13,12 +13,12 @@
 //! A load cannot compare again like the others. Its last entry can write only a few keys again, so
 //! with more keys it would have to restart, and only its client has the records for a restart.
 
-use crate::codec::stored::Layer;
-use crate::proto::internal::v1::{Merge, MergePart};
-use crate::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
 
+use super::messages::{Merge, MergePart};
 use crate::state::apply::Execution;
 use crate::state::error::RequestError;
+use crate::state::stored::Layer;
 use crate::state::write::SortedRecords;
 
 fn written_during_load(part: &MergePart, key: &[u8]) -> RequestError {

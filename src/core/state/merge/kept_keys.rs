@@ -13,11 +13,10 @@
 //! ```
 
 use bytes::Bytes;
-
-use crate::kv::View;
-use crate::limits::KIB;
-use crate::proto::v1::PackedBytes;
-use crate::types::Index;
+use ratoon_model::kv::View;
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::v1::PackedBytes;
+use ratoon_model::types::Index;
 
 use crate::state::apply::Execution;
 use crate::state::error::StateError;

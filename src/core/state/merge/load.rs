@@ -8,19 +8,24 @@
 //! A load gives its client no privileges beyond `write`, except that the collection is busy
 //! meanwhile. Each run counts for the quota, and a load without runs times out.
 
-use crate::codec::stored::Record;
-use crate::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
-use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, Replacing, merge::Phase};
-use crate::proto::v1::{Replacement, log_entry::Kind};
-use crate::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
-use crate::types::{Code, CollectionName, Failure, Index, Name, Note, Permission, ShownDuration};
+use ratoon_model::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
+use ratoon_model::proto::internal::v1::AdvanceMerge;
+use ratoon_model::proto::v1::Replacement;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::proto::{LoadedAction, ValidRun, collection_from, failure_from_proto};
+use ratoon_model::types::{
+    Code, CollectionName, Failure, Index, Name, Note, Permission, ShownDuration,
+};
 
 use super::kept_keys::is_kept;
+use super::messages::merge::Phase;
+use super::messages::{Merge, MergePart, Replacing};
 use super::{ROW_COST_BYTES, describe_merge, merge_after};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::rows;
+use crate::state::stored::Record;
 
 impl Merge {
     fn receives_from(&self, client: &str) -> bool {

@@ -30,6 +30,7 @@ mod cancel;
 mod conflicts;
 mod kept_keys;
 mod load;
+pub mod messages;
 mod publish;
 mod rearrange;
 mod replace;
@@ -38,27 +39,28 @@ mod undo;
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::codec::stored::{Commit, Layer};
-use crate::kv::View;
-use crate::limits::MERGES_OF_CLIENT_BYTES_MAX;
-use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge::Phase};
-use crate::proto::v1::{self, log_entry::Kind};
-use crate::types::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::MERGES_OF_CLIENT_BYTES_MAX;
+use ratoon_model::proto::internal::v1::LayerAt;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::types::{
     Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, Permission,
     RegisteredClient, Revision, Scope,
 };
 
+use self::messages::merge::Phase;
+use self::messages::{Merge, MergeAddition, MergePart};
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
-use super::quotas::FULL_OVERDRAFT;
-use super::quotas::with_overhead;
+use super::quotas::{FULL_OVERDRAFT, with_overhead};
 use super::read::branch::{Branch, Direction, Member, Pair, is_changed_since, members, source_of};
 use super::read::diff::{Comparison, Difference, Resolver};
 use super::read::lookup::Value;
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::{ReadView, require_applied};
+use super::stored::{Commit, Layer};
 use super::visibility::require_idle;
 use super::write::{Values, shown_key};
 use super::{epochs, namesakes, rows};

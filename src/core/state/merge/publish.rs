@@ -1,18 +1,20 @@
 //! The last entry of a merge. It makes all parts visible, moves their bases, and adds them to the
 //! commit histories.
 
-use crate::codec::stored::{Applied, Commit, MergeBase, Retention};
-use crate::proto::collection_from;
-use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart};
-use crate::proto::v1::{self, LogEntry, log_entry::Kind};
-use crate::types::{CollectionId, CollectionName, Scope};
+use ratoon_model::proto::collection_from;
+use ratoon_model::proto::internal::v1::LayerAt;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::proto::v1::{self, LogEntry};
+use ratoon_model::types::{CollectionId, CollectionName, Scope};
 
+use super::messages::{Merge, MergeAddition, MergePart};
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, RetainedBy};
 use crate::state::prefixes::ROOT_COLLECTION;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows;
+use crate::state::stored::{Applied, Commit, MergeBase, Retention};
 use crate::state::write::Values;
 
 impl Merge {

@@ -10,13 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::{Applied, Encoded};
-use crate::proto::collection_from;
-use crate::proto::internal::v1::{BranchBase, Merge, Pairing, Partner, Rearrangement};
-use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{Code, CollectionId, CollectionName, Dependants, Failure, Index, Name, Scope};
+use ratoon_model::proto::collection_from;
+use ratoon_model::proto::v1::LogEntry;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, Dependants, Failure, Index, Name, Scope,
+};
 
 use super::ROW_COST_BYTES;
+use super::messages::{BranchBase, Merge, Pairing, Partner, Rearrangement};
 use crate::state::apply::Execution;
 use crate::state::collections::count_all;
 use crate::state::error::{RequestError, StateError};
@@ -25,6 +27,7 @@ use crate::state::read::arrangement::{Decision, is_tagged};
 use crate::state::read::branch::{Branch, Direction, Member, Pair, is_changed_since, is_internal};
 use crate::state::read::pairing::Arrangement;
 use crate::state::read::read_view::ReadView;
+use crate::state::stored::{Applied, Encoded};
 use crate::state::visibility::require_idle;
 use crate::state::{catalog, namesakes, rows};
 

@@ -8,13 +8,12 @@
 //! That number cannot become outdated, because any write of another client within the prefix fails the load.
 
 use bytes::Bytes;
-
-use crate::kv::{Family, View};
-use crate::proto::internal::v1::Merge;
-use crate::proto::{LoadedAction, Removals, ValidRun, invalid, v1};
-use crate::types::Failure;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::proto::{LoadedAction, Removals, ValidRun, invalid, v1};
+use ratoon_model::types::Failure;
 
 use super::kept_keys::without_kept;
+use super::messages::Merge;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::record_row;

@@ -25,13 +25,13 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use ratoon_model::limits::BATCH_READ_BYTES_MAX;
+use ratoon_model::proto::failure_to_proto;
+use ratoon_model::proto::internal::v1::AdvanceMerge;
+use ratoon_model::types::{Code, Failure, Index};
 
-use crate::codec::stored::Layer;
-use crate::limits::BATCH_READ_BYTES_MAX;
-use crate::proto::failure_to_proto;
-use crate::proto::internal::v1::{AdvanceMerge, Merge, MergePart, merge::Phase};
-use crate::types::{Code, Failure, Index};
-
+use super::messages::merge::Phase;
+use super::messages::{Merge, MergePart};
 use super::{merge_after, target_has_changed};
 use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from};
@@ -39,6 +39,7 @@ use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
+use crate::state::stored::Layer;
 use crate::state::write::{Values, records_of};
 
 /// The number of catch-up steps after which writers must wait. Without a limit, a client that

@@ -1,13 +1,13 @@
 //! Begins a restore or a revert. `read/restore.rs` and `read/reversal.rs` find their sides, and from
 //! then on each is a merge like any other.
 
-use crate::proto::internal::v1::{Merge, MergePart};
-use crate::proto::invalid;
-use crate::proto::v1;
-use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Revision, Scope};
+use ratoon_model::proto::invalid;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::proto::v1::{self, LogEntry};
+use ratoon_model::types::{CollectionName, Index, KeyBounds, MergeRules, Note, Revision, Scope};
 
 use super::ROW_COST_BYTES;
+use super::messages::{Merge, MergePart};
 use crate::state::apply::Execution;
 use crate::state::error::RequestError;
 use crate::state::namesakes;

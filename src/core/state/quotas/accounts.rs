@@ -6,18 +6,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::codec::stored::{Account, Charge, Counters, PrefixLengths};
-use crate::kv::View;
-use crate::limits::{MIB, NAMESPACES_MAX, PACK_BYTES_MAX};
-use crate::proto::v1;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{MIB, NAMESPACES_MAX, PACK_BYTES_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{CollectionId, Name, NamespacePattern};
+
+use super::{charges, clamped};
 use crate::state::apply::Execution;
 use crate::state::collections::limit_reached;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows;
-use crate::types::{CollectionId, Name, NamespacePattern};
-
-use super::{charges, clamped};
+use crate::state::stored::{Account, Charge, Counters, PrefixLengths};
 
 /// The share of a quota from which space counts as scarce, so that any garbage is worth collecting.
 const SCARCE_PERCENT: u64 = 50;

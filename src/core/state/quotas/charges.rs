@@ -16,17 +16,17 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{AddAssign, SubAssign};
 
-use crate::codec::stored::{Charge, Incoming, Layer, Lock, Upload};
-use crate::kv::{Batch, Family, View};
-use crate::proto::internal::v1::ChunkRow;
-use crate::state::error::StateError;
-use crate::state::files::UPLOADS_COLLECTION;
-use crate::state::key::{self, Key};
-use crate::state::transaction::Transaction;
-use crate::state::{catalog, rows};
-use crate::types::{CollectionId, CollectionName, Index, Name};
+use ratoon_model::kv::{Batch, Family, View};
+use ratoon_model::types::{CollectionId, CollectionName, Index, Name};
 
 use super::metadata;
+use crate::state::error::StateError;
+use crate::state::files::UPLOADS_COLLECTION;
+use crate::state::files::messages::ChunkRow;
+use crate::state::key::{self, Key};
+use crate::state::stored::{Charge, Incoming, Layer, Lock, Upload};
+use crate::state::transaction::Transaction;
+use crate::state::{catalog, rows};
 
 /// What a version costs in addition to its key and value. It pays for the rest of its row. Without
 /// it, empty values with short keys would be almost free.

@@ -8,13 +8,14 @@
 //! The replication that receives a push is metadata of its namespace, because the sender decides
 //! what it stores.
 
-use crate::codec::stored::{Descriptor, Encoded, Layer};
-use crate::kv::View;
-use crate::proto::internal::v1::Replication;
+use ratoon_model::kv::View;
+use ratoon_model::types::{CollectionId, LockName};
+
 use crate::state::error::StateError;
 use crate::state::key::Key;
+use crate::state::replication::messages::Replication;
+use crate::state::stored::{Descriptor, Encoded, Layer};
 use crate::state::{catalog, rows};
-use crate::types::{CollectionId, LockName};
 
 /// What a row of metadata costs in addition to its size. It pays for the rows that accompany it,
 /// like a layer or a retention reference.

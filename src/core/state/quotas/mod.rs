@@ -38,16 +38,18 @@ mod metadata;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use crate::codec::stored::{Account, Charge};
-use crate::kv::View;
-use crate::limits::UPLOAD_IDLE_MS;
-use crate::types::{Code, CollectionId, Failure, Name, NamespacePattern, ShownDuration, ShownSize};
+use charges::Change;
+use ratoon_model::kv::View;
+use ratoon_model::limits::UPLOAD_IDLE_MS;
+use ratoon_model::types::{
+    Code, CollectionId, Failure, Name, NamespacePattern, ShownDuration, ShownSize,
+};
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::replication::is_updated_by_replication;
-use charges::Change;
+use super::stored::{Account, Charge};
 
 pub use accounts::{has_room_for_changes, is_nearly_full, is_space_scarce, list_quotas, quota_of};
 pub use charges::{

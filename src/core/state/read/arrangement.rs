@@ -21,14 +21,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::{CollectionEntry, Namespace};
-use crate::kv::View;
-use crate::types::{CollectionId, CollectionName, Index, MergeRules, Name, OnConflict};
+use ratoon_model::kv::View;
+use ratoon_model::types::{CollectionId, CollectionName, Index, MergeRules, Name, OnConflict};
 
 use super::branch::Member;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows;
+use crate::state::stored::{CollectionEntry, Namespace};
 
 /// One collection on the three sides of a merge. None: that side does not have it.
 pub struct Sides {

@@ -5,14 +5,16 @@
 //! an update, it is the revision of the source that the clone has received. Neither direction
 //! accepts a revision from before the base, so there is always exactly one base.
 
-use crate::codec::stored::{Descriptor, Layer, MergeBase, Namespace, RunningTime};
-use crate::kv::View;
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Revision, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, Failure, Index, Revision, RunningTime, Scope,
+};
 
 use super::read_view::{ReadView, read_view_at};
 use crate::state::error::{RequestError, StateError};
 use crate::state::files::UPLOADS_COLLECTION;
 use crate::state::key::Key;
+use crate::state::stored::{Descriptor, Layer, MergeBase, Namespace};
 use crate::state::{catalog, namesakes, rows, visibility};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::codec::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, Tag};
-use crate::kv::View;
-use crate::limits::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
     COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, NOTES_ANSWER_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX,
 };
-use crate::proto::v1;
-use crate::types::{
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, LayerId, Name, Scope, SettingsChange,
 };
 
@@ -26,6 +24,7 @@ use crate::state::key::{Expiring, Key};
 use crate::state::quotas::collection_bytes;
 use crate::state::rows::{self, Table};
 use crate::state::slots;
+use crate::state::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, Tag};
 
 /// The budget of `recount`: about 100 ms of reading.
 const RECOUNT_BUDGET: ScanBudget = ScanBudget { rows: 250_000, bytes: SCAN_PAGE_READ_BYTES_MAX };

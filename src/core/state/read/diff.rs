@@ -18,10 +18,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::kv::View;
-use crate::types::{KeyBounds, MergeRules, OnConflict};
 use ratoon_api::files::{FILE_TYPE, File};
+use ratoon_model::kv::View;
+use ratoon_model::types::{KeyBounds, MergeRules, OnConflict};
 
 use super::diff_candidates::Candidates;
 use super::fields::{Conflict, choose, merge_fields};

@@ -19,11 +19,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::codec::stored::{Layer, LayerRef};
-use crate::kv::{Family, View};
-use crate::limits::DIFF_CHANGES_MAX;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::DIFF_CHANGES_MAX;
+use ratoon_model::types::{Index, LayerId};
 
 use super::merge_iterator::ScanBudget;
 use super::range_deletions::RangeDeletion;
@@ -32,6 +30,7 @@ use crate::state::catalog;
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::StateError;
 use crate::state::key::{record_key, version_row, versions_of};
+use crate::state::stored::{Layer, LayerRef};
 
 pub struct Candidates {
     /// The candidates. The set is complete only before `end`. Keys from `end` on must be ignored,

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::kv::View;
-use crate::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
-use crate::proto::v1;
-use crate::types::{Code, CommitTime, Failure, Index, KeyBounds, MergeRules, Revision, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Code, CommitTime, Failure, Index, KeyBounds, MergeRules, Revision, Scope,
+};
 
 use super::arrangement::Decision;
 use super::branch::{Direction, Member, Pair, members_as_of, source_of};

@@ -7,11 +7,11 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use ratoon_model::limits::JSON_DEPTH_MAX;
+use ratoon_model::types::OnConflict;
 use serde_json::value::RawValue;
 
-use crate::limits::JSON_DEPTH_MAX;
 use crate::state::json::{self, MEMBER_WORK_BYTES, Member};
-use crate::types::OnConflict;
 
 /// Both sides have changed a field in different ways, or one of the values is no JSON object.
 #[derive(PartialEq, Eq, Debug)]

@@ -13,26 +13,23 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{LayerRef, Record as Row};
-use crate::kv::{Family, View};
-use crate::limits::{HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
-use crate::types::{
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::{HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
+use ratoon_model::types::{
     Code, CollectionId, CollectionName, CommitTime, Failure, HistoryOptions, HistoryPage, Index,
-    KeyVersion, Record, Revision,
+    KeyVersion, Record, Revision, validate_key,
 };
 
 use super::page_cursor::{PageCursor, invalid};
 use super::range_deletions::RangeDeletion;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use super::sources;
-use crate::state::catalog;
 use crate::state::commits::{oldest_timed_index, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Key, split_version, version_row, versions_of};
-use crate::state::rows;
+use crate::state::stored::{LayerRef, Record as Row};
 use crate::state::visibility::{Publications, oldest_readable};
-use crate::types::validate_key;
+use crate::state::{catalog, rows};
 
 /// What an entry did to the key.
 enum Change {

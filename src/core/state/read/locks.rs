@@ -1,15 +1,15 @@
 //! Lists the locks that are held.
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{CommitTime, Scope};
 
 use super::describe::after;
-use crate::kv::View;
-use crate::proto::v1;
 use crate::state::error::RequestError;
 use crate::state::key::Key;
 use crate::state::locks::held_until;
 use crate::state::{catalog, rows};
-use crate::types::{CommitTime, Scope};
 
 /// Even with the longest keys, a page has only 2 MiB.
 const PAGE_LOCKS_MAX: usize = 500;

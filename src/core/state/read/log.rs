@@ -8,18 +8,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use prost::Message;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{LOG_PAGE_ENTRIES, NOTES_ANSWER_BYTES_MAX};
+use ratoon_model::proto::internal::v1::LogRow;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::proto::v1::{LogEntry, LogResponse};
+use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
 use super::branch::{Known, Member, known_members};
-use crate::codec::stored::AuditEntry;
-use crate::kv::View;
-use crate::limits::{LOG_PAGE_ENTRIES, NOTES_ANSWER_BYTES_MAX};
-use crate::proto::internal::v1::LogRow;
-use crate::proto::v1::{LogEntry, LogResponse, log_entry::Kind};
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
-
 use super::expires_unix_ms;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{AuditPart, Expiring, Key};
+use crate::state::stored::AuditEntry;
 use crate::state::{catalog, rows};
 
 /// One page of the entries below an index. The caller sets the field `index`.

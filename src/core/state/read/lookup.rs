@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{LayerRef, Record as Row, RunningTime};
-use crate::kv::{Cursor, View};
-use crate::limits::RANGE_CACHE_BYTES_MAX;
-use crate::types::{CommitTime, Index, LayerId, Record};
+use ratoon_model::kv::{Cursor, View};
+use ratoon_model::limits::RANGE_CACHE_BYTES_MAX;
+use ratoon_model::types::{CommitTime, Index, LayerId, Record, RunningTime};
 
 use super::merge_iterator::VisibleRecord;
 use super::range_deletions::RangeDeletionMap;
@@ -15,6 +13,7 @@ use super::read_view::ReadView;
 use crate::state::error::StateError;
 use crate::state::key::{split_version, version_row, versions_of};
 use crate::state::rows::decode_stamped;
+use crate::state::stored::{LayerRef, Record as Row};
 use crate::state::visibility::{Publications, Published};
 
 /// The value of a key.

@@ -10,12 +10,9 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use ratoon_api::files::{FILE_TYPE, File};
-
-use crate::codec::stored::{CommitTime, LayerRef, Record as Row, RunningTime};
-use crate::kv::{Cursor, Family, VERSION_BYTES, View};
-use crate::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, VERSION_STEPS_MAX};
-use crate::state::visibility::{Publications, Published};
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::{Cursor, Family, VERSION_BYTES, View};
+use ratoon_model::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, VERSION_STEPS_MAX};
+use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
 
 use super::range_deletions::RangeDeletionMap;
 use super::read_view::ReadView;
@@ -24,6 +21,8 @@ use crate::state::key::{
     after_prefix, keys_with_prefix, record_key, split_version, version_row, versions_of,
 };
 use crate::state::rows;
+use crate::state::stored::{LayerRef, Record as Row};
+use crate::state::visibility::{Publications, Published};
 
 /// Length of the layer id at the beginning of a row's key.
 const LAYER_BYTES: usize = 8;

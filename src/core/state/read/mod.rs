@@ -8,7 +8,7 @@ mod describe;
 pub(super) mod diff;
 mod diff_candidates;
 mod diff_pages;
-pub(super) mod feed;
+pub mod feed;
 mod fields;
 mod history;
 mod locks;
@@ -29,26 +29,24 @@ mod usage;
 use std::cell::Cell;
 
 use bytes::Bytes;
-
-use crate::codec::keys::decode_keyring;
-use crate::codec::stored::{self, Applied};
-use crate::kv::{Family, View};
-use crate::limits::{GRANTS_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
-use crate::proto::v1;
-use crate::types::{
+use lookup::Lookup;
+use merge_iterator::VisibleRecord;
+use ratoon_model::codec::keys::decode_keyring;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::{GRANTS_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
     ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Grants, Index, Keyring, Name,
-    Node, NodeId, Pin, Record, RegisteredClient, Revision, TokenId,
+    Node, NodeId, Pin, Record, RegisteredClient, Revision, TokenId, validate_key,
 };
+use read_view::{ReadView, resolve};
 
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
+use super::stored::{self, Applied};
 use super::tokens::usable_tokens;
 use super::{catalog, guests, rows};
-use crate::types::validate_key;
-use lookup::Lookup;
-use merge_iterator::VisibleRecord;
-use read_view::{ReadView, resolve};
 
 pub use super::access_tokens::access_tokens;
 pub use super::catalog::{require_namespace, scope_id};

@@ -1,14 +1,14 @@
 //! The timestamps of a record that another read has returned. `visibility/times.rs` has the rules.
 
-use crate::codec::stored::LayerRef;
-use crate::kv::View;
-use crate::types::{CollectionName, Record, Revision};
+use ratoon_model::kv::View;
+use ratoon_model::types::{CollectionName, Record, Revision};
 
 use super::history::layer_spans;
 use super::lookup::Lookup;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
+use crate::state::stored::LayerRef;
 use crate::state::visibility::arrival_unix_ms;
 
 /// The modification time of a key that has this record at a revision.

@@ -3,9 +3,8 @@
 //! It is neither secret nor signed, so each page validates its fields against the request.
 
 use bytes::{Buf, Bytes};
-
-use crate::limits::KEY_BYTES_MAX;
-use crate::types::{Code, CollectionId, Failure};
+use ratoon_model::limits::KEY_BYTES_MAX;
+use ratoon_model::types::{Code, CollectionId, Failure};
 
 const FORMAT: u8 = 1;
 

@@ -10,9 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::kv::View;
-use crate::proto::internal::v1::{BranchBase, Pairing, Partner};
-use crate::types::{Code, CollectionId, Failure, Index, MergeRules, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Code, CollectionId, Failure, Index, MergeRules, Scope};
 
 use super::arrangement::{Decision, Side, Sides, decide};
 use super::branch::{
@@ -21,6 +20,7 @@ use super::branch::{
 };
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::merge::messages::{BranchBase, Pairing, Partner};
 use crate::state::{catalog, rows};
 
 /// What a merge or an update does to the collections of a namespace.

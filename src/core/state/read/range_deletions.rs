@@ -12,14 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use crate::codec::stored::LayerRef;
-use crate::kv::View;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Index, LayerId};
 
 use super::read_view::ReadView;
 use crate::state::error::StateError;
 use crate::state::rows;
+use crate::state::stored::LayerRef;
 
 /// The cost of reading a row, beyond its size: it takes about as long as reading this many bytes.
 pub const ROW_COST_BYTES: usize = 256;

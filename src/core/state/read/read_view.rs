@@ -7,13 +7,11 @@
 //! This is certain from the GC horizon of the collection's layer on. Below the horizon, only an
 //! index that a retention reference keeps is readable.
 
-use crate::codec::stored::{
-    Applied, CollectionEntry, Commit, CommitTime, Layer, LayerRef, RunningTime, Tag,
-};
-use crate::kv::View;
-use crate::proto::internal::v1::LayerAt;
-use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, LayerId, Name, Revision, Scope, ShownTime,
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::LayerAt;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, Revision,
+    RunningTime, Scope, ShownTime,
 };
 
 use super::sources;
@@ -21,6 +19,7 @@ use crate::state::catalog::{self, below_gc_horizon, descriptor_at, oldest_descri
 use crate::state::commits::{index_at, oldest_commit, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::stored::{Applied, CollectionEntry, Commit, Layer, LayerRef, Tag};
 use crate::state::visibility::{self, window_at};
 use crate::state::{epochs, replication, rows};
 

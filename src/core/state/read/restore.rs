@@ -16,10 +16,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::stored::{RunningTime, Tag};
-use crate::kv::View;
-use crate::proto::invalid;
-use crate::types::{Code, CollectionId, Failure, Index, KeyBounds, Name, Revision, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::proto::invalid;
+use ratoon_model::types::{
+    Code, CollectionId, Failure, Index, KeyBounds, Name, Revision, RunningTime, Scope,
+};
 
 use super::arrangement::Decision;
 use super::branch::{Known, Member, is_changed_since, known_members, members};
@@ -27,6 +28,7 @@ use super::read_view::{ReadView, index_of, read_view_at, readable_at, require_ap
 use super::reversal::{Contents, Reversal};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::stored::Tag;
 use crate::state::{catalog, epochs, rows};
 
 /// A valid request for a restore. `RestoreRequest` explains its fields.

@@ -5,10 +5,11 @@
 //! conflicts. Entries belong to collections and not to their names, so a revert never touches a
 //! collection that has taken over a name since.
 
-use crate::kv::View;
-use crate::proto::internal::v1::LogRow;
-use crate::proto::v1::{LogEntry, log_entry::Kind};
-use crate::types::{Code, CollectionName, Failure, Index, MergeRules, OnConflict, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::LogRow;
+use ratoon_model::proto::v1::LogEntry;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::types::{Code, CollectionName, Failure, Index, MergeRules, OnConflict, Scope};
 
 use super::arrangement::{Decision, Side, Sides, decide};
 use super::branch::{Known, Member, is_changed_since, known_members};

@@ -3,12 +3,11 @@
 //! All pages are read at the index of the first one.
 
 use bytes::Bytes;
-
-use crate::kv::View;
-use crate::limits::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
     SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SCAN_PAGE_RECORDS_MAX, SCAN_PAGE_ROWS_MAX,
 };
-use crate::types::{CollectionName, CommitTime, ScanOptions, ScanPage, ScanShow};
+use ratoon_model::types::{CollectionName, CommitTime, ScanOptions, ScanPage, ScanShow};
 
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::page_cursor::{PageCursor, invalid};

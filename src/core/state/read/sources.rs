@@ -7,16 +7,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::kv::{Cursor, Family, KvError, View};
-use crate::types::{
+use ratoon_model::kv::{Cursor, Family, KvError, View};
+use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, Index, Permission, RegisteredClient,
 };
 
 use super::lookup::Lookup;
 use super::read_view::ReadView;
-use crate::codec::stored::LayerRef;
 use crate::state::error::StateError;
+use crate::state::stored::LayerRef;
 use crate::state::{catalog, namesakes, rows};
 
 struct ClientView {

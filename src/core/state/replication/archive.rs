@@ -27,12 +27,10 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use ratoon_model::kv::View;
+use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
-use crate::codec::stored::{Commit, Layer};
-use crate::kv::View;
-use crate::proto::internal::v1::{FeedCursor, Hold, Page, PageRequest, Replication, Row};
-use crate::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
-
+use super::messages::{Hold, Page, PageRequest, Replication, Row};
 use super::pushes::all_pushes;
 use super::ranges::page_size;
 use super::source::AnswerBudget;
@@ -41,7 +39,9 @@ use crate::state::commits::{last_commit, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::feed::{FeedEvent, cursor_after, record_feed};
+use crate::state::stored::{Commit, Layer};
 use crate::state::{catalog, epochs, read, rows};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// For each source of an archive, the highest GC horizon that its layers may have.
 pub struct Holds(BTreeMap<CollectionId, Commit>);

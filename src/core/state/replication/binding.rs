@@ -17,11 +17,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::KIB;
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Member, Page, Replication, SourceCollection, WantedRange};
-use crate::types::{CollectionId, Name, Scope};
+use ratoon_model::limits::KIB;
+use ratoon_model::types::{CollectionId, Name, Scope};
 
+use super::messages::wanted_range::Kind;
+use super::messages::{Member, Page, Replication, SourceCollection, WantedRange};
 use super::ranges::want;
 use crate::state::apply::Execution;
 use crate::state::collections::{default_settings, updated_settings};

@@ -15,11 +15,14 @@
 //! them to undo that. A *slot* retains a cluster's change feed for one mirror, and its name
 //! identifies that mirror.
 
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Epoch, Replication};
-use crate::proto::{failure_to_proto, v1};
-use crate::types::{Code, CollectionName, Failure, Name, ReplicationAction, Retry, Scope, SetSlot};
+use ratoon_model::proto::internal::v1::Epoch;
+use ratoon_model::proto::{failure_to_proto, v1};
+use ratoon_model::types::{
+    Code, CollectionName, Failure, Name, ReplicationAction, Retry, Scope, SetSlot,
+};
 
+use super::messages::Replication;
+use super::messages::wanted_range::Kind;
 use super::phase::{Phase, Readiness, Refusal, Successor};
 use super::{refused, require_replication, source, status};
 use crate::state::apply::Execution;

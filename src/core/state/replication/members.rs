@@ -11,10 +11,10 @@
 //! - A *hidden* member was created by the replication, has never been published, and has no name
 //!   yet.
 
-use crate::proto::internal::v1::{Member, Replication, SourceCollection};
-use crate::types::Scope;
+use ratoon_model::types::Scope;
 
 use super::collections_of;
+use super::messages::{Member, Replication, SourceCollection};
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};

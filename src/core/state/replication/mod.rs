@@ -21,6 +21,7 @@ mod archive;
 mod binding;
 mod failover;
 mod members;
+pub mod messages;
 mod phase;
 mod publish;
 mod pushes;
@@ -37,16 +38,15 @@ mod upload;
 mod without_files;
 
 use prost::Message;
-
-use crate::codec::stored::{CollectionEntry, FreezeReason};
-use crate::kv::View;
-use crate::limits::{
+use ratoon_model::kv::View;
+use ratoon_model::limits::{
     REMOTES_MAX, REPLICATION_BYTES_MAX, REPLICATION_COLLECTIONS_MAX, REPLICATIONS_MAX,
 };
-use crate::proto::internal::v1::{ReceivePage, Replication, ReplicationProgress};
-use crate::proto::v1;
-use crate::types::{Code, CollectionName, Failure, Index, Name, Scope};
+use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, CollectionName, Failure, Index, Name, Scope};
 
+use self::messages::Replication;
 use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
@@ -54,6 +54,7 @@ use super::key::Key;
 use super::read::ScanBudget;
 use super::read::feed::{cursor_after, feed, scope_hash};
 use super::rows;
+use super::stored::{CollectionEntry, FreezeReason};
 
 pub(super) use archive::Holds;
 pub use pushes::{PushTarget, list_pushes, needs_operator, push_row, pushed_mirrors};

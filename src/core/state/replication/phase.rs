@@ -36,9 +36,9 @@
 //! phase. The stored row has a role and four more fields for the phase; only `Replication::phase` and
 //! `Replication::set_phase` interpret them.
 
-use crate::codec::stored::FreezeReason;
-use crate::proto::internal::v1::Replication;
-use crate::proto::internal::v1::replication::Role;
+use super::messages::Replication;
+use super::messages::replication::Role;
+use crate::state::stored::FreezeReason;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Phase {

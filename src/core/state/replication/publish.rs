@@ -11,18 +11,20 @@
 //!    one-time copy (a fetch or push) *thaws* the layer: it removes the watermark, and allows writes.
 //! 3. Give each new member its name. Until then it is *hidden*.
 
-use crate::codec::stored::{CommitTime, Layer};
-use crate::limits::REPLICATION_VERIFY_MS;
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Member, Page, Published, Replication};
-use crate::types::{Code, CollectionName, Failure, LayerId, Name, Scope, SettingsChange};
+use ratoon_model::limits::REPLICATION_VERIFY_MS;
+use ratoon_model::types::{
+    Code, CollectionName, CommitTime, Failure, LayerId, Name, Scope, SettingsChange,
+};
 
+use super::messages::wanted_range::Kind;
+use super::messages::{Member, Page, Published, Replication};
 use crate::state::apply::Execution;
 use crate::state::catalog;
 use crate::state::collections::updated_settings;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::has_tags;
+use crate::state::stored::Layer;
 
 impl Execution<'_> {
     /// Makes the staged rows, names and settings of all members visible. `time` is the source's.

@@ -12,14 +12,14 @@
 
 use std::fmt;
 
-use crate::codec::stored::CommitTime;
-use crate::kv::View;
-use crate::limits::REPLICATIONS_MAX;
-use crate::proto::failure_from_proto;
-use crate::proto::internal::v1::{PushRow, ReportPush};
-use crate::proto::v1::{self, ReplicationState};
-use crate::types::{Code, Failure, Index, Name, Retry, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::limits::REPLICATIONS_MAX;
+use ratoon_model::proto::failure_from_proto;
+use ratoon_model::proto::internal::v1::ReportPush;
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::{Code, CommitTime, Failure, Index, Name, Retry, Scope};
 
+use super::messages::PushRow;
 use super::refused;
 use super::status::{SILENCE_MS_MAX, remote};
 use crate::state::apply::Execution;

@@ -7,17 +7,17 @@
 //! So a replication that updates existing collections may use twice the quota meanwhile. It
 //! publishes only if the namespace fits without the versions that the publication makes obsolete.
 
-use crate::codec::stored::{CommitTime, Incoming};
-use crate::kv::View;
-use crate::proto::internal::v1::{Member, Replication};
+use ratoon_model::kv::View;
+use ratoon_model::types::{CollectionId, CommitTime, Name, Scope};
+
+use super::messages::{Member, Replication};
+use super::publish::name_of;
+use super::select_replications;
 use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::quotas::layer_bytes;
-use crate::types::{CollectionId, Name, Scope};
-
-use super::publish::name_of;
-use super::select_replications;
+use crate::state::stored::Incoming;
 
 /// Whether a replication updates collections of a namespace.
 pub fn is_updated_by_replication(view: &dyn View, namespace: &Name) -> Result<bool, StateError> {

@@ -31,13 +31,12 @@
 //! both times.
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{KIB, PAGE_BYTES_MAX};
+use ratoon_model::types::{CommitTime, RunningTime};
 
-use crate::codec::stored::{CommitTime, RunningTime};
-use crate::kv::View;
-use crate::limits::{KIB, PAGE_BYTES_MAX};
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Clock, Member, Replication, WantedRange};
-
+use super::messages::wanted_range::Kind;
+use super::messages::{Clock, Member, Replication, WantedRange};
 use crate::state::error::StateError;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget, VisibleRecord};
 use crate::state::read::read_view::ReadView;

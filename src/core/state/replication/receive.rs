@@ -23,18 +23,18 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::limits::{
+use ratoon_model::limits::{
     CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, REPLICATION_COLLECTIONS_MAX, SCAN_BOUND_BYTES_MAX,
 };
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Epoch, Page, Replication, SourceCollection, WantedRange};
-use crate::proto::{decode_bounded, failure_to_proto, settings_from};
-use crate::types::{
+use ratoon_model::proto::internal::v1::Epoch;
+use ratoon_model::proto::{decode_bounded, failure_to_proto, settings_from};
+use ratoon_model::types::{
     CloneCollection, ClusterId, Code, Failure, Name, Permission, Revision, Scope, SettingsChange,
     validate_content_type, validate_key, validate_value,
 };
 
+use super::messages::wanted_range::Kind;
+use super::messages::{Page, Replication, SourceCollection, WantedRange};
 use super::phase::Phase;
 use super::ranges::{ClockOffset, LineageTime, page_size, want};
 use super::source::catalog_hash;

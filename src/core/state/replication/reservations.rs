@@ -5,9 +5,9 @@
 //! of a mirror. A read-only replication reserves all names in its scope. Any other replication
 //! reserves nothing, and is renamed or dropped together with its collection.
 
-use crate::proto::internal::v1::Replication;
-use crate::types::{Code, CollectionName, Failure, Name, Scope};
+use ratoon_model::types::{Code, CollectionName, Failure, Name, Scope};
 
+use super::messages::Replication;
 use super::phase::Phase;
 use super::{find_replication, select_replications};
 use crate::state::apply::Execution;

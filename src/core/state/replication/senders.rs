@@ -11,17 +11,16 @@
 //! This is not access control: every owner of the namespace may overwrite the mirror.
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::StartReplicationRequest;
+use ratoon_model::types::Scope;
 
-use crate::codec::stored::Cluster;
-use crate::kv::View;
-use crate::proto::internal::v1::{Page, Replication};
-use crate::proto::v1::StartReplicationRequest;
-use crate::types::Scope;
-
+use super::messages::{Page, Replication};
 use super::{find_replication, refused};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows;
+use crate::state::stored::Cluster;
 
 /// The writers of a scope of this cluster. The scope need not exist, because a sender must be able
 /// to report that.

@@ -21,25 +21,25 @@
 //!   ends this cluster's *epoch*, the period in which it accepted the writes. The *lineage* lists
 //!   all epochs.
 
+use crate::state::read::feed::is_unprovable;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::codec::stored::{Applied, Cluster, CommitTime, Counters, FreezeReason, Layer, Slot};
-use crate::kv::View;
-use crate::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{
-    Clock, Epoch, FeedCursor, Fence, HeldLocks, Hold, Page, PageRequest, Replication, Row,
-    SentRange, SourceCollection, WantedRange,
-};
-use crate::proto::revision_from;
-use crate::proto::v1::StartReplicationRequest;
-use crate::proto::v1::event::Kind as Event;
-use crate::types::{Code, CollectionId, Command, Failure, Name, Scope, SetSlot};
+use ratoon_model::kv::View;
+use ratoon_model::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
+use ratoon_model::proto::internal::v1::{Epoch, Fence};
+use ratoon_model::proto::revision_from;
+use ratoon_model::proto::v1::StartReplicationRequest;
+use ratoon_model::proto::v1::event::Kind as Event;
+use ratoon_model::types::{Code, CollectionId, Command, CommitTime, Failure, Name, Scope, SetSlot};
 
 use super::archive::Replay;
+use super::messages::wanted_range::Kind;
+use super::messages::{
+    Clock, HeldLocks, Hold, Page, PageRequest, Replication, Row, SentRange, SourceCollection,
+    WantedRange,
+};
 use super::ranges::{ClockOffset, REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::{collections_of, find_replication, refused};
 use crate::state::error::RequestError;
@@ -49,7 +49,9 @@ use crate::state::read::ScanBudget;
 use crate::state::read::feed::{FeedEvent, cursor_after, feed, short_hash};
 use crate::state::read::lookup::Value;
 use crate::state::read::read_view::{ReadView, resolve};
+use crate::state::stored::{Applied, Cluster, Counters, FreezeReason, Layer, Slot};
 use crate::state::{catalog, epochs, rows};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// How much one sum covers.
 const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
@@ -441,7 +443,7 @@ impl Source<'_> {
         // This cluster may have been started from old disks since, so the receiver must compare
         // everything. It gets the changes first, which normally leave no difference to repair.
         if let Some(cursor) = &self.header.cursor
-            && cursor.is_unprovable(self.view)?
+            && is_unprovable(&cursor, self.view)?
         {
             self.header.has_gap = true;
             self.wanted.clear();

@@ -25,15 +25,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::codec::stored::CommitTime;
-use crate::limits::{BATCH_READ_BYTES_MAX, KIB, SCAN_PAGE_READ_BYTES_MAX};
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Page, Replication, WantedRange};
-use crate::proto::v1::event::Kind as Event;
-use crate::types::{CollectionId, LayerId, Scope};
 use ratoon_api::files::{chunks_of, content_bytes};
+use ratoon_model::limits::{BATCH_READ_BYTES_MAX, KIB, SCAN_PAGE_READ_BYTES_MAX};
+use ratoon_model::proto::v1::event::Kind as Event;
+use ratoon_model::types::{CollectionId, CommitTime, LayerId, Scope};
 
+use super::messages::wanted_range::Kind;
+use super::messages::{Page, Replication, WantedRange};
 use super::ranges::{REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::receive::malformed;
 use crate::state::apply::Execution;

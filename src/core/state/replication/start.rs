@@ -20,10 +20,10 @@
 //! changes, unless it now has another source or copies a fixed revision. It also keeps its
 //! *lineage*, the list of the clusters that have accepted writes for the data.
 
-use crate::proto::internal::v1::Replication;
-use crate::proto::v1;
-use crate::types::{Code, Failure, Scope};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Code, Failure, Scope};
 
+use super::messages::Replication;
 use super::phase::{Phase, Purpose};
 use super::reservations::reserved;
 use super::{collections_of, find_replication, status};

@@ -15,23 +15,23 @@
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::codec::stored::{Cluster, CommitTime};
-use crate::kv::View;
-use crate::limits::{KIB, REPLICATION_HEARTBEAT_MS};
-use crate::proto::decode_bounded;
-use crate::proto::internal::v1::wanted_range::Kind;
-use crate::proto::internal::v1::{Page, PageRequest, Published, Replication, WantedRange};
-use crate::proto::v1::{self, ReplicationState};
-use crate::types::{
-    Code, CollectionId, CollectionName, Failure, Index, Name, Revision, Scope, ShownDuration,
+use ratoon_model::kv::View;
+use ratoon_model::limits::{KIB, REPLICATION_HEARTBEAT_MS};
+use ratoon_model::proto::decode_bounded;
+use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, CommitTime, Failure, Index, Name, Revision, Scope,
+    ShownDuration,
 };
 
+use super::messages::wanted_range::Kind;
+use super::messages::{Page, PageRequest, Published, Replication, WantedRange};
 use super::phase::Phase;
 use super::ranges::{LineageTime, advance};
 use super::{find_replication, require_replication, select_replications, slot_name};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::stored::Cluster;
 use crate::state::{catalog, read, rows};
 
 /// Timeout: a replication that receives nothing for this time counts as disconnected, ms.

@@ -13,16 +13,15 @@
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::codec::stored::CommitTime;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX, TTL_MS_MAX};
-use crate::proto::internal::v1::{Epoch, Page, Row, SourceCollection};
-use crate::proto::v1;
-use crate::types::{
-    Code, CollectionName, Failure, Index, ReplicationAction, Scope, SettingsChange,
+use ratoon_model::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX, TTL_MS_MAX};
+use ratoon_model::proto::internal::v1::Epoch;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Code, CollectionName, CommitTime, Failure, Index, ReplicationAction, Scope, SettingsChange,
 };
 
 use super::find_replication;
+use super::messages::{Page, Row, SourceCollection};
 use super::ranges::ClockOffset;
 use super::source::catalog_hash;
 use crate::state::apply::Execution;

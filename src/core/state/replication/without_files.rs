@@ -7,11 +7,11 @@
 //! delete the only files.
 
 use ratoon_api::files::FILE_TYPE;
+use ratoon_model::types::Scope;
 
+use super::messages::{Page, PageRequest, Replication};
 use super::refused;
-use crate::proto::internal::v1::{Page, PageRequest, Replication};
 use crate::state::error::RequestError;
-use crate::types::Scope;
 
 impl PageRequest {
     pub(super) fn wants_type(&self, content_type: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Access tokens: who creates them, and how long they last. `credentials.rs` revokes them.
 
-use crate::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
+use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
+
 use crate::memory::Machine;
 use crate::state::State;
 use crate::state::testing::*;

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::{Chunk, File};
+use ratoon_model::pack::Pack;
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack, ReceivePage, SweepChunks, Upload};
+use ratoon_model::proto::{loaded_to, v1};
 
 use super::quotas::used;
-use crate::pack::Pack;
-use crate::proto::internal::v1::{AddChunks, NewPack, ReceivePage, SweepChunks, Upload};
-use crate::proto::{loaded_to, v1};
 use crate::state::quotas::{UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES};
 use crate::state::replication::UploadPages;
 use crate::state::testing::*;

@@ -3,24 +3,28 @@
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::Chunk;
+use ratoon_model::limits::{
+    BATCH_READ_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, NOTES_ANSWER_BYTES_MAX,
+    RANGE_BOUNDS_BYTES_MAX, RANGE_CACHE_BYTES_MAX,
+};
+use ratoon_model::proto::internal::v1::{ReceivePage, Upload};
+use ratoon_model::proto::v1;
 
 use super::accounting::{
     content, list_of, put_file, sweep_after, two_namespaces, upload, upload_list,
 };
-use crate::limits::{
-    BATCH_READ_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, NOTES_ANSWER_BYTES_MAX,
-    RANGE_BOUNDS_BYTES_MAX, RANGE_CACHE_BYTES_MAX,
-};
-use crate::proto::internal::v1::{FeedCursor, Merge, Page, ReceivePage, Upload, merge::Phase};
-use crate::proto::v1;
 use crate::state::commands::stores_data;
 use crate::state::key::Key;
+use crate::state::merge::messages::Merge;
+use crate::state::merge::messages::merge::Phase;
 use crate::state::read::lookup::Lookup;
 use crate::state::read::read_view::resolve;
 use crate::state::read::{self, Against, DiffOptions, ScanBudget};
 use crate::state::replication::UploadPages;
+use crate::state::replication::messages::Page;
 use crate::state::rows;
 use crate::state::testing::*;
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 const LONG_RANGES_MAX: usize = RANGE_BOUNDS_BYTES_MAX / (2 * KEY_BYTES_MAX);
 const CACHED_LAYERS_MAX: usize = RANGE_CACHE_BYTES_MAX as usize / RANGE_BOUNDS_BYTES_MAX;

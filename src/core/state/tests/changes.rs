@@ -1,9 +1,10 @@
 //! Slots, feeds and merges: what the simulation of pairs does not check.
 
-use crate::kv::Family;
-use crate::limits::SLOT_IDLE_MS_MAX;
-use crate::proto::internal::v1::AdvanceMerge;
-use crate::proto::v1;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::SLOT_IDLE_MS_MAX;
+use ratoon_model::proto::internal::v1::AdvanceMerge;
+use ratoon_model::proto::v1;
+
 use crate::state::change_log::changes_from;
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::files::{Chunk, File};
+use ratoon_model::pack::{Pack, PackId, StoredChunk};
+use ratoon_model::proto::internal::v1::{AddChunks, HoldPacks, NewPack, SweepChunks};
+use ratoon_model::proto::v1::ChunkList;
 
-use crate::pack::{Pack, PackId, StoredChunk};
-use crate::proto::internal::v1::{AddChunks, HoldPacks, NewPack, PackRow, SweepChunks};
-use crate::proto::v1::ChunkList;
 use crate::state::files;
+use crate::state::files::messages::PackRow;
 use crate::state::testing::*;
 
 const UPLOAD_MS: u64 = 100;

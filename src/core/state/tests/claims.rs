@@ -1,12 +1,12 @@
 //! A client cannot tell whether another namespace has the content that it sends.
 
 use ratoon_api::files::Chunk;
+use ratoon_model::proto::internal::v1::AddChunks;
 
 use super::accounting::{
     DAY_MS, add, content, list_of, put_file, sweep_after, two_namespaces, upload, upload_list,
 };
 use super::quotas::used;
-use crate::proto::internal::v1::AddChunks;
 use crate::state::testing::*;
 use crate::state::{files, read};
 

@@ -1,12 +1,14 @@
 //! Clients and their permissions, as they are checked when an entry is applied.
 
-use crate::limits::{AUDIT_ENTRIES_MAX, SESSIONS_MAX};
+use ratoon_model::limits::{AUDIT_ENTRIES_MAX, SESSIONS_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    CloneCollection, Code, CollectionName, Command, Dependants, EncodedResponse, Failure, Grants,
+    Principal, Request, Revision, SessionSequence,
+};
+
 use crate::state::testing::*;
 use crate::state::{Outcome, State, read};
-use crate::types::{
-    Code, Command, Dependants, EncodedResponse, Failure, Grants, Principal, Request, Revision,
-    SessionSequence,
-};
 
 fn create(replica: &mut Replica, client: &str, grants: &[&str]) {
     let name = name(client);
@@ -62,18 +64,18 @@ fn a_command_needs_a_right_in_every_namespace_that_it_concerns() {
     replica.put("k", "1");
     create(&mut replica, "app", &["default=own", "lab=read"]);
     run_as(&mut replica, "app", clone_now("c", "d")).unwrap();
-    let lab = |name: &str| crate::types::CollectionName::parse("lab", name).unwrap();
+    let lab = |name: &str| CollectionName::parse("lab", name).unwrap();
     let rename = Command::rename_collection(collection("d"), lab("d"));
     assert_refused(run_as(&mut replica, "app", rename), Code::PermissionDenied);
     // The response does not reveal whether a namespace or collection exists.
     for namespace in ["lab", "none"] {
-        let name = crate::types::CollectionName::parse(namespace, "c").unwrap();
+        let name = CollectionName::parse(namespace, "c").unwrap();
         let drop = Command::drop_collection(name);
         assert_refused(run_as(&mut replica, "app", drop), Code::PermissionDenied);
     }
     // A clone in another namespace is not dropped with its source.
     replica.run(Command::create_namespace(name("lab"))).unwrap();
-    let clone = crate::types::CloneCollection {
+    let clone = CloneCollection {
         source: collection("d"),
         revision: Revision::Now,
         target: lab("e"),
@@ -184,9 +186,8 @@ fn the_audit_names_the_client_of_each_administrative_change() {
     run_as(&mut replica, "admin", update("app", Some(&["default=read"]), Some(true))).unwrap();
     replica.enrol("two");
     let entries = audit_log(&replica);
-    let shown = |entry: &crate::proto::v1::LogEntry| {
-        format!("{} {} {}", entry.client, entry.action, entry.object)
-    };
+    let shown =
+        |entry: &v1::LogEntry| format!("{} {} {}", entry.client, entry.action, entry.object);
     let shown: Vec<String> = entries.iter().map(shown).collect();
     assert_eq!(
         shown[..4],
@@ -225,7 +226,7 @@ fn the_owner_of_a_namespace_can_neither_bloat_the_audit_nor_displace_changes_of_
 
 #[test]
 fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not() {
-    use crate::types::Write;
+    use ratoon_model::types::Write;
     let mut replica = Replica::with_collection();
     create(&mut replica, "app", &["default=write"]);
     let nested = |inner: &str| format!("{}{inner}{}", r#"{"a":"#.repeat(60), "}".repeat(60));

@@ -1,10 +1,10 @@
 //! Wrong clocks: nothing expires or is collected too early, nothing lasts for days too long, and
 //! times of the past stay readable.
 
-use crate::proto::v1;
 use proptest::prelude::*;
+use ratoon_model::limits::{CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
+use ratoon_model::proto::v1;
 
-use crate::limits::{CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
 use crate::state::testing::*;
 
 const HOUR_MS: u64 = 3_600_000;

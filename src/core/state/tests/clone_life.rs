@@ -1,10 +1,10 @@
 //! Clones of earlier revisions: contents, expiry, and garbage collection.
 
 use bytes::Bytes;
+use ratoon_model::types::ShownTime;
 
 use crate::state::read;
 use crate::state::testing::*;
-use crate::types::ShownTime;
 
 fn records(replica: &mut Replica, name: &str, revision: Revision) -> Vec<Record> {
     let options = ScanOptions { revision, ..ScanOptions::default() };

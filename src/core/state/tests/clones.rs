@@ -1,8 +1,9 @@
 //! Clones: contents, isolation from their source, and drops.
 
-use crate::kv::Family;
-use crate::limits::CLONE_DEPTH_MAX;
-use crate::proto::v1;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::CLONE_DEPTH_MAX;
+use ratoon_model::proto::v1;
+
 use crate::state::testing::*;
 use crate::state::{content_digest, read};
 

@@ -1,8 +1,9 @@
 //! Creating, describing and dropping namespaces and collections.
 
-use crate::kv::Family;
-use crate::limits::{COLLECTIONS_MAX, NAMESPACES_MAX};
-use crate::proto::v1;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, COLLECTIONS_MAX, NAMESPACES_MAX};
+use ratoon_model::proto::{internal, v1};
+
 use crate::state::testing::*;
 use crate::state::{State, read};
 
@@ -117,14 +118,10 @@ fn one_entry_drops_a_limited_part_of_a_bucket_and_only_what_has_not_changed() {
     let drop = |empty_at, collections: &[&str]| {
         let collections = collections.iter().map(|name| (*name).to_owned()).collect();
         let namespace = "default".into();
-        FileCommand::DropBucket(crate::proto::internal::v1::DropBucket {
-            namespace,
-            empty_at,
-            collections,
-        })
+        FileCommand::DropBucket(internal::v1::DropBucket { namespace, empty_at, collections })
     };
     let empty_at = replica.state.applied();
-    let too_many = ["c0"; crate::limits::CLONES_PER_COMMAND_MAX + 1];
+    let too_many = ["c0"; CLONES_PER_COMMAND_MAX + 1];
     assert_refused(replica.run(drop(empty_at, &too_many)), Code::LimitReached);
     replica.edit("c1", "a=1");
     assert_refused(replica.run(drop(empty_at, &["c0", "c1"])), Code::NamespaceNotEmpty);

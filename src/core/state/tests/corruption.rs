@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use ratoon_model::codec;
+use ratoon_model::kv::Family;
 
-use crate::codec::stored::{self, Layer};
-use crate::kv::Family;
+use crate::state::stored::{self, Layer};
 use crate::state::testing::*;
 use crate::state::{RequestError, StateError, read};
 
@@ -56,7 +57,7 @@ fn impossible_counts_halt_a_write() {
         }
     }
     let request = Request::from(Command::write(WriteBatch { writes: vec![delete("a")] }));
-    let entry = crate::codec::encode_entry(0, &crate::codec::encode_request(&request));
+    let entry = codec::encode_entry(0, &codec::encode_request(&request));
     let error = replica.apply(Payload::Command(entry)).unwrap_err();
     assert!(matches!(error, StateError::Corrupt { .. }));
 }

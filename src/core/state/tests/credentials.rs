@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::limits::GRANTS_MAX;
-use crate::proto::internal::v1::S3Key;
-use crate::proto::v1;
+use Kind::{Key, S3, Token};
+use ratoon_model::limits::GRANTS_MAX;
+use ratoon_model::proto::internal::v1::S3Key;
+use ratoon_model::proto::v1;
+use ratoon_model::storage::memory::MemoryState;
+
 use crate::replica::Live;
 use crate::state::testing::*;
 use crate::state::{State, files, key, read};
-use crate::storage::memory::MemoryState;
-
-use Kind::{Key, S3, Token};
 
 const TTL_MS: u64 = 60_000;
 const ALL: [Kind; 3] = [Key, Token, S3];

@@ -3,14 +3,15 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
 
-use crate::kv::View;
-use crate::proto::internal::v1::{FeedCursor, PageRequest};
 use crate::state::key::Key;
 use crate::state::read::page_cursor::PageCursor;
 use crate::state::read::{self, Against, DiffOptions, ScanBudget};
 use crate::state::replication;
+use crate::state::replication::messages::PageRequest;
 use crate::state::testing::*;
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 const HIDDEN: &str = "hidden/secret";
 

@@ -1,9 +1,9 @@
 //! Metadata of collections: settings, lineage, GC horizon, retention, and dropped collections.
 
 use bytes::Bytes;
+use ratoon_model::limits::COLLECTIONS_PAGE_MAX;
+use ratoon_model::proto::v1::Collection;
 
-use crate::limits::COLLECTIONS_PAGE_MAX;
-use crate::proto::v1::Collection;
 use crate::state::read;
 use crate::state::testing::*;
 

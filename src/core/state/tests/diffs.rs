@@ -1,9 +1,9 @@
 //! Diffs between two revisions, two collections, and a clone and its source.
 
 use bytes::Bytes;
+use ratoon_model::limits::SCAN_PAGE_RECORDS_MAX;
+use ratoon_model::proto::v1;
 
-use crate::limits::SCAN_PAGE_RECORDS_MAX;
-use crate::proto::v1;
 use crate::state::read::{self, Against, DiffOptions, Direction};
 use crate::state::testing::*;
 

@@ -1,6 +1,7 @@
 //! The content digest: what it depends on, and what it ignores.
 
-use crate::kv::Family;
+use ratoon_model::kv::Family;
+
 use crate::state::testing::*;
 use crate::state::{ContentDigest, DigestRun, content_digest};
 
@@ -56,7 +57,7 @@ fn a_digest_covers_only_visible_versions() {
 
 #[test]
 fn a_digest_ignores_the_wording_of_refusals() {
-    use crate::codec::stored::{self, Outcome, Session};
+    use crate::state::stored::{self, Outcome, Session};
     let mut replica = Replica::with_collection();
     replica.run(Command::OPEN_SESSION).unwrap();
     let session = replica.state.applied();

@@ -1,8 +1,10 @@
 //! Purges, recursive drops, and the TTL of clones.
 
-use crate::kv::Family;
-use crate::limits::RETENTIONS_PER_LAYER_MAX;
-use crate::proto::v1::{self, event::Kind};
+use ratoon_model::kv::Family;
+use ratoon_model::limits::RETENTIONS_PER_LAYER_MAX;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::event::Kind;
+
 use crate::state::key::{self, AuditPart};
 use crate::state::testing::*;
 use crate::state::{read, rows};

@@ -1,15 +1,15 @@
 //! Applying entries: order, time, corruption, and the genesis state.
 
 use bytes::Bytes;
+use ratoon_model::codec::{encode_entry, encode_request};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::REQUEST_BYTES_MAX;
+use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
 
-use crate::codec::{encode_entry, encode_request};
-use crate::kv::{Family, View};
-use crate::limits::REQUEST_BYTES_MAX;
-use crate::state::plan_request;
+use crate::state::stored::{self, Applied};
 use crate::state::testing::*;
-use crate::state::{State, StateError, applied_key, decode_applied, read};
-use crate::storage::StateStorage;
-use crate::storage::memory::MemoryState;
+use crate::state::{State, StateError, plan_request, read};
 
 #[test]
 fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
@@ -23,8 +23,9 @@ fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
     let namespaces = read::list_namespaces(&replica.view()).unwrap();
     assert_eq!(namespaces[0].name, "default");
     assert_eq!(replica.state.register().keyring.last_node, 1);
-    let row = replica.view().get(Family::Meta, &applied_key()).unwrap().unwrap();
-    assert_eq!(decode_applied(&row).unwrap(), (1, 1));
+    let row = replica.view().get(Family::Meta, Applied::KEY).unwrap().unwrap();
+    let Applied { index, term, .. } = stored::decode(&row).unwrap();
+    assert_eq!((index, term), (1, 1));
 }
 
 #[test]

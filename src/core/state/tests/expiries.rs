@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use ratoon_model::kv::Family;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::event::Kind;
 
 use super::feeds::Watch;
-use crate::kv::Family;
-use crate::proto::v1::{self, event::Kind};
 use crate::state::testing::*;
 use crate::state::{key, read};
 

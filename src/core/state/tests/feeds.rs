@@ -1,11 +1,13 @@
 //! Feeds: the events that each kind of change causes, and the cursors that are refused.
 
 use prost::Message;
+use ratoon_model::limits::KEY_BYTES_MAX;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::event::Kind;
 
-use crate::proto::internal::v1::FeedCursor;
-use crate::proto::v1::{self, event::Kind};
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 const HISTORY_MS: u64 = 60_000;
 
@@ -226,7 +228,7 @@ fn the_previous_value_is_what_a_reader_saw_before_the_change() {
 fn every_event_has_a_cursor_that_continues_after_it() {
     let mut replica = Replica::with_history(HISTORY_MS);
     replica.run(expiring("c", "a", 100)).unwrap();
-    replica.run(expiring("c", &"b".repeat(crate::limits::KEY_BYTES_MAX), 100)).unwrap();
+    replica.run(expiring("c", &"b".repeat(KEY_BYTES_MAX), 100)).unwrap();
     let mut watch = Watch::start(&replica, "default", Revision::Now, true);
     replica.run(clone_now("c", "d")).unwrap();
     replica.clock_ms += 1_000;

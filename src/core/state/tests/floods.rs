@@ -1,12 +1,12 @@
 //! A client that repeats a cheap command cannot store much more than its quota.
 
 use ratoon_api::files::Chunk;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB};
+use ratoon_model::proto::v1;
 
 use super::accounting::upload;
 use super::quotas::used;
-use crate::kv::Family;
-use crate::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB};
-use crate::proto::v1;
 use crate::state::testing::*;
 use crate::state::{Planner, catalog, read};
 

@@ -1,11 +1,11 @@
 //! Garbage collection: what a pass deletes, and what it keeps.
 
 use proptest::prelude::*;
+use ratoon_model::kv::Family;
+use ratoon_model::types::RunningTime;
 
-use crate::codec::stored::{Commit, RunningTime};
-use crate::codec::stored::{Stamp, Visible};
-use crate::kv::Family;
 use crate::state::gc::rules::{GcDecision, GcRules, KeyVersions, Version};
+use crate::state::stored::{Commit, Stamp, Visible};
 use crate::state::testing::*;
 use crate::state::{content_digest, read};
 

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use ratoon_model::kv::Family;
 
-use crate::codec::stored::{self, Commit, Layer, Tag};
-use crate::kv::Family;
 use crate::state::gc::rules::{Version, versions};
 use crate::state::key::{self, RetainedBy};
 use crate::state::read::lookup::Lookup;
 use crate::state::read::range_deletions::RangeDeletion;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows::{self, KeyRange};
+use crate::state::stored::{self, Commit, Layer, Tag};
 use crate::state::testing::*;
 use crate::state::{Planner, catalog};
 

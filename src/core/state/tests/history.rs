@@ -1,6 +1,7 @@
 //! The history of a key: the order of the versions, how far back it goes, and its pages.
 
-use crate::limits::SCAN_PAGE_BYTES_MAX;
+use ratoon_model::limits::SCAN_PAGE_BYTES_MAX;
+
 use crate::state::read;
 use crate::state::testing::*;
 

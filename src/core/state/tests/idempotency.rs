@@ -1,10 +1,11 @@
 //! Commands with an idempotency key.
 
-use crate::codec::stored::{self, UsedKey};
-use crate::kv::Family;
-use crate::limits::IDEMPOTENCY_KEYS_MAX;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::IDEMPOTENCY_KEYS_MAX;
+
 use crate::state::Outcome;
 use crate::state::key::{KEY_ORDER, KEYED_ANSWER, Key};
+use crate::state::stored::{self, UsedKey};
 use crate::state::testing::*;
 
 fn with_clients() -> Replica {

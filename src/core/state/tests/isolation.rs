@@ -1,9 +1,12 @@
 //! A client with only `read` or `write` stops nobody else, and leaves nothing behind.
 
-use crate::kv::View;
-use crate::limits::RANGES_PER_LAYER_MAX;
-use crate::proto::internal::v1::{CreateAccessToken, Merge, merge::Phase};
-use crate::proto::v1;
+use ratoon_model::kv::View;
+use ratoon_model::limits::RANGES_PER_LAYER_MAX;
+use ratoon_model::proto::internal::v1::CreateAccessToken;
+use ratoon_model::proto::v1;
+
+use crate::state::merge::messages::Merge;
+use crate::state::merge::messages::merge::Phase;
 use crate::state::testing::*;
 use crate::state::{read, rows};
 

@@ -1,8 +1,9 @@
 //! Rotations of the certificate authority, and their races with nodes that join and leave.
 
+use ratoon_model::types::{JoinKeys, Keyring};
+
 use crate::state::testing::*;
 use crate::state::{State, read};
-use crate::types::{JoinKeys, Keyring};
 
 fn rotation(replica: &Replica) -> Command {
     let current = Keyring::clone(&replica.state.register().keyring);

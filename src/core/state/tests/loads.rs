@@ -1,10 +1,10 @@
 //! Loads: what readers see of them, who may use them, and how they end.
 
 use bytes::Bytes;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::LOADS_OF_CLIENT_MAX;
+use ratoon_model::proto::{loaded_to, v1};
 
-use crate::kv::Family;
-use crate::limits::LOADS_OF_CLIENT_MAX;
-use crate::proto::{loaded_to, v1};
 use crate::state::read;
 use crate::state::testing::*;
 

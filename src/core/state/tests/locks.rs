@@ -1,12 +1,12 @@
 //! Locks: one holder at a time, and what ends them.
 
-use crate::proto::v1;
 use bytes::Bytes;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::LOCKS_OF_CLIENT_MAX;
+use ratoon_model::proto::v1;
 
-use crate::codec::stored::{self, LockCount};
-use crate::kv::Family;
-use crate::limits::LOCKS_OF_CLIENT_MAX;
 use crate::state::key::Key;
+use crate::state::stored::{self, LockCount};
 use crate::state::testing::*;
 use crate::state::{read, rows};
 

@@ -1,8 +1,10 @@
 //! The commit history of a collection, what it keeps readable, and tags of a whole namespace.
 
-use crate::kv::Family;
-use crate::limits::{LOG_PAGE_ENTRIES, UNDO_MS_DEFAULT};
-use crate::proto::v1::{self, log_entry::Kind};
+use ratoon_model::kv::Family;
+use ratoon_model::limits::{LOG_PAGE_ENTRIES, UNDO_MS_DEFAULT};
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::log_entry::Kind;
+
 use crate::state::testing::*;
 use crate::state::{key, read};
 
@@ -129,7 +131,7 @@ fn imports_do_not_displace_the_entries_of_owners() {
     replica.put("k", "new");
     replica.run(Command::restore(&collection("c"), Revision::Index(before), 0)).unwrap();
     let first_import = replica.import("first", "", Note::default()).unwrap();
-    for key in 1..crate::limits::LOG_ENTRIES_MAX {
+    for key in 1..ratoon_model::limits::LOG_ENTRIES_MAX {
         replica.import(&key.to_string(), "", Note::default()).unwrap();
         replica.write_batch();
     }

@@ -1,13 +1,13 @@
 //! Materialization: the content of the clone, the space that it frees, and interruptions.
 
-use crate::codec::stored::Layer;
-use crate::kv::Family;
-use crate::limits::CLONE_DEPTH_MAX;
-use crate::proto::v1;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::CLONE_DEPTH_MAX;
+use ratoon_model::proto::v1;
+
 use crate::state::key::Key;
-use crate::state::rows;
+use crate::state::stored::Layer;
 use crate::state::testing::*;
-use crate::state::{Planner, content_digest, read};
+use crate::state::{Planner, content_digest, read, rows};
 
 fn materialize(name: &str, wanted: bool) -> Command {
     Command::materialize_collection(collection(name), wanted)

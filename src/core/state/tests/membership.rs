@@ -1,8 +1,8 @@
 //! Membership changes and pins.
 
 use bytes::Bytes;
+use ratoon_model::codec::encode_entry;
 
-use crate::codec::encode_entry;
 use crate::state::testing::*;
 use crate::state::{State, read};
 

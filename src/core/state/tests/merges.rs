@@ -1,7 +1,8 @@
 //! Merges and restores: conflicts, steps, and the rollback of what was staged.
 
-use crate::kv::Family;
-use crate::proto::v1;
+use ratoon_model::kv::Family;
+use ratoon_model::proto::v1;
+
 use crate::state::testing::*;
 
 fn merge(on_conflict: OnConflict, step_rows: u32) -> Command {

@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 use ratoon_api::files::Chunk;
+use ratoon_model::pack::Pack;
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::event::Kind;
 
-use crate::pack::Pack;
-use crate::proto::internal::v1::{AddChunks, FeedCursor, NewPack};
-use crate::proto::v1::{self, event::Kind};
 use crate::state::files;
 use crate::state::read::{self, ScanBudget, UsageOptions};
 use crate::state::testing::*;
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// The namespace `pr` with a record, a chunk, a load, a slot and a dropped collection.
 struct Past {

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
 
-use crate::kv::View;
-use crate::proto::internal::v1::{FeedCursor, PageRequest, WantedRange};
-use crate::proto::v1;
 use crate::state::read::page_cursor::PageCursor;
 use crate::state::read::{self, Against, DiffOptions, Direction, ScanBudget};
+use crate::state::replication::messages::{PageRequest, WantedRange};
 use crate::state::testing::*;
 use crate::state::{RequestError, files, replication};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 const SCOPES: [&str; 5] = ["default/c", "default/d", "default", "branch/c", "branch"];
 const SIZE: ScanBudget = ScanBudget { rows: 3, bytes: 9_999 };
@@ -97,7 +98,7 @@ impl Walk<'_> {
 
     /// Reads that name a revision or an index.
     fn revisions(&mut self) {
-        use Revision::{Ago, Index, SourceIndex, Time, Within};
+        use ratoon_api::types::Revision::{Ago, Index, SourceIndex, Time, Within};
         let view = self.view;
         let scope = &self.scope.clone();
         for number in self.numbers.clone() {

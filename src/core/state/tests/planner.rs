@@ -1,10 +1,10 @@
 //! The planner of garbage collection: when a pass is due, the size of steps, and termination.
 
-use crate::codec::stored;
-use crate::kv::Family;
-use crate::limits::HORIZONS_MOVED_MAX;
+use ratoon_model::kv::Family;
+use ratoon_model::limits::HORIZONS_MOVED_MAX;
+
 use crate::state::testing::*;
-use crate::state::{Planner, Step, StepSizes, catalog, key, read, rows};
+use crate::state::{Planner, Step, StepSizes, catalog, key, read, rows, stored};
 
 fn purges(done: &[Done]) -> Vec<&Purge> {
     done.iter()

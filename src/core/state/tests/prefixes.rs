@@ -1,10 +1,11 @@
 //! The places of S3 prefixes, and the limit of a namespace's collections.
 
-use crate::limits::{
+use ratoon_model::limits::{
     MIB, NAMESPACE_COLLECTIONS_MAX, PREFIX_COLLECTIONS_MAX, SCAN_PAGE_READ_BYTES_MAX,
 };
-use crate::proto::internal::v1::{PlacePrefix, ReceivePage, Upload};
-use crate::proto::v1;
+use ratoon_model::proto::internal::v1::{PlacePrefix, ReceivePage, Upload};
+use ratoon_model::proto::v1;
+
 use crate::state::prefixes::{Place, has_collection, place_of};
 use crate::state::read;
 use crate::state::replication::UploadPages;

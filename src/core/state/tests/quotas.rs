@@ -1,6 +1,7 @@
 //! Quotas of namespaces.
 
-use crate::proto::v1;
+use ratoon_model::proto::v1;
+
 use crate::state::quotas::VERSION_OVERHEAD_BYTES;
 use crate::state::read;
 use crate::state::testing::*;

@@ -1,9 +1,9 @@
 //! Merges and updates of namespaces in which collections were dropped and renamed.
 
 use ratoon_api::diff::CollectionChanges;
+use ratoon_model::kv::Family;
+use ratoon_model::proto::{failure_from_proto, v1};
 
-use crate::kv::Family;
-use crate::proto::{failure_from_proto, v1};
 use crate::state::key::BRANCH_BASE;
 use crate::state::read::{self, Against, DiffOptions, Direction};
 use crate::state::testing::*;

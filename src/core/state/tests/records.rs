@@ -1,16 +1,16 @@
 //! Writes and their preconditions.
 
-use crate::proto::v1;
 use bytes::Bytes;
-
-use crate::kv::Family;
-use crate::limits::{
+use ratoon_model::kv::Family;
+use ratoon_model::limits::{
     BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, BATCH_WRITES_MAX, CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX,
     VALUE_BYTES_MAX,
 };
+use ratoon_model::proto::v1;
+use ratoon_model::types::validate_writes;
+
 use crate::state::read;
 use crate::state::testing::*;
-use crate::types::validate_writes;
 
 fn get(replica: &Replica, key: &str) -> Option<Record> {
     read::get(&replica.view(), &collection("c"), key.as_bytes(), &Revision::Now).unwrap()

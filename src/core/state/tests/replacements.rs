@@ -1,10 +1,11 @@
 //! Loads that replace records within limits, and the cancellation of large writes.
 
-use crate::kv::Family;
-use crate::proto::Run;
-use crate::proto::v1::cancel_merge_request::Which;
-use crate::proto::v1::replacement::RemovedMax;
-use crate::proto::v1::{self, Replacement};
+use ratoon_model::kv::Family;
+use ratoon_model::proto::Run;
+use ratoon_model::proto::v1::cancel_merge_request::Which;
+use ratoon_model::proto::v1::replacement::RemovedMax;
+use ratoon_model::proto::v1::{self, Replacement};
+
 use crate::state::testing::*;
 use crate::state::{read, rows};
 

@@ -1,8 +1,9 @@
 //! Restores of collections and namespaces, from their history and from a copy.
 
+use ratoon_model::proto::{internal, v1};
+
 use super::rearrangements::{DAY_MS, START, change, complete, content, finish};
 use super::reverts::revert;
-use crate::proto::v1;
 use crate::state::read::{self, Against, DiffOptions};
 use crate::state::testing::*;
 
@@ -86,9 +87,7 @@ fn readers_see_the_old_content_until_the_last_step_and_a_failure_at_any_step_kee
         while content(&replica, "shop") != START {
             assert_eq!(content(&replica, "shop"), before, "{mishap}");
             let mut failed = replica.fork();
-            failed
-                .run(crate::proto::internal::v1::AdvanceMerge { began_index, is_disk_full: true })
-                .unwrap();
+            failed.run(internal::v1::AdvanceMerge { began_index, is_disk_full: true }).unwrap();
             assert_refused(finish(&mut failed, "shop", began_index), Code::DiskFull);
             assert_eq!(content(&failed, "shop"), before, "{mishap}");
             complete(&mut failed, "shop", command.clone()).unwrap();

@@ -1,9 +1,11 @@
 //! Reverts of merges, deletions, drops and restores.
 
+use ratoon_model::kv::Family;
+use ratoon_model::proto::v1;
+
 use super::rearrangements::{
     DAY_MS, START, branched, change, complete, content, diff, finish, merge,
 };
-use crate::proto::v1;
 use crate::state::read::{self, Against};
 use crate::state::testing::*;
 
@@ -127,7 +129,7 @@ fn a_collection_that_a_merge_has_dropped_is_kept_as_long_as_the_log_says() {
     replica.fork().run(restore_dropped("shop/a")).unwrap();
     wait_days(&mut replica, 6);
     assert_refused(replica.run(restore_dropped("shop/a")), Code::CollectionNotFound);
-    assert_eq!(replica.count(crate::kv::Family::Records), 1);
+    assert_eq!(replica.count(Family::Records), 1);
 }
 
 #[test]

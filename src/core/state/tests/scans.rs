@@ -1,11 +1,11 @@
 //! Scans: bounds, pages, cursors, and consistency.
 
 use bytes::Bytes;
-
-use crate::limits::{
+use ratoon_model::limits::{
     SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX, SCAN_PAGE_ROWS_MAX, VALUE_BYTES_MAX,
     VERSION_STEPS_MAX,
 };
+
 use crate::state::testing::*;
 use crate::state::{DigestRun, RequestError, content_digest, read};
 

@@ -1,6 +1,7 @@
 //! Sessions: retries execute once, and the number of sessions is limited.
 
-use crate::limits::SESSIONS_MAX;
+use ratoon_model::limits::SESSIONS_MAX;
+
 use crate::state::testing::*;
 use crate::state::{State, read};
 

@@ -3,12 +3,12 @@
 
 use proptest::prelude::*;
 use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
+use ratoon_model::limits::CHUNK_NAMESPACES_MAX;
+use ratoon_model::proto::internal::v1::{AddChunks, SweepChunks};
 
 use super::accounting::{DAY_MS, add, content, list_of, put_file, upload, upload_list};
 use super::claims::sees;
 use super::quotas::used;
-use crate::limits::CHUNK_NAMESPACES_MAX;
-use crate::proto::internal::v1::{AddChunks, SweepChunks};
 use crate::state::testing::*;
 use crate::state::{files, read};
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
 
-use crate::kv::View;
-use crate::proto::internal::v1::{PageRequest, WantedRange};
-use crate::proto::v1;
 use crate::state::read::page_cursor::PageCursor;
 use crate::state::read::{self, Against, DiffOptions, ScanBudget};
 use crate::state::replication;
+use crate::state::replication::messages::{PageRequest, WantedRange};
 use crate::state::testing::*;
 
 const KEYS: [&str; 4] = ["deleted", "expired", "in-range", "replaced"];

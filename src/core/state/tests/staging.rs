@@ -1,6 +1,7 @@
 //! Large merges concurrently with the writers of their target.
 
-use crate::kv::Family;
+use ratoon_model::kv::Family;
+
 use crate::state::read;
 use crate::state::testing::*;
 

@@ -1,13 +1,14 @@
 //! Join tokens and enrollment.
 
-use crate::codec::stored::{self, Token};
-use crate::kv::Family;
-use crate::limits::{
+use ratoon_model::kv::Family;
+use ratoon_model::limits::{
     ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
 };
+use ratoon_model::types::JoinKeys;
+
 use crate::state::key::Key;
+use crate::state::stored::{self, Token};
 use crate::state::testing::*;
-use crate::types::JoinKeys;
 
 fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<EncodedResponse, Failure> {
     replica.run(Command::create_token(hash, ttl_ms, false, String::new()))

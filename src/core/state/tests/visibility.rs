@@ -2,11 +2,11 @@
 
 use prost::Message;
 use ratoon_api::files::File;
+use ratoon_model::proto::{loaded_to, v1};
 
 use super::replication::{fetch, start};
-use crate::proto::internal::v1::PageRequest;
-use crate::proto::{loaded_to, v1};
 use crate::state::read::{self, ScanBudget};
+use crate::state::replication::messages::PageRequest;
 use crate::state::testing::*;
 use crate::state::{replication, rows};
 

@@ -33,16 +33,16 @@ mod windows;
 
 use std::ops::RangeInclusive;
 
-use crate::codec::stored::Layer;
-use crate::kv::View;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Index, LayerId};
+use watermarks::version_at;
+use windows::next_window;
 
 use super::apply::Execution;
 use super::change_log::first_version;
 use super::error::StateError;
 use super::key::Key;
-use watermarks::version_at;
-use windows::next_window;
+use super::stored::Layer;
 
 pub use publications::{DeletedRows, Publications, Published, adoption};
 pub use times::arrival_unix_ms;

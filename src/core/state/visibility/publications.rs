@@ -14,14 +14,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::stored::{Layer, Publication, Stamp, Visible};
-use crate::kv::View;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Index, LayerId};
 
 use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
+use crate::state::stored::{Layer, Publication, Stamp, Visible};
 
 /// The id of the publication for everything below an adopted layer. No staging begins at this index.
 const ADOPTION: Index = 0;

@@ -11,9 +11,8 @@
 //! The third time is kept for each key. One floor for the whole cluster would let a clock that was
 //! once years ahead skew the times of all later keys.
 
-use crate::codec::stored::{Arrival, Stamp, Visible};
-use crate::kv::View;
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::View;
+use ratoon_model::types::{Index, LayerId};
 
 use super::Published;
 use crate::state::apply::Execution;
@@ -21,6 +20,7 @@ use crate::state::commits::last_commit;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
+use crate::state::stored::{Arrival, Stamp, Visible};
 
 /// The resolution of dates in HTTP.
 const SECOND_MS: u64 = 1_000;

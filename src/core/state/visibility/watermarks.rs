@@ -19,14 +19,12 @@
 //! sees only the versions up to 10. The row of a thaw has no time.
 
 use bytes::Bytes;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::GARBAGE_STEP_BYTES_MAX;
+use ratoon_model::proto::internal::v1::AdvanceLayer;
+use ratoon_model::types::{Code, CollectionName, CommitTime, Failure, Index, LayerId};
 
 use super::DeletedRows;
-use crate::codec::stored::{Commit, CommitTime, FreezeReason, Frozen, Layer, Watermark};
-use crate::kv::{Family, View};
-use crate::limits::GARBAGE_STEP_BYTES_MAX;
-use crate::proto::internal::v1::AdvanceLayer;
-use crate::types::{Code, CollectionName, Failure, Index, LayerId};
-
 use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
@@ -34,6 +32,7 @@ use crate::state::key::Key;
 use crate::state::quotas::type_charge;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
+use crate::state::stored::{Commit, FreezeReason, Frozen, Layer, Watermark};
 
 /// The last watermark or thaw of a layer at or before an index. `first_watermark` is 0 if there has
 /// been none.

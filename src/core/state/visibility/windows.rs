@@ -18,10 +18,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{AtIndex, Layer, Record, Staging};
-use crate::kv::{Family, View};
-use crate::types::{Index, LayerId};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::types::{Index, LayerId};
 
 use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from, first_version, version_floor};
@@ -31,6 +29,7 @@ use crate::state::read::lookup::Lookup;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::rows;
+use crate::state::stored::{AtIndex, Layer, Record, Staging};
 use crate::state::write::SortedRecords;
 
 /// From the staged version to the index that has published it. The window of a running merge has no

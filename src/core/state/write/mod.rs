@@ -11,32 +11,28 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use increment::add_to;
+use patch::merge_patch;
 use ratoon_api::files::{chunks_of, content_bytes};
-
-use super::quotas::{VERSION_OVERHEAD_BYTES, type_charge};
-use crate::codec::stored::{
-    self, Change, CollectionEntry, Counts, Layer, Record, RunningTime, Settings, Visible,
-};
-use crate::kv::Family;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
-use crate::proto::v1;
-use crate::types::{
-    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, ShownDuration, Write,
-    WriteBatch, escape,
+use ratoon_model::kv::Family;
+use ratoon_model::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
+use ratoon_model::proto::v1;
+use ratoon_model::types::{
+    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, RunningTime,
+    ShownDuration, Write, WriteBatch, at_write, batch_too_large, escape, validate_writes,
 };
 
 use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::{Key, after_prefix, record_row, versions_of};
+use super::quotas::{VERSION_OVERHEAD_BYTES, type_charge};
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
 use super::rows::KeyRange;
+use super::stored::{self, Change, CollectionEntry, Counts, Layer, Record, Settings, Visible};
 use super::transaction::ChainedPut;
-use crate::types::{at_write, batch_too_large, validate_writes};
-use increment::add_to;
-use patch::merge_patch;
 
 /// Content type of a record that a patch or an increment creates, unless the collection has a default.
 const JSON: &str = "application/json";

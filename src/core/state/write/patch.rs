@@ -8,9 +8,9 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ratoon_model::limits::JSON_DEPTH_MAX;
 use serde_json::value::RawValue;
 
-use crate::limits::JSON_DEPTH_MAX;
 use crate::state::json::{MEMBER_WORK_BYTES, members, parse};
 
 /// Applies `patch` to `document`; an absent document counts as `{}`. The error says which of the

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use ratoon_core::limits::MIB;
+use ratoon_model::limits::MIB;
 
 use super::Pieces;
 use crate::s3::error::{Outcome, Refusal, refusal};

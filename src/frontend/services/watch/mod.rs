@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ratoon_core::limits::{KEY_BYTES_MAX, KIB, REPLICATION_HEARTBEAT_MS};
-use ratoon_core::proto::internal::v1::FeedCursor;
-use ratoon_core::proto::v1::{WatchRequest, WatchResponse};
-use ratoon_core::proto::{consistency_from, revision_from};
 use ratoon_core::state::read::{self, ScanBudget};
-use ratoon_core::types::{Code, Consistency, Failure, Permission, RegisteredClient, Scope};
+use ratoon_model::limits::{KEY_BYTES_MAX, KIB, REPLICATION_HEARTBEAT_MS};
+use ratoon_model::proto::internal::v1::FeedCursor;
+use ratoon_model::proto::v1::{WatchRequest, WatchResponse};
+use ratoon_model::proto::{consistency_from, revision_from};
+use ratoon_model::types::{Code, Consistency, Failure, Permission, RegisteredClient, Scope};
 use tokio::time::Instant;
 
 pub(super) use self::shared::SharedFeeds;

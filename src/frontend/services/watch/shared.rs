@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ratoon_core::limits::MIB;
-use ratoon_core::proto::internal::v1::FeedCursor;
 use ratoon_core::state::read::{self, ScanBudget};
-use ratoon_core::types::{CollectionId, Consistency, Failure, Scope};
+use ratoon_model::limits::MIB;
+use ratoon_model::proto::internal::v1::FeedCursor;
+use ratoon_model::types::{CollectionId, Consistency, Failure, Scope};
+use ratoon_node::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::HEARTBEAT;
 use super::subscribers::{Delivery, SubscriberId, Subscribers};
 use crate::pipeline::{Budget, Resource, blocking};
-use ratoon_node::Handle;
 
 /// The limit for one round, that is, one read of the shared feed. If there are more changes, the
 /// watches read them by themselves.

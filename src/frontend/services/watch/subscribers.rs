@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use ratoon_core::limits::KIB;
-use ratoon_core::proto::internal::v1::FeedCursor;
-use ratoon_core::proto::v1::Event;
-use ratoon_core::proto::v1::event::Kind;
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::internal::v1::FeedCursor;
+use ratoon_model::proto::v1::Event;
+use ratoon_model::proto::v1::event::Kind;
 use tokio::sync::Notify;
 
 use crate::pipeline::Units;
@@ -194,7 +194,7 @@ impl Subscribers {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_core::proto::v1::Record;
+    use ratoon_model::proto::v1::Record;
 
     use super::*;
     use crate::pipeline::{Budget, Resource};

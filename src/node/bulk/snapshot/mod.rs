@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ratoon_core::codec::bulk::BulkFile;
 use ratoon_core::replica::Dialled;
-use ratoon_core::types::NodeId;
+use ratoon_model::codec::bulk::BulkFile;
+use ratoon_model::types::NodeId;
 use ratoon_snapshot::SnapshotSource;
 use ratoon_snapshot::proto::ByteRange;
 use ratoon_snapshot::proto::receiver::HelpRequest;

@@ -7,16 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tempfile::TempDir;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
-
-use crate::bulk::testing::{PATIENCE, TestNode, content, pack_id};
-use ratoon_core::codec::bulk::BulkFile;
-use ratoon_core::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
-use ratoon_core::manifest::{self, is_immutable};
-use ratoon_core::proto::internal::v1::RowsRequest;
-use ratoon_core::types::{ClusterId, ConfState, NodeId, SnapshotId};
+use ratoon_model::codec::bulk::BulkFile;
+use ratoon_model::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
+use ratoon_model::manifest::{self, is_immutable};
+use ratoon_model::proto::internal::v1::RowsRequest;
+use ratoon_model::types::{ClusterId, ConfState, NodeId, SnapshotId};
 use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
 use ratoon_snapshot::manifest::Part;
@@ -27,6 +22,11 @@ use ratoon_snapshot::{
     SnapshotOffer, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
 use ratoon_storage::checkpoint::{build_manifest, live_file};
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::bulk::testing::{PATIENCE, TestNode, content, pack_id};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 
@@ -52,7 +52,7 @@ impl Source {
         fs::write(directory.join("CURRENT"), b"MANIFEST-000005\n").unwrap();
         fs::write(directory.join("OPTIONS-000007"), b"").unwrap();
         let options = BuildOptions {
-            cluster: ratoon_core::manifest::cluster_id(CLUSTER),
+            cluster: manifest::cluster_id(CLUSTER),
             index: 40,
             term: 2,
             metadata: manifest::metadata(&ConfState { voters: vec![1], ..Default::default() }),
@@ -74,7 +74,7 @@ impl Source {
         };
         SnapshotReference {
             id: meta.id,
-            cluster: ratoon_core::manifest::cluster_id(CLUSTER),
+            cluster: manifest::cluster_id(CLUSTER),
             total_bytes: meta.bytes,
             parts: meta.parts,
             manifest_bytes: meta.manifest_bytes,

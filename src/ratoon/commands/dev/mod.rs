@@ -24,10 +24,10 @@ use ratoon_cli::end::signal_with_grace;
 use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::{DevArguments, DevVerb};
 use ratoon_client::{Client, Profile};
-use ratoon_core::limits::ACCESS_TOKEN_TTL_MS_MAX;
-use ratoon_core::proto::v1::CreateAccessTokenRequest;
-use ratoon_core::types::{Code, Failure, Name};
 use ratoon_harness::{ClusterOptions, Launcher};
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::proto::v1::CreateAccessTokenRequest;
+use ratoon_model::types::{Code, Failure, Name};
 use ratoon_runner::{ChaosCluster, Timeline};
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::steps::Step;
 use ratoon_client::Profile;
-use ratoon_core::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure};
 use ratoon_runner::Report;
 use serde_json::Value;
 

@@ -4,11 +4,10 @@
 use std::fs;
 use std::sync::Arc;
 
-use slog::{Discard, Logger, o};
-
-use ratoon_core::limits::CHUNK_BYTES_MIN;
-use ratoon_core::types::ConfState;
 use ratoon_fuzz::{Target, Verdict, bounded};
+use ratoon_model::limits::CHUNK_BYTES_MIN;
+use ratoon_model::manifest;
+use ratoon_model::types::ConfState;
 use ratoon_snapshot::manifest::{Manifest, Part, encode_manifest};
 use ratoon_snapshot::proto::receiver::{Finding, RecordedPart};
 use ratoon_snapshot::proto::record::{encode_last_status, encode_pull_record};
@@ -18,6 +17,7 @@ use ratoon_snapshot::store::{DigestCache, Staging, StagingOptions};
 use ratoon_snapshot::{
     ClusterId, Digest, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
+use slog::{Discard, Logger, o};
 
 const CLUSTER: ClusterId = ClusterId([3; 16]);
 const CONTENT: &[u8] = b"a part of one chunk, partly staged";
@@ -33,10 +33,7 @@ fn manifest() -> Manifest {
         cluster: CLUSTER,
         index: 9,
         term: 2,
-        metadata: ratoon_core::manifest::metadata(&ConfState {
-            voters: vec![1],
-            ..ConfState::default()
-        }),
+        metadata: manifest::metadata(&ConfState { voters: vec![1], ..ConfState::default() }),
         chunk_bytes: CHUNK_BYTES_MIN,
         parts: vec![part("000010.sst"), part("CURRENT")],
         created_unix_ms: 1,

@@ -10,13 +10,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, RunningTime};
 
-use crate::codec::stored::{CommitTime, RunningTime};
 use crate::state::catalog;
 use crate::state::error::{RequestError, StateError};
 use crate::state::expiries::{ExpiryKey, ExpiryTable, LayerClock};
 use crate::state::read::read_view::BEFORE_EXPIRY;
-use crate::types::{Code, Failure, Index, LayerId};
 
 /// The maximum number of series that a page merges, beyond the first of each table. Clocks never
 /// step so often, but a client that pushes records can choose their deadlines.

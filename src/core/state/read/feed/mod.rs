@@ -19,13 +19,13 @@ mod reader;
 mod spans;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{Cluster, Placement};
-use crate::kv::View;
-use crate::limits::KEY_BYTES_MAX;
-use crate::proto::internal::v1::FeedCursor;
-use crate::proto::v1::{self, event::Kind};
-use crate::types::{Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::limits::KEY_BYTES_MAX;
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::event::Kind;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, Scope,
+};
 
 use self::expiries::Position;
 use self::spans::Spans;
@@ -36,7 +36,9 @@ use super::read_view::{require_applied, tag_row};
 use crate::state::commits::{index_at, last_commit, may_have_committed};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::stored::{Cluster, Placement};
 use crate::state::{catalog, epochs, namesakes, read, rows};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// A change. `changes.proto` explains the fields.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -69,19 +71,6 @@ pub struct FeedPage {
     pub caught_up: bool,
     /// The work of reading the page, expressed as the bytes of records that take as long to read.
     pub cost_bytes: u64,
-}
-
-impl FeedCursor {
-    /// The newest index of which its reader has seen something.
-    pub fn read_at(&self) -> Index {
-        self.min_index.max(self.index.saturating_sub(1))
-    }
-
-    /// Whether the cursor's commit time is no longer stored. A feed then cannot tell if the cursor
-    /// comes from a different Raft log.
-    pub fn is_unprovable(&self, view: &dyn View) -> Result<bool, StateError> {
-        Ok(self.min_ms > 0 && last_commit(view, self.min_ms)?.is_none())
-    }
 }
 
 /// The first bytes of a digest, where a collision does little harm.
@@ -382,4 +371,10 @@ fn gap(scope: &Scope, cursor: &FeedCursor, to: Index) -> RequestError {
          longer history or a named watch keeps changes longer"
     );
     Failure::new(Code::BelowGcHorizon, message).hint(hint).into()
+}
+
+/// Whether the cursor's commit time is no longer stored. A feed then cannot tell if the cursor
+/// comes from a different Raft log.
+pub fn is_unprovable(cursor: &FeedCursor, view: &dyn View) -> Result<bool, StateError> {
+    Ok(cursor.min_ms > 0 && last_commit(view, cursor.min_ms)?.is_none())
 }

@@ -21,13 +21,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::Message;
-
-use crate::codec::stored::{Applied, Change, Layer, Record as Row};
-use crate::kv::{Family, View};
-use crate::limits::{RANGE_CACHE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
-use crate::proto::internal::v1::FeedCursor;
-use crate::proto::v1::event::Kind;
-use crate::types::{CollectionId, Index, Scope};
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::{RANGE_CACHE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use ratoon_model::proto::v1::event::Kind;
+use ratoon_model::types::{CollectionId, Index, Scope};
 
 use super::expiries::{Candidate, Candidates, EXTRA_SERIES_MAX, Position};
 use super::spans::{Span, Spans};
@@ -40,7 +37,9 @@ use crate::state::read::lookup::{Lookup, Value};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::range_deletions::ROW_COST_BYTES;
 use crate::state::read::read_view::{ReadView, readable_at};
+use crate::state::stored::{Applied, Change, Layer, Record as Row};
 use crate::state::{catalog, rows, visibility};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// The `version` of a cursor that is before all events of its index and collection.
 const OPENING: Index = 0;

@@ -13,18 +13,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::codec::stored::{CollectionEvent, Counters, Layer, Placement};
-use crate::kv::View;
-use crate::proto::internal::v1::FeedCursor;
-use crate::proto::v1::event::Kind;
-use crate::types::{Code, CollectionId, Failure, Index, Scope};
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1::event::Kind;
+use ratoon_model::types::{Code, CollectionId, Failure, Index, Scope};
 
 use super::{FeedEvent, gap};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::lookup::Value;
+use crate::state::stored::{CollectionEvent, Counters, Layer, Placement};
 use crate::state::{catalog, rows};
+use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// A collection from one of its events to the next.
 pub struct Span {

@@ -5,18 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ratoon_api::files::{ChunkRef, content_bytes};
+use ratoon_model::kv::View;
+use ratoon_model::limits::MIB;
+use ratoon_model::proto::v1::FileStorage;
+use ratoon_model::types::{Index, RunningTime};
 
 use super::{Part, share};
-use crate::codec::stored::{LayerRef, RunningTime};
-use crate::kv::View;
-use crate::limits::MIB;
-use crate::proto::v1::FileStorage;
 use crate::state::error::{RequestError, StateError};
-use crate::state::files;
 use crate::state::gc::rules::{VersionRow, versions};
 use crate::state::read::range_deletions::RangeDeletionMap;
-use crate::state::rows;
-use crate::types::Index;
+use crate::state::stored::LayerRef;
+use crate::state::{files, rows};
 
 /// The maximum bytes of rows and lists that one measurement reads. That covers about 400 GB of
 /// large files.

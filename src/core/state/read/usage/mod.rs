@@ -10,19 +10,19 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::KIB;
+use ratoon_model::proto::v1::{self, UsedBytes};
+use ratoon_model::types::{
+    CollectionId, CollectionName, Index, LayerId, Name, RegisteredClient, ShownDuration,
+};
+
 use self::content::Content;
-use crate::codec::stored::{Layer, Slot};
-use crate::kv::{Family, View};
-use crate::limits::KIB;
-use crate::proto::v1::{self, UsedBytes};
-use crate::state::change_log;
 use crate::state::error::StateError;
 use crate::state::key::RetainedBy;
 use crate::state::rows::{self, KeyRange};
-use crate::state::{catalog, files, namesakes, quotas};
-use crate::types::{
-    CollectionId, CollectionName, Index, LayerId, Name, RegisteredClient, ShownDuration,
-};
+use crate::state::stored::{Layer, Slot};
+use crate::state::{catalog, change_log, files, namesakes, quotas};
 
 const COLLECTIONS_LISTED_MAX: usize = 2_000;
 const HOLDERS_LISTED_MAX: usize = 8;

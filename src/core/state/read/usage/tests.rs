@@ -1,9 +1,9 @@
 use bytes::Bytes;
 use ratoon_api::files::{Chunk, File};
+use ratoon_model::pack::{Pack, StoredChunk};
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
 
 use super::*;
-use crate::pack::{Pack, StoredChunk};
-use crate::proto::internal::v1::{AddChunks, NewPack};
 use crate::state::testing::*;
 
 fn measured_by(replica: &Replica, grants: &[&str]) -> v1::Usage {

@@ -1,9 +1,9 @@
 //! Expiries in a mirror, whose time is that of its source, and so can go back.
 
 use super::*;
-use crate::proto::internal::v1::WantedRange;
-use crate::proto::internal::v1::wanted_range::Kind;
 use crate::state::catalog;
+use crate::state::replication::messages::WantedRange;
+use crate::state::replication::messages::wanted_range::Kind;
 
 const TTL_MS: u64 = 1_000_000;
 

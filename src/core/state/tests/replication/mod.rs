@@ -7,14 +7,14 @@ mod locks;
 use bytes::Bytes;
 use prost::Message;
 use ratoon_fuzz::{Target, Verdict};
+use ratoon_model::kv::Family;
+use ratoon_model::proto::decode_bounded;
+use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
+use ratoon_model::proto::v1::{self, ReplicationState};
 
 use super::feeds::Watch;
 use super::quotas::{filling, used};
-use crate::kv::Family;
-use crate::proto::decode_bounded;
-use crate::proto::internal::v1::{Page, PageRequest};
-use crate::proto::internal::v1::{ReceivePage, ReplicationProgress};
-use crate::proto::v1::{self, ReplicationState};
+use crate::state::replication::messages::{Page, PageRequest};
 use crate::state::testing::*;
 use crate::state::{Planner, RequestError, read, replication};
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use ratoon_model::proto::v1::event::Kind;
+
 use super::Run;
 use super::model::{
     ClientWrite, Content, Item, KEYS, Key, changed_keys, content, key_of, values_of,
 };
-use crate::proto::v1::event::Kind;
 use crate::state::read::{self, ScanBudget};
 use crate::state::testing::*;
 use crate::state::tests::visibility::history_of;

@@ -9,17 +9,16 @@ mod checks;
 mod model;
 mod operations;
 
-use crate::proto::v1;
 use std::collections::{BTreeMap, VecDeque};
 
-use proptest::prelude::*;
-
-use crate::proto::failure_from_proto;
-use crate::proto::internal::v1::AdvanceMerge;
-use crate::state::read;
-use crate::state::testing::*;
 use model::{ClientWrite, Content, Values, advanced, client_write, content, values, values_of};
 use operations::{OPERATIONS, Operation, Setup};
+use proptest::prelude::*;
+use ratoon_model::proto::internal::v1::AdvanceMerge;
+use ratoon_model::proto::{failure_from_proto, v1};
+
+use crate::state::read;
+use crate::state::testing::*;
 
 const STEPS_MAX: usize = 200;
 

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
+use ratoon_model::proto::{loaded_to, v1};
 
 use super::Case;
 use super::model::{FILE_SIZES, Item, KEYS, Key, Values, chunk, content, values_of};
-use crate::proto::{loaded_to, v1};
 use crate::state::testing::*;
 use crate::state::tests::chunks::upload;
 

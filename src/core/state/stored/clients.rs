@@ -1,0 +1,128 @@
+//! Rows of clients: their credentials, their sessions, and the audit log.
+
+use bincode::{BorrowDecode, Encode};
+use ratoon_model::codec::DecodeError;
+use ratoon_model::types;
+
+use super::CommitTime;
+
+/// A client that may use the cluster; its name is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Client {
+    /// Hash of its public key.
+    pub key: [u8; 32],
+    /// The grants as text, sorted.
+    pub grants: Vec<String>,
+    pub disabled: bool,
+}
+
+impl From<&types::RegisteredClient> for Client {
+    fn from(client: &types::RegisteredClient) -> Self {
+        Client { key: client.key, grants: client.grants.to_texts(), disabled: client.disabled }
+    }
+}
+
+impl Client {
+    /// Converts the row whose key is `name`.
+    pub fn into_client(self, name: types::Name) -> Result<types::RegisteredClient, DecodeError> {
+        let Client { key, grants, disabled } = self;
+        let client = types::RegisteredClient::new(name, key, types::Grants::parse(&grants)?);
+        Ok(types::RegisteredClient { disabled, ..client })
+    }
+}
+
+/// An access token; its client and its id are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AccessToken {
+    pub hash: [u8; 32],
+    pub expires: CommitTime,
+}
+
+/// The permission of a guest in a clone; client and namespace are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Invitation {
+    /// The permission, spelled as in a grant.
+    pub permission: String,
+}
+
+/// An administrative change; its index is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AuditEntry {
+    /// Commit time, ms since 1970.
+    pub unix_ms: u64,
+    /// The client that made it; empty: a node.
+    pub client: String,
+    /// The kind of change in human-readable form, like `drop collection`.
+    pub action: String,
+    /// What was changed.
+    pub object: String,
+}
+
+/// The entries of one client in one part of the audit log; part and client are the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct AuditShare {
+    /// The number of entries; never 0.
+    pub entries: u64,
+    /// A lower bound of the indexes of these entries.
+    pub from: u64,
+}
+
+/// A client session; its id is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Session {
+    /// The client that opened it; empty: a node.
+    pub client: String,
+    /// Index of the last entry that used it.
+    pub last_use: u64,
+    /// Sequence of the last command executed; 0 before the first.
+    pub sequence: u64,
+    /// The cached response to that command.
+    pub outcome: Option<Answer>,
+}
+
+/// An idempotency key; its client and its number are the key of the row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct UsedKey(pub u64);
+
+/// The cached response to a command.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Answer {
+    /// Index at which the command was executed.
+    pub index: u64,
+    /// The beginning of the command's digest, which distinguishes a retry from a different command.
+    pub command: [u8; 16],
+    pub outcome: Outcome,
+}
+
+/// The result of a command.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub enum Outcome {
+    /// The encoded response.
+    Succeeded(Vec<u8>),
+    Failed {
+        /// The name of the error code.
+        code: String,
+        /// Whether to retry: 0 never, 1 later, 2 unknown.
+        retry: u8,
+        message: String,
+        hint: String,
+    },
+}
+
+/// The last holder of a lock; its name is the key. The lock expires at its deadline.
+#[derive(Default, Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Lock {
+    /// The fencing token; 0: nobody can renew the lock.
+    pub fence: u64,
+    /// The time from a renewal to the deadline.
+    pub reserved_ms: u64,
+    /// The client that has acquired it; empty: a node.
+    pub client: String,
+    /// What the holder has said about itself.
+    pub holder: String,
+    pub acquired_unix_ms: u64,
+}
+
+/// The number of a client's locks; the name of the client is the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct LockCount(pub u64);

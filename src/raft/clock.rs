@@ -1,0 +1,164 @@
+//! The cluster's clock: the commit time of new entries, and steps (jumps) of the wall-clock time.
+//!
+//! A leader stamps entries with the monotonic clock of the state, which it continues with its own
+//! monotonic clock. The wall-clock time of the state thus keeps running, whatever happens to the
+//! clocks of the machines. The leader compares it with those clocks: it follows a small difference,
+//! and commits a step for a larger difference.
+//!
+//! Whether the clock of a machine is wrong is judged by the clocks of the voters, never by an entry:
+//! an entry can be of any age when it is applied. The leader hears all those clocks, and its
+//! heartbeats, which overtake appends, pass the result on.
+
+use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN, TIME_STEP_MS_MAX};
+use ratoon_model::types::{Command, CommitTime, Index, Now};
+
+use super::PeerReport;
+use super::context::Leadership;
+use super::core::Core;
+
+pub(super) struct StateClock {
+    /// Commit time of the newest applied entry.
+    applied: CommitTime,
+    /// The highest time of an entry, proposed or applied, by the monotonic clock of the state.
+    newest_ms: u64,
+    /// The monotonic clock of the state minus the monotonic clock of this machine.
+    offset_ms: i64,
+    /// The last entry of the log when this node started.
+    started_after: Index,
+    /// How far the wall-clock time has jumped forward without a confirmation, as of the newest
+    /// applied entry; `None` before the first entry.
+    unconfirmed_ms: Option<u64>,
+    /// See `Core::clock_ahead_ms`.
+    machine_ahead_ms: i64,
+}
+
+impl StateClock {
+    pub fn new(applied: CommitTime, now: Now, started_after: Index) -> StateClock {
+        let mut clock = StateClock {
+            applied,
+            newest_ms: applied.monotonic_ms,
+            offset_ms: 0,
+            started_after,
+            unconfirmed_ms: None,
+            machine_ahead_ms: 0,
+        };
+        clock.set(now, applied.monotonic_ms);
+        clock
+    }
+
+    fn set(&mut self, now: Now, monotonic_ms: u64) {
+        self.offset_ms = monotonic_ms.wrapping_sub(now.monotonic_ms).cast_signed();
+    }
+
+    /// The time of an entry proposed now.
+    pub fn now_ms(&self, now: Now) -> u64 {
+        let now_ms = now.monotonic_ms.wrapping_add_signed(self.offset_ms);
+        // A running leader proposes entries more often than this, so a larger gap means that the
+        // machine was suspended. The wall-clock time then catches up with a step, as after a
+        // restart.
+        match now_ms < self.newest_ms.saturating_add(CLOCK_STEP_MS_MIN) {
+            true => now_ms.max(self.newest_ms),
+            false => self.newest_ms,
+        }
+    }
+
+    /// The wall-clock time of an entry proposed now.
+    fn unix_ms(&self, now: Now) -> u64 {
+        self.applied.after(self.now_ms(now).saturating_sub(self.applied.monotonic_ms)).unix_ms
+    }
+
+    /// Returns the timestamp for a new entry.
+    pub fn stamp(&mut self, now: Now) -> u64 {
+        let now_ms = self.now_ms(now);
+        if now_ms < now.monotonic_ms.wrapping_add_signed(self.offset_ms) {
+            self.set(now, now_ms);
+        }
+        self.newest_ms = now_ms;
+        now_ms
+    }
+
+    /// Updates the clock after entries were applied. A leader's clock is already ahead of these
+    /// entries, unless a step was confirmed. Returns whether the wall-clock time has jumped forward
+    /// without a confirmation since the last call.
+    pub fn note_applied(
+        &mut self,
+        now: Now,
+        (time, unconfirmed_ms): (CommitTime, u64),
+        leads: bool,
+    ) -> bool {
+        let before_ms = self.unconfirmed_ms.replace(unconfirmed_ms);
+        self.applied = time;
+        if !leads || time.monotonic_ms > self.now_ms(now) {
+            self.newest_ms = time.monotonic_ms;
+            self.set(now, time.monotonic_ms);
+        }
+        before_ms.is_some_and(|before_ms| before_ms < unconfirmed_ms)
+    }
+
+    /// Compares this machine's clock with the time in a heartbeat of the leader.
+    pub fn note_heartbeat(&mut self, now: Now, report: &PeerReport) {
+        let ahead_of_leader_ms = now.unix_ms.wrapping_sub(report.sent_unix_ms).cast_signed();
+        self.machine_ahead_ms = ahead_of_leader_ms.saturating_add(report.clock_ahead_ms);
+    }
+}
+
+impl Core {
+    /// How far this machine's clock is ahead of the clocks of most voters; negative: behind. It is
+    /// 0 while no leader is reachable.
+    pub fn clock_ahead_ms(&self) -> i64 {
+        if self.membership.is_led() { self.cx.clock.machine_ahead_ms } else { 0 }
+    }
+
+    /// Compares this machine's clock with those of the voters, while this node leads.
+    pub(super) fn compare_clocks(&mut self) {
+        let cx = &mut self.cx;
+        if cx.leads()
+            && let Some(agreed_ms) = self.membership.time_of_day(cx, cx.clock.unix_ms(cx.now))
+        {
+            cx.clock.machine_ahead_ms = cx.now.unix_ms.wrapping_sub(agreed_ms).cast_signed();
+        }
+    }
+
+    /// Keeps the wall-clock time of the state correct while this node leads.
+    pub(super) fn keep_time(&mut self) {
+        let cx = &mut self.cx;
+        // Wait until `clock_set_at` is applied: before that, an earlier step may not be applied
+        // here yet.
+        let is_settled = |term: &&Leadership| cx.applied() >= term.clock_set_at;
+        let Some(term) = cx.leadership.as_ref().filter(is_settled) else { return };
+        // All nodes were down, and the log contains nothing since.
+        let has_time = term.has_time;
+        let were_all_off = !has_time && term.first_index == cx.clock.started_after + 1;
+        let entry_ms = cx.clock.now_ms(cx.now);
+        let shown_ms = cx.clock.unix_ms(cx.now);
+        let unix_ms = self.membership.time_of_day(cx, shown_ms).unwrap_or(shown_ms);
+        let by_ms = unix_ms.wrapping_sub(shown_ms).cast_signed();
+        let proposed = if by_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX {
+            // A short step after a restart of all nodes needs no confirmation.
+            let is_confirmed = were_all_off && by_ms < CLOCK_STEP_MS_MIN.cast_signed();
+            let proposed = cx.propose_command(Command::step_clock(by_ms, is_confirmed));
+            if proposed.is_ok() {
+                slog::info!(cx.logger, "the clock of the cluster is set"; "by_ms" => by_ms);
+            }
+            Some(proposed)
+        } else {
+            cx.clock.set(cx.now, entry_ms.saturating_add_signed(by_ms));
+            // The last entry of the predecessor may have taken long to commit, and reads use the
+            // time of the newest entry.
+            let is_due = !has_time || entry_ms >= cx.clock.newest_ms + TIME_STEP_MS_MAX;
+            if is_due { Some(cx.propose(&[])) } else { None }
+        };
+        let Some(term) = &mut cx.leadership else { return };
+        match proposed {
+            None => term.has_time = true,
+            Some(Ok(index)) => {
+                term.has_time = true;
+                term.clock_set_at = index;
+            }
+            // The next tick retries.
+            Some(Err(failure)) => {
+                slog::debug!(cx.logger, "the time was not proposed"; "error" => %failure);
+            }
+        }
+    }
+}

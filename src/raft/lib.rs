@@ -1,0 +1,53 @@
+//! The Raft core of a node: all decisions, no I/O.
+//!
+//! `Core` wraps raft-rs's RawNode. It takes `Input`s, returns `Output`s, and reads the log through
+//! the `LogStore` trait. It does not interpret commands or transfer snapshots. raft-rs and its
+//! protobuf types are used only in this crate.
+
+// Generated protobuf types have no constructors.
+#![allow(clippy::field_reassign_with_default)]
+
+mod admission;
+mod applying;
+mod catch_up;
+mod clock;
+mod commit_notice;
+mod compaction;
+mod config;
+mod context;
+mod core;
+mod disk_space;
+mod disk_speed;
+mod flow_control;
+mod install;
+mod io;
+mod leadership;
+mod log_view;
+mod log_writes;
+mod membership;
+mod message_validation;
+mod pacing;
+mod priority;
+mod progress;
+mod proposals;
+mod pulls;
+mod reads;
+mod ready;
+mod refill;
+mod repaired;
+mod requests;
+mod snapshot_build;
+mod snapshot_progress;
+mod wire;
+
+#[cfg(test)]
+mod tests;
+
+pub use self::core::Core;
+pub use config::{Boot, Config, Halt};
+pub use io::{
+    Answer, AppliedReply, AttemptId, CheckedClient, ClientRequest, Condition, Input,
+    InstalledState, Offer, Output, PeerReport, RaftStatus, RequestId, Route, SnapshotMeta,
+};
+pub use refill::can_be_refilled;
+pub use wire::{logged_entry, normal_entry};
