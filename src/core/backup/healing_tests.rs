@@ -265,7 +265,8 @@ fn a_backup_saves_the_files_of_a_pack_with_a_corrupt_index_and_reports_packs_tha
         *pack = bytes.into();
     }
     let corrupt = cluster.packs()[0].0;
-    cluster.back_up().unwrap_err();
+    cluster.back_up().unwrap();
+    assert_eq!(cluster.restored(Revision::Now).unwrap(), "f=file(600)");
     cluster.until(|| cluster.packs().iter().all(|(id, row)| *id != corrupt || row.live_bytes == 0));
     cluster.back_up().unwrap();
     assert_eq!(cluster.progress().left_out_packs, 0);

@@ -101,7 +101,7 @@ impl Uploader {
     /// Copies a pack from the cluster to the backup. Returns `None` if the cluster has deleted the
     /// pack meanwhile.
     pub async fn put_pack(&self, id: PackId, row: PackRow) -> Result<Option<StoredPack>, Failure> {
-        let pack = match Packs::new(self.host.clone()).fetch(id, &row).await {
+        let pack = match Packs::new(self.host.clone()).fetch_or_rebuild(id, &row).await {
             Err(_) if files::pack(&*self.host.state()?, id)?.is_none() => return Ok(None),
             fetched => fetched?,
         };

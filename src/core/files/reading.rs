@@ -285,6 +285,17 @@ impl Packs {
     pub async fn fetch(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
         Ok(Pack::of_stored(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
     }
+
+    /// Like `fetch`, but rebuilds a corrupt index. The pack's id proves that the result is complete.
+    pub async fn fetch_or_rebuild(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
+        match self.fetch(id, row).await {
+            Err(failure) if failure.code == Code::Corrupt => {
+                let pack = Pack::of_stored(id.deadline_ms, self.salvage(id, row, |_| true).await);
+                if pack.id == id { Ok(pack) } else { Err(failure) }
+            }
+            fetched => fetched,
+        }
+    }
 }
 
 fn no_intact_copy(id: PackId) -> Failure {
