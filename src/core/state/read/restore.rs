@@ -275,8 +275,15 @@ fn require_no_lost_tag(
     let Some(tag) = tags(view, dropped)?.difference(&kept).next().cloned() else { return Ok(()) };
     let name = &dropped.name;
     let message = format!("the restore would drop {name}, and with it the tag {tag}");
-    let hint =
-        format!("move it to another namespace, or first run `ratoon collection drop {name}`");
+    let hint = match copy {
+        Some(_) => format!(
+            "the backup has a tag that {name} lacks. To keep both, restore it under another name \
+             with --into; otherwise first run `ratoon tag drop {name} {tag}`"
+        ),
+        None => {
+            format!("move it to another namespace, or first run `ratoon collection drop {name}`")
+        }
+    };
     Err(Failure::new(Code::HasDependants, message).hint(hint).into())
 }
 

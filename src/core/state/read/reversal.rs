@@ -51,7 +51,13 @@ pub fn reversals(
     let found = entries_at(view, scope, index)?;
     let Some(Logged { siblings, .. }) = found.first() else {
         let message = format!("the log of {scope} has no change at index {index}");
-        let hint = "`ratoon log` shows the changes that can be reverted; `ratoon restore` undoes any other";
+        let name = scope.name.as_ref().map_or("NAME", |name| name.as_str());
+        let hint = format!(
+            "to undo the write of one key, run `ratoon restore {}/{name}@{} KEY`; `ratoon log` \
+             without a key shows what can be reverted",
+            scope.namespace,
+            index.saturating_sub(1)
+        );
         return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
     };
     let is_incomplete = scope.name.is_none() && found.len() as u64 <= *siblings;
