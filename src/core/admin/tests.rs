@@ -4,7 +4,7 @@
 use futures::future::pending;
 
 use super::*;
-use crate::memory::testing::Cluster;
+use crate::memory::testing::{Cluster, noise};
 use crate::raft::RaftStatus;
 use crate::state::read;
 use crate::types::{
@@ -64,6 +64,17 @@ fn neither_a_repeated_nor_a_refused_enrollment_costs_an_entry() {
     assert_eq!(join(&cluster, SECRET_HASH, "new"), Ok(Enrolled { node, is_repeated: true }));
     assert_eq!(join(&cluster, [6; 32], "new").unwrap_err().code, Code::TokenUnknown);
     assert_eq!(read::applied(&*cluster.view()).unwrap(), applied);
+}
+
+#[test]
+fn a_node_with_packs_that_others_lack_is_not_removed_without_force() {
+    let cluster = Cluster::of(3);
+    cluster.cut_off(2, true);
+    cluster.write_file("f", &noise(1, 600));
+
+    let removed =
+        cluster.machine.run(remove_node(&cluster.host(), &administrator(), NodeId(2), false));
+    assert!(removed.unwrap_err().hint.contains("--force"));
 }
 
 #[test]
