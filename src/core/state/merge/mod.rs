@@ -45,7 +45,7 @@ use crate::limits::MERGES_OF_CLIENT_BYTES_MAX;
 use crate::proto::internal::v1::{LayerAt, Merge, MergeAddition, MergePart, merge::Phase};
 use crate::proto::v1::{self, log_entry::Kind};
 use crate::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, Permission,
+    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, OnConflict, Permission,
     RegisteredClient, Revision, Scope,
 };
 
@@ -55,7 +55,7 @@ use super::key::{Key, RetainedBy};
 use super::quotas::FULL_OVERDRAFT;
 use super::quotas::with_overhead;
 use super::read::branch::{Branch, Direction, Member, Pair, is_changed_since, members, source_of};
-use super::read::diff::{Comparison, Difference, Resolver};
+use super::read::diff::{Choice, Comparison, Difference, Resolver};
 use super::read::lookup::Value;
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::{ReadView, require_applied};
@@ -132,6 +132,19 @@ impl Merge {
 
     fn status_mut(&mut self) -> &mut v1::MergeResponse {
         self.status.get_or_insert_default()
+    }
+
+    /// Adds resolved conflicts to the status.
+    fn count(&mut self, choices: impl IntoIterator<Item = Choice>) {
+        let status = self.status_mut();
+        for Choice { side, resolution } in choices {
+            status.kept_conflicts += u64::from(side == OnConflict::Ours);
+            if let Some(used) = resolution
+                && let Err(position) = status.used_resolutions.binary_search(&used)
+            {
+                status.used_resolutions.insert(position, used);
+            }
+        }
     }
 
     fn began_index(&self) -> Index {
@@ -433,9 +446,11 @@ impl Execution<'_> {
         self.allow_overdraft(merge.overdraft_bytes());
         let mut budget = merge.budget();
         let mut all = Vec::new();
+        let mut choices = Vec::new();
         let mut is_complete = true;
         for part in &merge.parts {
-            let (values, next_key) = self.compare_page(&merge, part, &Bytes::new(), &mut budget)?;
+            let (values, next_key) =
+                self.compare_page(&merge, part, &Bytes::new(), &mut budget, &mut choices)?;
             all.push(values);
             is_complete =
                 next_key.is_none() && (all.len() == merge.parts.len() || !budget.is_spent());
@@ -444,6 +459,7 @@ impl Execution<'_> {
             }
         }
         if is_complete {
+            merge.count(choices);
             self.publish_merge(&mut merge, all)?;
             return Ok(v1::MergeResponse { index: self.index(), ..merge.status_mut().clone() });
         }
@@ -455,6 +471,7 @@ impl Execution<'_> {
             let target: Scope = merge.status_mut().target.parse()?;
             self.require_quota(&target.namespace, bytes as u64)?;
         }
+        merge.kept_collections = merge.status_mut().kept_conflicts;
         self.begin_attempt(&mut merge, false)?;
         self.require_merge_capacity(&merge)?;
         merge.enlarge_steps();
@@ -519,13 +536,14 @@ impl Execution<'_> {
     }
 
     /// The values to write from a key on, and the key at which the next page begins. That key is None
-    /// after the last page.
+    /// after the last page. Adds the resolved conflicts to `choices`.
     fn compare_page(
         &self,
         merge: &Merge,
         part: &MergePart,
         from: &Bytes,
         budget: &mut ScanBudget,
+        choices: &mut Vec<Choice>,
     ) -> Result<(Values, Option<Bytes>), RequestError> {
         let target = self.layer(part.target_layer)?;
         let page = self.comparison(merge, part, &target)?.page(
@@ -537,6 +555,7 @@ impl Execution<'_> {
         self.work_bytes
             .update(|bytes| bytes + page.spent.bytes as usize + page.spent.rows * ROW_COST_BYTES);
         *budget = budget.minus(page.spent).minus_bytes(self.count_metadata(page.range_bytes));
+        choices.extend(page.choices);
         let values =
             page.differences.into_iter().map(|difference| part.accept(&target, difference));
         Ok((values.collect::<Result<_, _>>()?, page.next_key))

@@ -127,6 +127,7 @@ impl Execution<'_> {
         let mut branch = Branch::default();
         for decision in arrangement.decisions {
             decision.require_resolved()?;
+            merge.count(decision.choice);
             if decision.is_addition() {
                 branch.additions.extend(decision.theirs);
             } else {

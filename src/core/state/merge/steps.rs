@@ -37,6 +37,7 @@ use crate::state::apply::Execution;
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
+use crate::state::read::diff::Choice;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
 use crate::state::write::{Values, records_of};
@@ -49,7 +50,8 @@ const DEFERRED_KEY_WEIGHT: usize = 8;
 const OUTCOME_KEPT_MS: u64 = 24 * 3_600_000;
 
 /// A key that a client has written. If the merge must still write it, the bytes that its comparison reads.
-type Written = (Bytes, Option<usize>);
+/// If it is a conflict now, how the rules resolve that.
+type Written = (Bytes, Option<usize>, Option<Choice>);
 
 #[derive(PartialEq, Eq)]
 enum Progress {
@@ -84,6 +86,7 @@ impl Execution<'_> {
         merge.set_phase(Phase::Staging);
         merge.catch_up_steps = 0;
         merge.deferred_bytes = 0;
+        merge.status_mut().kept_conflicts = merge.kept_collections;
         for part in &mut merge.parts {
             let mut layer = self.layer(part.target_layer)?;
             self.begin_staging(&mut layer, blocks_writers);
@@ -189,12 +192,14 @@ impl Execution<'_> {
             if budget.is_spent() {
                 return Ok(false);
             }
+            let mut choices = Vec::new();
             let (values, next_key) = if merge.is_load() {
                 let from = from.clone();
                 self.removal_page(merge, from, budget)?
             } else {
-                self.compare_page(merge, part, from, budget)?
+                self.compare_page(merge, part, from, budget, &mut choices)?
             };
+            merge.count(choices);
             let part = &mut merge.parts[number];
             let mut layer = self.layer(part.target_layer)?;
             part.changed +=
@@ -243,10 +248,11 @@ impl Execution<'_> {
         let (mut written, is_complete) = self.compare_written(merge, part, layer, budget)?;
         // In another order, each seek in the change log could step over all rows that this entry
         // has deleted.
-        written.sort_by(|(one, _), (other, _)| one.cmp(other));
-        for (key, read_bytes) in written {
+        written.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+        for (key, read_bytes, choice) in written {
             if self.unstage(part.target_layer, layer, &key)? {
                 part.changed -= 1;
+                merge.count(choice);
             }
             // A key that is written again counts again, because its value may have grown.
             match (read_bytes, part.deferred.binary_search(&key)) {
@@ -293,11 +299,11 @@ impl Execution<'_> {
                 return Ok((written, false));
             }
             let work_bytes = Cell::new(0);
-            let difference = match &mut comparing {
+            let (difference, choice) = match &mut comparing {
                 Some((comparison, lookup)) if bounds.contains(&key) => {
                     comparison.at(lookup, &key, &work_bytes)?
                 }
-                _ => None,
+                _ => (None, None),
             };
             let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
             let staged = self.staged_row(part.target_layer, layer, &key)?;
@@ -306,7 +312,7 @@ impl Execution<'_> {
             }
             let bytes = work_bytes.get().max(staged.map_or(0, |row| row.read_bytes()));
             *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
-            written.push((key, value.map(|_| work_bytes.get())));
+            written.push((key, value.map(|_| work_bytes.get()), choice));
         }
         if let Some((_, lookup)) = &comparing {
             *budget = budget.minus_bytes(self.count_metadata(lookup.range_bytes));
@@ -329,7 +335,7 @@ impl Execution<'_> {
             let comparison = self.comparison(merge, part, &layer)?;
             let mut lookup = comparison.lookup(&self.transaction);
             for key in &part.deferred {
-                let difference = comparison.at(&mut lookup, key, &self.work_bytes)?;
+                let (difference, _) = comparison.at(&mut lookup, key, &self.work_bytes)?;
                 values.extend(
                     difference.map(|difference| part.accept(&layer, difference)).transpose()?,
                 );

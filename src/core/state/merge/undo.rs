@@ -77,6 +77,7 @@ impl Execution<'_> {
 
         for Reversal { decision, contents } in reversals {
             decision.require_resolved()?;
+            merge.count(decision.choice);
             merge.rearrangements.extend(decision.rearrangement(&scope.namespace));
             if let Some(contents) = contents {
                 merge.parts.extend(self.part_of_reversal(decision, contents)?);

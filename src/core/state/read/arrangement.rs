@@ -26,6 +26,7 @@ use crate::kv::View;
 use crate::types::{CollectionId, CollectionName, Index, MergeRules, Name, OnConflict};
 
 use super::branch::Member;
+use super::diff::Choice;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows;
@@ -52,6 +53,8 @@ pub struct Decision {
     pub name: Option<Name>,
     /// Describes the conflict: the rest of a sentence that begins with the name of the collection.
     pub conflict: Option<String>,
+    /// How the rules have resolved a conflict.
+    pub choice: Option<Choice>,
     /// Whether the decision holds only as long as ours is not written. A write would make it a
     /// conflict.
     pub must_stay_unchanged: bool,
@@ -105,15 +108,15 @@ pub fn decide(
     tags_since: Index,
 ) -> Result<Vec<Decision>, RequestError> {
     let namespace = rows::find::<Namespace>(view, &Key::Namespace(target.clone()))?;
-    let of_collections = rules.resolutions.iter().filter(|resolution| resolution.key.is_empty());
+    let of_collections = Choice::of_resolutions(rules).filter(|(rule, _)| rule.key.is_empty());
     let theirs = collections.iter().filter_map(|sides| sides.theirs.as_ref());
     let arranger = Arranger {
         view,
         target,
         is_protected: namespace.is_some_and(|namespace| namespace.is_protected()),
         tags_since,
-        on_conflict: rules.on_conflict(),
-        choices: of_collections.map(|rule| (rule.collection.as_str(), rule.take())).collect(),
+        otherwise: Choice::default_of(rules),
+        choices: of_collections.map(|(rule, choice)| (rule.collection.as_str(), choice)).collect(),
         their_names: theirs.map(|side| side.name().as_str()).collect(),
     };
     let mut decisions = Vec::with_capacity(collections.len());
@@ -152,8 +155,8 @@ struct Arranger<'a> {
     target: &'a Name,
     is_protected: bool,
     tags_since: Index,
-    on_conflict: OnConflict,
-    choices: BTreeMap<&'a str, OnConflict>,
+    otherwise: Choice,
+    choices: BTreeMap<&'a str, Choice>,
     their_names: BTreeSet<&'a str>,
 }
 
@@ -161,15 +164,18 @@ impl Arranger<'_> {
     fn decide(&self, sides: &Sides) -> Result<Decision, StateError> {
         let Sides { ours, theirs, .. } = sides;
         let chosen = sides.label().and_then(|name| self.choices.get(name.as_str()));
-        let choice = chosen.copied().unwrap_or(self.on_conflict);
+        let choice = chosen.copied().unwrap_or(self.otherwise);
+        let verdict = self.verdict(sides)?;
+        let is_conflict = matches!(verdict, Verdict::Conflict(_) | Verdict::Forbidden(_));
         let take = |side: &Option<Side>| Decision {
             ours: ours.as_ref().map(|ours| ours.member.clone()),
             theirs: theirs.as_ref().map(|theirs| theirs.member.clone()),
             name: side.as_ref().map(|side| side.name().clone()),
             conflict: None,
+            choice: is_conflict.then_some(choice),
             must_stay_unchanged: false,
         };
-        Ok(match (self.verdict(sides)?, choice) {
+        Ok(match (verdict, choice.side) {
             (Verdict::Ours, _)
             | (Verdict::Conflict(_) | Verdict::Forbidden(_), OnConflict::Ours) => take(ours),
             (Verdict::Theirs, _)
@@ -180,7 +186,7 @@ impl Arranger<'_> {
                 Decision { must_stay_unchanged: true, ..take(theirs) }
             }
             (Verdict::Conflict(reason) | Verdict::Forbidden(reason), _) => {
-                Decision { conflict: Some(reason), ..take(ours) }
+                Decision { conflict: Some(reason), choice: None, ..take(ours) }
             }
         })
     }

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::kv::View;
-use crate::types::{KeyBounds, MergeRules, OnConflict};
+use crate::types::{KeyBounds, MergeRules, OnConflict, Resolution};
 use ratoon_api::files::{FILE_TYPE, File};
 
 use super::diff_candidates::Candidates;
@@ -38,9 +38,19 @@ pub struct Difference {
     pub is_conflict: bool,
 }
 
+/// The side that the rules of a merge take in a conflict.
+#[derive(Clone, Copy, Default)]
+pub struct Choice {
+    pub side: OnConflict,
+    /// The position of the resolution that says so, if there is one.
+    pub resolution: Option<u32>,
+}
+
 /// The first differences that fit a budget.
 pub struct Page {
     pub differences: Vec<Difference>,
+    /// One for each conflict that the rules have resolved.
+    pub choices: Vec<Choice>,
     /// The key at which to continue. None: this is the last page.
     pub next_key: Option<Bytes>,
     pub spent: ScanBudget,
@@ -51,9 +61,21 @@ pub struct Page {
 /// The rules of a merge for one collection.
 #[derive(Default)]
 pub struct Resolver {
-    on_conflict: OnConflict,
-    by_key: BTreeMap<Bytes, OnConflict>,
+    otherwise: Choice,
+    by_key: BTreeMap<Bytes, Choice>,
     by_field: bool,
+}
+
+impl Choice {
+    /// The choice for conflicts that no resolution names.
+    pub fn default_of(rules: &MergeRules) -> Choice {
+        Choice { side: rules.on_conflict(), resolution: None }
+    }
+
+    pub fn of_resolutions(rules: &MergeRules) -> impl Iterator<Item = (&Resolution, Choice)> {
+        let choice = |rule: &Resolution, at| Choice { side: rule.take(), resolution: Some(at) };
+        rules.resolutions.iter().zip(0..).map(move |(rule, at)| (rule, choice(rule, at)))
+    }
 }
 
 impl Resolver {
@@ -62,31 +84,38 @@ impl Resolver {
         // A resolution that names the collection comes last, and replaces a resolution that does
         // not.
         let of =
-            |name| rules.resolutions.iter().filter(move |resolution| resolution.collection == name);
-        let by_key =
-            of("").chain(of(target)).map(|resolution| (resolution.key.clone(), resolution.take()));
+            |name| Choice::of_resolutions(rules).filter(move |(rule, _)| rule.collection == name);
+        let by_key = of("").chain(of(target)).map(|(rule, choice)| (rule.key.clone(), choice));
         Resolver {
-            on_conflict: rules.on_conflict(),
+            otherwise: Choice::default_of(rules),
             by_key: by_key.collect(),
             by_field: rules.by_field,
         }
     }
 
-    /// The value of a key that both sides have changed.
+    /// The value of a key that both sides have changed, and the choice if it has needed one.
     fn resolve(
         &self,
         key: &Bytes,
         sides: [&Option<Value>; 3],
         work_bytes: &Cell<usize>,
-    ) -> Result<Option<Value>, Conflict> {
-        let side = self.by_key.get(key).copied().unwrap_or(self.on_conflict);
+    ) -> Result<(Option<Value>, Option<Choice>), Conflict> {
+        let choice = self.by_key.get(key).copied().unwrap_or(self.otherwise);
         if self.by_field
             && let [Some(base), Some(ours), Some(theirs)] = sides
-            && let Ok(merged) = merge_documents([base, ours, theirs], side, work_bytes)
         {
-            return Ok(Some(merged));
+            let merge = |side| merge_documents([base, ours, theirs], side, work_bytes);
+            if let Ok(merged) = merge(OnConflict::Refuse) {
+                return Ok((Some(merged), None));
+            }
+            if choice.side != OnConflict::Refuse
+                && let Ok(merged) = merge(choice.side)
+            {
+                return Ok((Some(merged), Some(choice)));
+            }
         }
-        choose(sides, side, |one, other| is_same(one, other)).cloned()
+        let chosen = choose(sides, choice.side, |one, other| is_same(one, other))?;
+        Ok((chosen.clone(), Some(choice)))
     }
 }
 
@@ -140,8 +169,9 @@ impl Comparison {
         let mut lookup = self.lookup(view);
         let work_bytes = Cell::new(0);
         let mut differences = Vec::new();
+        let mut choices = Vec::new();
         for (position, key) in keys.into_iter().take_while(is_in_page).enumerate() {
-            let difference = self.at(&mut lookup, &key, &work_bytes)?;
+            let (difference, choice) = self.at(&mut lookup, &key, &work_bytes)?;
             let spent_bytes = work_bytes.get() as u64;
             let is_over_budget = position >= budget.rows || spent_bytes > budget.bytes;
             if position > 0 && is_over_budget {
@@ -149,9 +179,11 @@ impl Comparison {
                 break;
             }
             differences.extend(difference);
+            choices.extend(choice);
         }
         Ok(Page {
             differences,
+            choices,
             next_key,
             spent: ScanBudget { rows, bytes: work_bytes.get() as u64 },
             range_bytes: range_bytes + lookup.range_bytes,
@@ -164,26 +196,28 @@ impl Comparison {
         lookup: &mut Lookup<'_>,
         key: &Bytes,
         work_bytes: &Cell<usize>,
-    ) -> Result<Option<Difference>, StateError> {
+    ) -> Result<(Option<Difference>, Option<Choice>), StateError> {
         let ours = lookup.value(&self.ours, key)?;
         let theirs = lookup.value(&self.theirs, key)?;
         let base = self.base.as_ref().map(|base| lookup.value(base, key)).transpose()?;
         let values = ours.iter().chain(&theirs).chain(base.iter().flatten());
         let read = 3 * key.len() + values.map(Value::size).sum::<usize>();
         work_bytes.update(|bytes| bytes + read);
-        let (theirs, is_conflict) = match &base {
-            _ if is_same(&ours, &theirs) => return Ok(None),
-            Some(base) if is_same(base, &theirs) => return Ok(None),
+        let (theirs, is_conflict, choice) = match &base {
+            _ if is_same(&ours, &theirs) => return Ok((None, None)),
+            Some(base) if is_same(base, &theirs) => return Ok((None, None)),
             Some(base) if !is_same(base, &ours) => {
                 match self.resolver.resolve(key, [base, &ours, &theirs], work_bytes) {
-                    Ok(resolved) if is_same(&resolved, &ours) => return Ok(None),
-                    Ok(resolved) => (resolved, false),
-                    Err(Conflict) => (theirs, true),
+                    Ok((resolved, choice)) if is_same(&resolved, &ours) => {
+                        return Ok((None, choice));
+                    }
+                    Ok((resolved, choice)) => (resolved, false, choice),
+                    Err(Conflict) => (theirs, true, None),
                 }
             }
-            _ => (theirs, false),
+            _ => (theirs, false, None),
         };
-        Ok(Some(Difference { key: key.clone(), ours, theirs, is_conflict }))
+        Ok((Some(Difference { key: key.clone(), ours, theirs, is_conflict }), choice))
     }
 }
 

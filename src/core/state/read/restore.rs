@@ -256,7 +256,7 @@ fn has_left_namespace(view: &dyn View, holder: &Member, index: Index) -> Result<
 }
 
 fn decision(ours: Option<Member>, theirs: Option<Member>, name: Option<Name>) -> Decision {
-    Decision { ours, theirs, name, conflict: None, must_stay_unchanged: false }
+    Decision { ours, theirs, name, conflict: None, choice: None, must_stay_unchanged: false }
 }
 
 /// The tags of a collection, except the temporary ones of its readers.

@@ -32,6 +32,20 @@ fn a_conflict_changes_nothing_unless_a_side_is_chosen() {
 }
 
 #[test]
+fn a_merge_counts_what_it_leaves_out_also_if_the_conflict_arises_while_it_runs() {
+    let mut replica = conflicting();
+    let at_once: v1::MergeResponse = decoded(replica.fork().run(merge(OnConflict::Ours, 0)));
+    assert_eq!(at_once.kept_conflicts, 1);
+
+    let began = replica.begin_merge(merge(OnConflict::Ours, 1));
+    replica.advance_merge(began, 1);
+    replica.edit("c", "a=ours z=again");
+    replica.finish_merge(began).unwrap();
+    let status = crate::state::read::describe_merge(&replica.view(), &name("default"), began);
+    assert_eq!(status.unwrap().kept_conflicts, 2);
+}
+
+#[test]
 fn the_same_change_on_both_sides_is_no_conflict() {
     let mut replica = conflicting();
     replica.edit("c", "z=theirs");
