@@ -57,7 +57,7 @@ struct Arguments {
     program: Option<PathBuf>,
     /// Keep data and logs even if the run passes.
     #[arg(long)]
-    keep: bool,
+    keep_data: bool,
 }
 
 #[tokio::main]
@@ -101,7 +101,7 @@ async fn execute(arguments: Arguments) -> Result<ExitCode> {
     let options = RunOptions {
         seed: arguments.seed,
         program: link_programs(arguments.program.as_deref(), programs.path())?,
-        keep: arguments.keep,
+        keep: arguments.keep_data,
         workload: Vec::new(),
     };
     let report = match SCRIPTS.iter().find(|script| script.name == name) {

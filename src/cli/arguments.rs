@@ -292,7 +292,7 @@ mod tests {
     /// Valid command lines, without the binary's name.
     const VALID_LINES: &[&str] = &[
         "init --data d",
-        "init --data d --listen-raft 127.0.0.1:1 --advertise-raft h:1 --listen-bulk 127.0.0.1:2 --advertise-bulk h:2 --listen-api 127.0.0.1:3 --advertise-api h:3 --listen-http 127.0.0.1:4 --profile p --profile-dir x",
+        "init --data d --listen-raft 127.0.0.1:1 --advertise-raft h:1 --listen-bulk 127.0.0.1:2 --advertise-bulk h:2 --listen-api 127.0.0.1:3 --advertise-api h:3 --listen-http 127.0.0.1:4 --profile p --config-dir x",
         "start --data d",
         "start --data d --join TOKEN --log-level debug --log-format json",
         "start --data d --peer a:7400 --peer [::1]:7400",

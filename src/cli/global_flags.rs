@@ -44,7 +44,7 @@ pub struct GlobalFlags {
     pub yes: bool,
     /// Directory that contains profiles/NAME.toml [default: ~/.config/ratoon].
     #[arg(long, global = true, value_name = "DIR", env = "RATOON_CONFIG_DIR")]
-    #[arg(hide_env_values = true, visible_alias = "profile-dir")]
+    #[arg(hide_env_values = true)]
     pub config_dir: Option<PathBuf>,
 }
 

@@ -76,7 +76,6 @@ pub enum Verb {
     },
     /// List this cluster's mirrors, fenced sources and fetched copies, and its mirrors in other
     /// clusters.
-    #[command(alias = "status")]
     List,
     /// Fail over: make a mirror writable, and its source read-only.
     #[command(after_help = PROMOTE_EXAMPLES)]

@@ -144,7 +144,7 @@ pub struct ChaosArguments {
     pub report: Option<PathBuf>,
     /// Keep data and logs for a week, even if the run passes.
     #[arg(long, requires = "scenario")]
-    pub keep: bool,
+    pub keep_data: bool,
     /// List the scenarios, like the command without arguments.
     #[arg(long, hide = true, conflicts_with = "scenario")]
     pub list: bool,
@@ -156,8 +156,7 @@ pub struct ChaosArguments {
 const INIT_EXAMPLES: &str = "\
 Creates the data directory with the node's identity, the cluster's CA, an empty state and
 ratoon.toml. Also creates a profile with a client certificate, which commands on this machine use to
-connect to the cluster. --profile sets the name of the profile, --config-dir (or --profile-dir) its
-directory.
+connect to the cluster. --profile sets the name of the profile, and --config-dir its directory.
 
 The command is idempotent, so a start script may repeat it. An existing node stays as it is, and
 gets no new profile. The command fails if a flag differs from the node's settings, or if the profile

@@ -30,7 +30,7 @@ pub async fn run(context: &Context, arguments: ChaosArguments) -> Result<(), Cli
     let options = RunOptions {
         seed: arguments.seed,
         program: own_program()?,
-        keep: arguments.keep,
+        keep: arguments.keep_data,
         workload: arguments.command,
     };
     let output = context.output;
