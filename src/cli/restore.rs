@@ -158,8 +158,6 @@ impl Restore {
             None => format!("index {}", response.from_index),
         };
         let what = format!("restored {} to {revision}", address::shown(target));
-        Done { what, response, left_out: 0, document }
-            .report(context, client, cluster.as_deref())
-            .await
+        Done { what, response, document }.report(context, client, cluster.as_deref()).await
     }
 }

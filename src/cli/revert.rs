@@ -5,8 +5,7 @@ use serde_json::json;
 
 use crate::address::{self, Location};
 use crate::context::Context;
-use crate::diff::choices::count_left_out;
-use crate::diff::merge::{Done, RuleFlags, conflict_hint, preview, print_conflicts};
+use crate::diff::merge::{Done, RuleFlags, conflict_hint, note_unused, preview, print_conflicts};
 use crate::diff::print::Printed;
 use crate::failure::CliError;
 use crate::log::NoteFlags;
@@ -48,7 +47,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let note = arguments.note.note()?;
 
     let client = context.patient(&context.client_of(profile.as_deref())?);
-    let diff = |rules| client.diff_of_revert(&scope, index, &rules, true);
+    let diff = || client.diff_of_revert(&scope, index, &rules, true);
     let refusal = |printed: &Printed| {
         let conflicts = text::counted(printed.conflicts, "conflict");
         let message =
@@ -58,19 +57,18 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         Failure::new(Code::MergeConflict, message).hint(conflict_hint(printed, &rules, hint))
     };
     if context.global.dry_run {
-        let printed = preview(context, &client, diff(rules.clone()), &scope).await?;
+        let printed = preview(context, &client, diff(), &scope).await?;
         return if printed.conflicts == 0 { Ok(()) } else { Err(refusal(&printed).into()) };
     }
 
-    let left_out = count_left_out(context, &rules, diff).await?;
     let response = match client.revert(&scope, index, &rules, note).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let printed = print_conflicts(context, &client, diff(rules.clone()), &scope).await?;
+            let printed = print_conflicts(context, &client, diff(), &scope).await?;
             return Err(if printed.conflicts == 0 { failure } else { refusal(&printed) }.into());
         }
         response => response?,
     };
-    let done =
-        Done { what: format!("reverted {what}@{index}"), response, left_out, document: json!({}) };
+    note_unused(context, &rules, &response);
+    let done = Done { what: format!("reverted {what}@{index}"), response, document: json!({}) };
     done.report(context, &client, profile.as_deref()).await
 }

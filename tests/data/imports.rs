@@ -72,7 +72,9 @@ fn a_revert_says_what_the_chosen_side_has_left_out() {
         index=$(ratoon log c --json | grep -o '\"index\":[0-9]*' | head -1 | cut -d : -f 2)
         ratoon put c a edited
         ratoon revert default/c@$index --ours --theirs-key typo >out 2>errors
-        grep 'left out: 1 conflict' out; grep 'typo has no conflict' errors";
+        grep 'left out: 1 conflict' out; grep 'typo has no conflict' errors
+        ratoon revert default/c@$index --ours-key a >out 2>errors
+        grep 'left out: 1 conflict' out; if grep 'no conflict' errors; then false; fi";
     run(&Cluster::of_one(&[]), steps);
 }
 

@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::choices::count_left_out;
 use super::print::{Form, Printed, Printer};
 use crate::address::{self, Location, Named};
 use crate::context::Context;
@@ -203,25 +202,22 @@ pub fn conflict_hint(printed: &Printed, rules: &MergeRules, to_choose: &str) -> 
 pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     let Merge { profile, clone, options } = &merge;
     let client = context.patient(&context.client_of(profile.as_deref())?);
-    let diff = |rules| {
-        client.diff_of_merge(clone.clone(), &MergeOptions { rules, ..options.clone() }, true)
-    };
+    let diff = || client.diff_of_merge(clone.clone(), options, true);
     if context.global.dry_run {
-        let printed = preview(context, &client, diff(options.rules.clone()), clone).await?;
+        let printed = preview(context, &client, diff(), clone).await?;
         return if printed.conflicts == 0 { Ok(()) } else { Err(merge.refusal(&printed).into()) };
     }
 
-    let left_out = count_left_out(context, &options.rules, diff).await?;
     let response = match client.merge(clone.clone(), options.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let printed =
-                print_conflicts(context, &client, diff(options.rules.clone()), clone).await?;
+            let printed = print_conflicts(context, &client, diff(), clone).await?;
             return Err(
                 if printed.conflicts == 0 { failure } else { merge.refusal(&printed) }.into()
             );
         }
         response => response?,
     };
+    note_unused(context, &options.rules, &response);
 
     let clone = address::shown(clone);
     let target = address::shown(&response.target.parse()?);
@@ -230,7 +226,7 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     } else {
         format!("merged {clone}@{} into {target}", response.from_index)
     };
-    let done = Done { what, response, left_out, document: json!({}) };
+    let done = Done { what, response, document: json!({}) };
     done.report(context, &client, profile.as_deref()).await
 }
 
@@ -258,13 +254,24 @@ pub async fn print_conflicts(
     Printer { output: context.output, form: Form::Conflicts }.all(client, diff, scope).await
 }
 
+/// Names the keys for which a side was chosen in vain, since they may be mistyped.
+pub fn note_unused(context: &Context, rules: &MergeRules, response: &v1::MergeResponse) {
+    for (Resolution { collection, key, .. }, position) in rules.resolutions.iter().zip(0..) {
+        if !response.used_resolutions.contains(&position) {
+            let slash = if collection.is_empty() { "" } else { "/" };
+            let key = text::escape(key);
+            context
+                .output
+                .note(&format!("{collection}{slash}{key} has no conflict, so no side is chosen"));
+        }
+    }
+}
+
 /// A completed merge, restore or revert.
 pub struct Done {
     /// Like "merged A into B".
     pub what: String,
     pub response: v1::MergeResponse,
-    /// The conflicts that were resolved in favour of the target.
-    pub left_out: u64,
     /// Further fields of the result.
     pub document: Value,
 }
@@ -277,8 +284,8 @@ impl Done {
         client: &Client,
         cluster: Option<&str>,
     ) -> Result<(), CliError> {
-        let Done { what, response, left_out, mut document } = self;
-        let v1::MergeResponse { changed, index, .. } = response;
+        let Done { what, response, mut document } = self;
+        let v1::MergeResponse { changed, index, kept_conflicts, .. } = response;
         let scope: Scope = response.target.parse()?;
 
         // The change is done, so the command must not fail now.
@@ -299,11 +306,10 @@ impl Done {
             lines[0] += &format!(": {} changed", text::counted(changed, "record"));
         }
         lines.extend(entries.iter().map(log::summary));
-        if left_out > 0 {
-            let conflicts = text::counted(left_out, "conflict");
+        if kept_conflicts > 0 {
+            let conflicts = text::counted(kept_conflicts, "conflict");
             lines.push(format!("  left out: {conflicts}, decided for ours"));
         }
-        document["kept_conflicts"] = left_out.into();
         document["collections"] = documents(&entries);
 
         let has_changed = changed > 0 || !entries.is_empty();

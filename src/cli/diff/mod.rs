@@ -1,6 +1,5 @@
 //! `diff`, and in `merge.rs` what the commands that apply a diff have in common.
 
-pub(crate) mod choices;
 pub(crate) mod merge;
 pub(crate) mod print;
 mod screen;
