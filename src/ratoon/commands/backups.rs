@@ -19,7 +19,7 @@ use ratoon_cli::progress::Progress;
 use ratoon_cli::{describe, parse, text};
 use ratoon_core::backup::{Download, Restore, restore_points};
 use ratoon_core::kv::View;
-use ratoon_core::proto::internal::v1::BackupPoint;
+use ratoon_core::proto::internal::v1::{BackupManifest, BackupPoint};
 use ratoon_core::proto::v1::BackupAction;
 use ratoon_core::state::files;
 use ratoon_core::state::lost_time::LostTime;
@@ -61,6 +61,34 @@ fn absolute(revision: Option<Revision>) -> Revision {
     }
 }
 
+/// Plans the restore of a revision. If the backup has none that early, the hint says which it has.
+async fn plan_at(
+    reader: &BackupReader<'_>,
+    manifest: &BackupManifest,
+    at: Option<Revision>,
+) -> Result<Restore, Failure> {
+    reader.plan_by(manifest, &absolute(at)).await.map_err(|failure| match failure.code {
+        Code::BackupNotFound => failure.hint(span_of_points(manifest)),
+        _ => failure,
+    })
+}
+
+/// Names the oldest and the newest restore point, for a hint.
+pub(super) fn span_of_points(manifest: &BackupManifest) -> String {
+    let points = restore_points(&manifest.points);
+    let shown = |(_, point): &(_, &BackupPoint)| describe::revision(point.index, point.unix_ms);
+    match &points[..] {
+        [] => "the first backup to this store has not completed".to_owned(),
+        [only] => format!("the only restore point is {}", shown(only)),
+        [oldest, .., newest] => format!(
+            "the oldest restore point is {}, and the newest is {}; `ratoon backup list URL \
+             --key-file FILE` shows all",
+            shown(oldest),
+            shown(newest)
+        ),
+    }
+}
+
 /// The result of a restore.
 pub struct Restored {
     pub point: BackupPoint,
@@ -82,7 +110,7 @@ pub async fn restore_cluster(
     let mut reader = BackupReader::open(url, &read_key(key_file)?, &progress)?;
     reader.allows_missing = arguments.allow_missing;
     let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
-    let mut plan = reader.plan_by(&manifest, &absolute(arguments.at.clone())).await?;
+    let mut plan = plan_at(&reader, &manifest, arguments.at.clone()).await?;
     let (losses, lost_time) =
         reader.restore_cluster((manifest, &mut plan), node, succession).await?;
     Ok(Some((Restored { point: plan.point, losses }, lost_time)))
@@ -109,8 +137,9 @@ pub(super) async fn with_state(
         let progress = |step: Download| bar.add(step.done_bytes());
         let mut reader = BackupReader::open(&source.url, &key, &progress)?;
         reader.allows_missing = allows_missing;
-        let at = absolute(source.at.clone());
-        let mut plan = context.waiting().for_answer(&source.url, reader.plan(&at)).await?;
+        let planning =
+            async { plan_at(&reader, &reader.manifest().await?, source.at.clone()).await };
+        let mut plan = context.waiting().for_answer(&source.url, planning).await?;
 
         let state = directory.path().join("state");
         let db = reader.state(&mut plan, &state, &ratoon_storage::Options::default()).await?;

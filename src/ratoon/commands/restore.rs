@@ -15,13 +15,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use serde_json::json;
 
-use super::backups::{Restored, with_state};
+use super::backups::{Restored, span_of_points, with_state};
 use super::losses::{losses_json, losses_text};
+use crate::service::BackupReader;
+use ratoon_cli::backup::read_key;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
-use ratoon_cli::parse;
 use ratoon_cli::progress::Progress;
 use ratoon_cli::restore::{BackupPart, Restore};
+use ratoon_cli::{address, parse};
 use ratoon_client::Client;
 use ratoon_core::backup::{self, RestoredChunks};
 use ratoon_core::files::ChunkSource;
@@ -52,9 +54,12 @@ pub async fn run(
     let client = context.patient(&reports);
 
     let staging = Staging::of(&client, &part, &restore, context.global.dry_run);
+    let key = read_key(&part.backup.key_file)?;
+    // A refusal waits until the copy is complete, so that the same command can continue with it.
+    let mut tags_checked = Ok(());
     let with_tags = restore.options.bounds == KeyBounds::default();
     let push = async |plan: &backup::Restore, view: Arc<dyn View>, bar: &Progress| {
-        let names = collections_in(&*view, &part.scope)?;
+        let names = collections_in(&*view, &part, &key).await?;
         let namespace = staging.open(plan.point.index, &restore.target.namespace).await?;
         let remote = Arc::new(ClientRemote::of(namespace.clone(), client.clone(), reports.clone()));
         let chunks = plan.chunks(view.clone());
@@ -62,6 +67,11 @@ pub async fn run(
         for source in names {
             let copy = CollectionName { namespace: namespace.clone(), name: source.name.clone() };
             sender.copy(&source, &copy, with_tags).await?;
+            if with_tags && tags_checked.is_ok() {
+                let target = name_in(&restore.target, &source.name);
+                tags_checked =
+                    require_same_tags(&client, &*sender.view, [&source, &copy, &target]).await;
+            }
         }
         Ok(())
     };
@@ -77,7 +87,10 @@ pub async fn run(
     keep_lost_files(&client, &losses.files, &restore.target, &namespace).await?;
     restore.options.source = Some(Scope { namespace: namespace.clone(), ..part.scope.clone() });
     let document = json!({"backup_index": point.index, "backup_unix_ms": point.unix_ms, "missing": losses_json(&losses)});
-    let applied = restore.apply(context, &client, Some((point.index, point.unix_ms)), document);
+    let applied = async {
+        tags_checked?;
+        restore.apply(context, &client, Some((point.index, point.unix_ms)), document).await
+    };
     if let Err(error) = applied.await {
         context.output.note(&format!(
             "the same command continues with the copy in {namespace}; to give up instead, run `ratoon \
@@ -104,7 +117,7 @@ async fn keep_lost_files(
     staging: &Name,
 ) -> Result<(), Failure> {
     for (CollectionName { name, .. }, key) in lost {
-        let live = target.with_name(target.name.as_ref().unwrap_or(name).clone());
+        let live = name_in(target, name);
         let copy = CollectionName { namespace: staging.clone(), name: name.clone() };
         let keep = async {
             let (action, _) = client.copy_of_file(&live, key.clone(), &Revision::Now).await?;
@@ -120,13 +133,86 @@ async fn keep_lost_files(
     Ok(())
 }
 
-fn collections_in(view: &dyn View, scope: &Scope) -> Result<Vec<CollectionName>, Failure> {
+/// The wanted collections of a restore point. If it has none, the hint leads to a point that has them.
+async fn collections_in(
+    view: &dyn View,
+    BackupPart { backup, scope, .. }: &BackupPart,
+    key: &[u8],
+) -> Result<Vec<CollectionName>, Failure> {
     let names = match scope.collection() {
         Some(name) => read::describe(view, &name).map(|_| vec![name]),
         None => read::collection_names(view, &scope.namespace),
     };
-    let hint = "this restore point lacks it; choose an earlier one, like NS/NAME@-1d";
-    names.map_err(|error| Failure::from(error).hint(hint))
+    let failure = match names.map_err(Failure::from) {
+        Err(failure)
+            if [Code::CollectionNotFound, Code::NamespaceNotFound].contains(&failure.code) =>
+        {
+            failure
+        }
+        names => return names,
+    };
+
+    let manifest = BackupReader::open(&backup.url, key, &drop)?.manifest().await?;
+    Err(failure.hint(format!(
+        "the restore point at index {} lacks it. `ratoon log` shows the index of its drop or \
+         purge: subtract 1, and restore {}@INDEX. Of this backup, {}",
+        read::applied(view)?,
+        address::shown(scope),
+        span_of_points(&manifest)
+    )))
+}
+
+/// Fails if a tag of the backup names other content in the target. The cluster compares tags only by
+/// their names, so it would keep the target's.
+async fn require_same_tags(
+    client: &Client,
+    view: &dyn View,
+    [source, copy, target]: [&CollectionName; 3],
+) -> Result<(), Failure> {
+    let id = match client.describe_collection(target).await {
+        Err(Failure { code: Code::CollectionNotFound | Code::NamespaceNotFound, .. }) => {
+            return Ok(());
+        }
+        found => found?.collection.unwrap_or_default().collection_id,
+    };
+    let is_original = id == read::describe(view, source)?.collection_id;
+    let present = client.list_tags(target).await?;
+
+    for wanted in lasting_tags(view, source)? {
+        let Some(namesake) = present.iter().find(|tag| tag.name == wanted.name) else { continue };
+        if is_original && (namesake.index, namesake.unix_ms) == (wanted.index, wanted.unix_ms) {
+            continue;
+        }
+
+        // An earlier restore has given the same tag another index, so only the content can tell.
+        let tag = &wanted.name;
+        let revision = Revision::Tag(Name::parse("tag", tag)?);
+        let mut diff = client.diff((target, &revision), (copy, &revision), true);
+        while let Some(page) = diff.next().await? {
+            if !page.differences.is_empty() {
+                let message =
+                    format!("{target}@{tag} has other content than the tag {tag} of the backup");
+                return Err(Failure::new(Code::AlreadyExists, message).hint(format!(
+                    "to keep both, restore the backup under another name with --into; otherwise \
+                     first run `ratoon tag drop {target} {tag}`"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The tags that come with a restore, oldest first.
+fn lasting_tags(view: &dyn View, source: &CollectionName) -> Result<Vec<v1::Tag>, Failure> {
+    let mut tags = read::list_tags_up_to(view, source, usize::MAX)?;
+    tags.retain(|tag| tag.expires_unix_ms.is_none());
+    tags.sort_by_key(|tag| tag.index);
+    Ok(tags)
+}
+
+/// The name that a collection of the backup gets in the target.
+fn name_in(target: &Scope, source: &Name) -> CollectionName {
+    target.with_name(target.name.as_ref().unwrap_or(source).clone())
 }
 
 /// The staging namespaces of one command. They differ in their restore point.
@@ -221,10 +307,8 @@ impl Sender<'_> {
                 Err(failure) if failure.code == Code::CollectionNotFound => Vec::new(),
                 known => known?,
             };
-            tags = read::list_tags_up_to(&*self.view, source, usize::MAX)?;
+            tags = lasting_tags(&*self.view, source)?;
             tags.retain(|tag| known.iter().all(|known| known.name != tag.name));
-            tags.retain(|tag| tag.expires_unix_ms.is_none());
-            tags.sort_by_key(|tag| tag.index);
         }
 
         for tag in tags {

@@ -131,6 +131,7 @@ impl<'a> BackupReader<'a> {
         self.corrupt_manifests.replace(corrupt);
         newest.ok_or_else(|| {
             Failure::new(Code::BackupNotFound, format!("there is no backup at {}", self.url))
+                .hint("check the URL; `ratoon backup list` shows where the cluster writes backups")
         })
     }
 
