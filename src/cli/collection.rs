@@ -13,7 +13,7 @@ use super::materialize;
 use super::output::{document, documents};
 use super::parse;
 use super::settings_flags::SettingsFlags;
-use super::undo::{self, Undo};
+use super::undo::{self, UndoCommand};
 use ratoon_api::proto::collection_from;
 use ratoon_api::types::{Code, Dependants, Failure, Name, Scope};
 use ratoon_api::v1;
@@ -307,7 +307,7 @@ async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), Cli
         };
         let history_ms = collections.iter().map(|collection| collection.history_ms()).min();
         steps.push(
-            Undo::revert(context, profile.as_deref(), &scope, response.index)
+            UndoCommand::revert(context, profile.as_deref(), &scope, response.index)
                 .within(history_ms.unwrap_or(0)),
         );
     }

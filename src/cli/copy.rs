@@ -11,7 +11,7 @@ use serde_json::json;
 use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
-use super::undo::{self, Keys, Undo};
+use super::undo::{self, Keys, UndoCommand};
 use super::{parse, text};
 use ratoon_api::types::{Expiry, Index, Revision, ScanOptions, ScanShow, Write};
 
@@ -49,6 +49,14 @@ pub enum Mode {
 }
 
 impl Arguments {
+    /// The directory whose records may be replaced; `None` for a single key.
+    pub fn target_directory(&self) -> Result<Option<(&Address, Bytes)>, CliError> {
+        if !self.recursive {
+            return Ok(None);
+        }
+        Ok(Some((&self.to, parse::directory(&self.new_key, false)?)))
+    }
+
     /// The old and the new key, or their prefixes. Fails if records cannot go from one to the other.
     fn paths(&self, context: &Context, mode: Mode) -> Result<(Bytes, Bytes), CliError> {
         let Arguments { from, to, recursive, .. } = self;
@@ -76,6 +84,11 @@ pub async fn run(context: &Context, arguments: Arguments, mode: Mode) -> Result<
     let (old, new) = arguments.paths(context, mode)?;
     let Arguments { from, to, recursive, .. } = arguments;
     let client = context.client(&from)?;
+    let history_ms = undo::history_ms(&client, &to.collection).await?;
+    let source_history_ms = match mode {
+        Mode::Move => Some(undo::history_ms(&client, &from.collection).await?),
+        Mode::Copy => None,
+    };
 
     let keys = if recursive {
         let options = ScanOptions {
@@ -119,10 +132,16 @@ pub async fn run(context: &Context, arguments: Arguments, mode: Mode) -> Result<
         shown += &format!(", and replaced {replaced}");
         let undo = |Address { profile, collection, .. }: &Address, key: &[u8]| {
             let keys = if recursive { Keys::Prefix(key) } else { Keys::One(key) };
-            Undo::restore(context, profile.as_deref(), &collection.into(), first_index - 1, keys)
+            UndoCommand::restore(
+                context,
+                profile.as_deref(),
+                &collection.into(),
+                first_index - 1,
+                keys,
+            )
         };
-        steps.extend((mode == Mode::Move).then(|| undo(&from, &old)));
-        steps.push(undo(&to, &new));
+        steps.extend(source_history_ms.map(|ms| undo(&from, &old).within(ms)));
+        steps.push(undo(&to, &new).within(history_ms));
     }
     undo::report(context, json!({"records": count, "replaced": replaced}), &shown, steps)
 }

@@ -11,11 +11,10 @@ use super::address::{self, Address};
 use super::context::Context;
 use super::failure::CliError;
 use super::output::document;
-use super::undo::{self, Keys, Undo};
+use super::undo::{self, Keys, UndoCommand};
 use super::{parse, text};
 use ratoon_api::types::{
-    CollectionName, Condition, DeleteRange, Failure, KeyBounds, Revision, ScanOptions, ScanShow,
-    Write,
+    Condition, DeleteRange, Failure, KeyBounds, Revision, ScanOptions, ScanShow, Write,
 };
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -109,7 +108,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let name = &arguments.target.collection;
     match deletion {
         Deletion::One(write) => {
-            let history_ms = history_ms(&client, name).await?;
+            let history_ms = undo::history_ms(&client, name).await?;
             let written = client.write([write.clone()]).await?;
             if written.existed != [true] {
                 let mut error = CliError::record_not_found(name, &write.key);
@@ -117,8 +116,13 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 return Err(error);
             }
             let index = written.version;
-            let undo =
-                Undo::restore(context, cluster, &name.into(), index - 1, Keys::One(&write.key));
+            let undo = UndoCommand::restore(
+                context,
+                cluster,
+                &name.into(),
+                index - 1,
+                Keys::One(&write.key),
+            );
             let shown = format!("deleted {} in {name}", text::escape(&write.key));
             undo::report(
                 context,
@@ -128,7 +132,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             )
         }
         Deletion::Range(range) => {
-            let history_ms = history_ms(&client, name).await?;
+            let history_ms = undo::history_ms(&client, name).await?;
             let Some(index) = client.delete_range(&range).await? else {
                 let shown = format!("{name} has no records in that range");
                 return undo::report(context, json!({"records": 0, "index": null}), &shown, []);
@@ -140,18 +144,15 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 count.as_ref().filter(|count| count.is_complete).map(|count| count.records);
             let count = count.map_or("the range".to_owned(), |count| count.to_string());
             let shown = format!("deleted {count} in {name}, at index {index}");
-            let undo = Undo::revert(context, cluster, &name.into(), index).within(history_ms);
+            let undo =
+                UndoCommand::revert(context, cluster, &name.into(), index).within(history_ms);
             undo::report(context, json!({"records": records, "index": index}), &shown, [undo])
         }
     }
 }
 
-pub async fn history_ms(client: &Client, name: &CollectionName) -> Result<u64, Failure> {
-    Ok(client.describe_collection(name).await?.collection.unwrap_or_default().history_ms())
-}
-
 pub struct Count {
-    records: u64,
+    pub records: u64,
     is_complete: bool,
 }
 

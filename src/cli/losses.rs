@@ -6,7 +6,8 @@
 use std::fmt::Display;
 use std::io::{IsTerminal, Write as _};
 
-use ratoon_api::types::{DeleteRange, Name, Revision};
+use bytes::Bytes;
+use ratoon_api::types::{DeleteRange, KeyBounds, Name, Revision};
 use ratoon_api::v1;
 use serde_json::json;
 
@@ -16,7 +17,9 @@ use super::backup::{self, Destination};
 use super::context::Context;
 use super::delete::{self, Deletion};
 use super::failure::CliError;
-use super::{collection, describe, mirror, namespace, parse, tag, text};
+use super::{
+    client, collection, describe, import, mirror, namespace, parse, tag, text, undo, watch,
+};
 
 /// One thing that a command deletes.
 struct Loss {
@@ -56,7 +59,11 @@ pub async fn confirm(context: &Context, verb: &Verb) -> Result<(), CliError> {
     }
 
     let listed: String = losses.iter().map(|loss| format!("\n  {}", loss.what)).collect();
-    let warning = format!("this cannot be undone. It would{listed}");
+    require_consent(context, format!("this cannot be undone. It would{listed}")).await
+}
+
+/// Asks on a terminal, and otherwise fails with the warning.
+pub async fn require_consent(context: &Context, warning: String) -> Result<(), CliError> {
     if !(context.output.is_watched() && std::io::stdin().is_terminal()) {
         return Err(CliError::refused("not_confirmed", warning, "pass --yes if you mean it"));
     }
@@ -94,7 +101,25 @@ async fn losses(context: &Context, verb: &Verb) -> Result<Option<Vec<Loss>>, Cli
         Verb::Namespace(namespace::Verb::Set(arguments)) => {
             expiring_namespace(context, arguments.request()).await?
         }
-        Verb::Revert(arguments) => disclosure(context, &arguments.entry).await?,
+        Verb::Copy(arguments) | Verb::Move(arguments) => match arguments.target_directory()? {
+            Some((target, prefix)) => {
+                overwritten(context, target, prefix, v1::CollectionSettings::history_ms).await?
+            }
+            None => return Ok(None),
+        },
+        Verb::Import(arguments) => match arguments.replaced_prefix()? {
+            Some(prefix) => {
+                let kept_ms = |settings: &_| arguments.kept_ms(settings);
+                overwritten(context, &arguments.target, prefix, kept_ms).await?
+            }
+            None => return Ok(None),
+        },
+        Verb::Watch(watch::Arguments { name: Some(name), drop: true, .. }) => {
+            vec![for_good(format!("drop the watch {name}, with the changes that it has not read"))]
+        }
+        Verb::Client(client::Verb::Drop { name }) => {
+            vec![for_good(format!("drop the client {name}, and end all its credentials"))]
+        }
         Verb::Tag(tag::Verb::Drop { target, tag }) => dropped_tag(context, target, tag).await?,
         Verb::Mirror(mirror::Verb::Promote { target, force: true, .. }) => {
             unreceived_writes(context, &target.target).await?
@@ -117,7 +142,7 @@ async fn deleted_range(
     range: &DeleteRange,
 ) -> Result<Vec<Loss>, CliError> {
     let client = context.client(target)?;
-    let is_final = delete::history_ms(&client, &range.collection).await? == 0;
+    let is_final = undo::is_final(undo::history_ms(&client, &range.collection).await?);
     if !is_final && !context.global.dry_run {
         return Ok(Vec::new());
     }
@@ -125,10 +150,35 @@ async fn deleted_range(
     Ok(vec![Loss { what: format!("delete {count} in {}", range.collection), is_final }])
 }
 
+/// The records with a prefix, which a command may replace. `kept_ms` says how long they are kept then.
+async fn overwritten(
+    context: &Context,
+    target: &Address,
+    prefix: Bytes,
+    kept_ms: impl Fn(&v1::CollectionSettings) -> u64,
+) -> Result<Vec<Loss>, CliError> {
+    let client = context.client(target)?;
+    let name = &target.collection;
+    let found = match client.describe_collection(name).await {
+        Err(failure) if import::is_missing(&failure) => return Ok(Vec::new()),
+        found => found?.collection.unwrap_or_default(),
+    };
+    let is_final = undo::is_final(kept_ms(&found.settings.unwrap_or_default()));
+    if !is_final && !context.global.dry_run {
+        return Ok(Vec::new());
+    }
+
+    let KeyBounds { start, end } = KeyBounds::of_prefix(prefix);
+    let range = DeleteRange { collection: name.clone(), start, end };
+    let count = delete::count(&client, &range, Revision::Now).await?;
+    let loss = Loss { what: format!("replace some or all of {count} in {name}"), is_final };
+    Ok(if count.records == 0 { Vec::new() } else { vec![loss] })
+}
+
 fn dropped(collections: &[v1::Collection], is_purged: bool) -> Vec<Loss> {
     let loss = |collection: &v1::Collection| Loss {
         what: format!("drop {}", describe::with_records(collection)),
-        is_final: is_purged || collection.history_ms() == 0,
+        is_final: is_purged || undo::is_final(collection.history_ms()),
     };
     collections.iter().map(loss).collect()
 }
@@ -176,17 +226,6 @@ async fn expiring_namespace(
 fn first_ttl(clone: impl Display, expiry: Option<u64>, ttl_ms: Option<u64>) -> Option<Loss> {
     let ttl = text::duration(ttl_ms.filter(|ms| *ms > 0 && expiry.is_none())?);
     Some(for_good(format!("purge {clone} in {ttl}")))
-}
-
-/// The name of a dropped namespace may belong to another tenant by now.
-async fn disclosure(context: &Context, entry: &Location) -> Result<Vec<Loss>, CliError> {
-    let Revision::Index(index) = entry.revision else { return Ok(Vec::new()) };
-    let name = entry.what.scope().namespace;
-    let namespaces = context.client_of(entry.profile.as_deref())?.list_namespaces().await?;
-    let is_newer = namespaces.iter().any(|it| it.name == name.as_str() && it.created_index > index);
-    let what =
-        format!("show older data to the clients of the namespace {name}, which was created later");
-    Ok(is_newer.then(|| for_good(what)).into_iter().collect())
 }
 
 async fn dropped_tag(

@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use super::context::Context;
 use super::failure::CliError;
 use super::output::document;
-use super::undo::{self, Undo};
+use super::undo::{self, UndoCommand};
 use super::{describe, parse, text};
 use ratoon_api::types::{Code, Failure, Name, NamespacePattern};
 use ratoon_api::v1;
@@ -220,7 +220,7 @@ async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(
     let history_ms =
         if purge { None } else { affected.iter().map(v1::Collection::history_ms).min() };
     let undo = history_ms.map(|ms| {
-        Undo::revert(context, None, &(&name).into(), response.index).within(ms).by_admin()
+        UndoCommand::revert(context, None, &(&name).into(), response.index).within(ms).by_admin()
     });
     undo::report(context, document(&response), &lines.join("\n"), undo)
 }

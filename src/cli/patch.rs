@@ -40,11 +40,13 @@ pub async fn run(context: &Context, Arguments { record }: Arguments) -> Result<(
     }
 
     let write = record.write(Action::Patch { patch })?;
-    let written = context.client(&record.target)?.write([write.clone()]).await?;
+    let client = context.client(&record.target)?;
+    let written = client.write([write.clone()]).await?;
     let document = document(&v1::PatchResponse {
         version: written.version,
         existed: written.existed == [true],
     });
     let shown = format!("version {}", written.version);
-    undo::report_write(context, document, &shown, (&record.target, &write.key), &written)
+    undo::report_write(context, &client, (document, &shown), (&record.target, &write.key), &written)
+        .await
 }

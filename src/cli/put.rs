@@ -125,16 +125,11 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
 
     let write = arguments.write(Action::put(head, &arguments.content_type))?;
     let target = &arguments.record.target;
-    let written = context.client(target)?.write([write.clone()]).await?;
-    let version = written.version;
-    let shown = format!("version {version}");
-    undo::report_write(
-        context,
-        document(&v1::PutResponse { version }),
-        &shown,
-        (target, &write.key),
-        &written,
-    )
+    let client = context.client(target)?;
+    let written = client.write([write.clone()]).await?;
+    let document = document(&v1::PutResponse { version: written.version });
+    let shown = format!("version {}", written.version);
+    undo::report_write(context, &client, (document, &shown), (target, &write.key), &written).await
 }
 
 async fn put_file(
@@ -157,14 +152,14 @@ async fn put_file(
         metadata: arguments.metadata.iter().cloned().collect(),
         ..File::default()
     };
-    let client = context.patient(&client);
-    let mut file = client.upload_file(&target.collection.namespace, attributes, content).await?;
-    file.modified_unix_ms = client.describe_collection(&target.collection).await?.now_unix_ms;
+    let patient = context.patient(&client);
+    let mut file = patient.upload_file(&target.collection.namespace, attributes, content).await?;
+    file.modified_unix_ms = patient.describe_collection(&target.collection).await?.now_unix_ms;
 
     let write = arguments.write(file.put())?;
-    let written = client.write([write.clone()]).await?;
+    let written = patient.write([write.clone()]).await?;
     let record = Record { key: write.key, version: written.version, ..Record::default() };
     let document = record_json::encode_file(&record, &file);
     let shown = format!("version {}, {}", record.version, text::size(file.size));
-    undo::report_write(context, document, &shown, (target, &record.key), &written)
+    undo::report_write(context, &client, (document, &shown), (target, &record.key), &written).await
 }

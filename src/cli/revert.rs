@@ -9,8 +9,9 @@ use crate::diff::merge::{Done, RuleFlags, conflict_hint, note_unused, preview, p
 use crate::diff::print::Printed;
 use crate::failure::CliError;
 use crate::log::NoteFlags;
-use crate::text;
-use ratoon_api::types::{Code, Failure, Revision};
+use crate::{losses, text};
+use ratoon_api::types::{Code, Failure, Index, Name, Revision};
+use ratoon_client::Client;
 
 const EXAMPLES: &str = "\
 Undoes the change that `ratoon log` shows with this index: a merge, an import, a deleted range, a drop,
@@ -29,7 +30,7 @@ Examples:
 pub struct Arguments {
     /// The collection or namespace (NS/), with the index of an entry that `ratoon log` shows.
     #[arg(value_name = "NS/NAME@INDEX", value_parser = address::location_with_revision)]
-    pub entry: Location,
+    entry: Location,
     #[command(flatten)]
     note: NoteFlags,
     #[command(flatten)]
@@ -61,6 +62,19 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         return if printed.conflicts == 0 { Ok(()) } else { Err(refusal(&printed).into()) };
     }
 
+    let namespace = &scope.namespace;
+    if !context.global.yes && is_created_after(&client, namespace, index).await? {
+        // A question about a revert that is refused anyway would be in vain.
+        let printed = print_conflicts(context, &client, diff(), &scope).await?;
+        if printed.conflicts > 0 {
+            return Err(refusal(&printed).into());
+        }
+        let warning = format!(
+            "the namespace {namespace} was created later, and its clients would see the older data"
+        );
+        losses::require_consent(context, warning).await?;
+    }
+
     let response = match client.revert(&scope, index, &rules, note).await {
         Err(failure) if failure.code == Code::MergeConflict => {
             let printed = print_conflicts(context, &client, diff(), &scope).await?;
@@ -71,4 +85,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     note_unused(context, &rules, &response);
     let done = Done { what: format!("reverted {what}@{index}"), response, document: json!({}) };
     done.report(context, &client, profile.as_deref()).await
+}
+
+/// The name of a dropped namespace may belong to another tenant by now.
+async fn is_created_after(client: &Client, name: &Name, index: Index) -> Result<bool, Failure> {
+    let namespaces = client.list_namespaces().await?;
+    Ok(namespaces.iter().any(|found| found.name == name.as_str() && found.created_index > index))
 }

@@ -3,11 +3,13 @@
 //! People paste these commands, perhaps much later. So each names its cluster and a log index, and
 //! never relies on what a name refers to by then.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 
 use data_encoding::HEXLOWER;
-use ratoon_api::types::{Index, Scope};
+use ratoon_api::types::{CollectionName, Failure, Index, Scope};
 use ratoon_api::v1::BatchResponse;
+use ratoon_client::Client;
 use serde_json::Value;
 
 use super::address::{self, Address};
@@ -15,11 +17,24 @@ use super::context::Context;
 use super::failure::CliError;
 use super::text;
 
+/// A way back that closes sooner is gone before someone has read the hint, so it counts as none.
+const LASTS_MS_MIN: u64 = 60_000;
+/// A deadline that is further away is not worth a mention.
+const LASTS_MS_SHOWN_MAX: u64 = 14 * 24 * 3_600_000;
+
+/// A command that undoes a change. It can only be printed with the time for which it works.
+#[must_use]
+pub struct UndoCommand {
+    text: String,
+    scope: Scope,
+    /// It also undoes what others write to a range of keys in the meantime.
+    discards_later_writes: bool,
+}
+
 #[must_use]
 pub struct Undo {
-    command: String,
-    /// How long the command works, if that is only as long as the history.
-    history_ms: Option<u64>,
+    command: UndoCommand,
+    lasts_ms: u64,
     needs_admin: bool,
 }
 
@@ -33,7 +48,8 @@ pub enum Keys<'a> {
 impl Keys<'_> {
     fn arguments(self) -> String {
         let (flag, key) = match self {
-            Keys::All => return String::new(),
+            // Without a range, a restore would drop a collection that has taken the name since.
+            Keys::All => return " --range 00 '' --key-hex".to_owned(),
             Keys::One(key) => ("", key),
             Keys::Prefix(prefix) => (" --prefix", prefix),
         };
@@ -45,10 +61,11 @@ impl Keys<'_> {
     }
 }
 
-impl Undo {
+impl UndoCommand {
     /// Undoes the entry with this index in the log of a scope. `cluster` is the prefix of its address.
-    pub fn revert(context: &Context, cluster: Option<&str>, scope: &Scope, index: Index) -> Undo {
-        Undo::of(context, format!("revert {}", address_of(cluster, scope, index)))
+    pub fn revert(context: &Context, cluster: Option<&str>, scope: &Scope, index: Index) -> Self {
+        let text = command_line(context, format!("revert {}", address_of(cluster, scope, index)));
+        UndoCommand { text, scope: scope.clone(), discards_later_writes: false }
     }
 
     /// Returns some keys of a scope to what they were at an index.
@@ -58,64 +75,77 @@ impl Undo {
         scope: &Scope,
         index: Index,
         keys: Keys<'_>,
-    ) -> Undo {
-        Undo::of(
-            context,
-            format!("restore {}{}", address_of(cluster, scope, index), keys.arguments()),
-        )
-    }
-
-    fn of(context: &Context, arguments: String) -> Undo {
-        let global = &context.global;
-        let mut command = format!("ratoon {arguments}");
-        if global.profile != "default" || variable("RATOON_PROFILE").is_some() {
-            command += &format!(" --profile {}", quoted(&global.profile));
+    ) -> Self {
+        let arguments =
+            format!("restore {}{}", address_of(cluster, scope, index), keys.arguments());
+        UndoCommand {
+            text: command_line(context, arguments),
+            scope: scope.clone(),
+            discards_later_writes: !matches!(keys, Keys::One(_)),
         }
-        if let Some(directory) = global.config_dir.as_ref().map(|path| path.display().to_string())
-            && Some(&directory) != variable("RATOON_CONFIG_DIR").as_ref()
-        {
-            command += &format!(" --config-dir {}", quoted(&directory));
-        }
-        Undo { command, history_ms: None, needs_admin: false }
     }
 
-    pub fn within(self, history_ms: u64) -> Undo {
-        Undo { history_ms: Some(history_ms), ..self }
+    pub fn within(self, lasts_ms: u64) -> Undo {
+        Undo { command: self, lasts_ms, needs_admin: false }
     }
+}
 
+impl Undo {
     pub fn by_admin(self) -> Undo {
         Undo { needs_admin: true, ..self }
     }
 }
 
-/// Prints the result of a command, and on stderr how to undo it. In JSON, the commands are the field `undo`.
+/// Whether a change cannot be undone, if what it replaces is kept for this long.
+pub fn is_final(kept_ms: u64) -> bool {
+    kept_ms < LASTS_MS_MIN
+}
+
+pub async fn history_ms(client: &Client, name: &CollectionName) -> Result<u64, Failure> {
+    Ok(client.describe_collection(name).await?.collection.unwrap_or_default().history_ms())
+}
+
+/// Prints the result of a command, and on stderr how to undo it, or that it cannot be undone. In JSON,
+/// the commands are the field `undo`.
 pub fn report(
     context: &Context,
     mut document: Value,
     text: &str,
     steps: impl IntoIterator<Item = Undo>,
 ) -> Result<(), CliError> {
-    let steps = Vec::from_iter(steps.into_iter().filter(|step| step.history_ms != Some(0)));
-    let commands = Vec::from_iter(steps.iter().map(|step| step.command.as_str())).join(" && ");
+    let (lost, steps): (Vec<_>, Vec<_>) =
+        steps.into_iter().partition(|step| is_final(step.lasts_ms));
+    let commands = Vec::from_iter(steps.iter().map(|step| step.command.text.as_str())).join(" && ");
     document["undo"] = (!steps.is_empty()).then_some(commands.as_str()).into();
     context.output.result(document, text)?;
 
-    if !steps.is_empty() {
-        let history_ms = steps.iter().filter_map(|step| step.history_ms).min();
-        let limit = history_ms.map(|ms| format!(" within {}", text::duration(ms)));
-        let who =
-            if steps.iter().any(|step| step.needs_admin) { ", as an administrator" } else { "" };
-        context.output.note(&format!("to undo it{}{who}: {commands}", limit.unwrap_or_default()));
+    for scope in BTreeSet::from_iter(lost.iter().map(|step| address::shown(&step.command.scope))) {
+        context
+            .output
+            .note(&format!("this cannot be undone in {scope}: it keeps too little history"));
     }
+
+    let Some(lasts_ms) = steps.iter().map(|step| step.lasts_ms).min() else { return Ok(()) };
+    let mut hint = "to undo it".to_owned();
+    if lasts_ms <= LASTS_MS_SHOWN_MAX {
+        hint += &format!(" within {}", text::duration(lasts_ms));
+    }
+    if steps.iter().any(|step| step.command.discards_later_writes) {
+        hint += ", and with it all later writes to the same range of keys";
+    }
+    if steps.iter().any(|step| step.needs_admin) {
+        hint += ", as an administrator";
+    }
+    context.output.note(&format!("{hint}: {commands}"));
     Ok(())
 }
 
 /// Prints the result of a put or a patch. Overwriting a record is routine for a script, so the way back is
 /// shown only in JSON and on a terminal.
-pub fn report_write(
+pub async fn report_write(
     context: &Context,
-    document: Value,
-    text: &str,
+    client: &Client,
+    (document, text): (Value, &str),
     (target, key): (&Address, &[u8]),
     written: &BatchResponse,
 ) -> Result<(), CliError> {
@@ -123,15 +153,27 @@ pub fn report_write(
     if written.existed != [true] || !(output.json || output.is_watched()) {
         return output.result(document, text);
     }
+
+    // The write is done, so the command must not fail now.
+    let history_ms = history_ms(client, &target.collection).await.ok();
     let scope = (&target.collection).into();
-    let undo = Undo::restore(
-        context,
-        target.profile.as_deref(),
-        &scope,
-        written.version - 1,
-        Keys::One(key),
-    );
-    report(context, document, text, [undo])
+    let cluster = target.profile.as_deref();
+    let undo = UndoCommand::restore(context, cluster, &scope, written.version - 1, Keys::One(key));
+    report(context, document, text, history_ms.map(|ms| undo.within(ms)))
+}
+
+fn command_line(context: &Context, arguments: String) -> String {
+    let global = &context.global;
+    let mut command = format!("ratoon {arguments}");
+    if global.profile != "default" || variable("RATOON_PROFILE").is_some() {
+        command += &format!(" --profile {}", quoted(&global.profile));
+    }
+    if let Some(directory) = global.config_dir.as_ref().map(|path| path.display().to_string())
+        && Some(&directory) != variable("RATOON_CONFIG_DIR").as_ref()
+    {
+        command += &format!(" --config-dir {}", quoted(&directory));
+    }
+    command
 }
 
 fn address_of(cluster: Option<&str>, scope: &Scope, index: Index) -> String {

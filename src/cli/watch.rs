@@ -58,13 +58,13 @@ pub struct Arguments {
     /// Store the position under this name, and resume there, even beyond the retained history. A new
     /// name starts now. Implies --latest. `ratoon collection describe` lists the names.
     #[arg(long, conflicts_with = "from", value_parser = parse::name)]
-    name: Option<Name>,
+    pub name: Option<Name>,
     /// The named watch is lost when a collection's changes exceed this size; by default 1GiB.
     #[arg(long, value_name = "SIZE", requires = "name", value_parser = parse::byte_count)]
     max_size: Option<u64>,
     /// Remove the named watch instead of running it.
     #[arg(long, requires = "name")]
-    drop: bool,
+    pub drop: bool,
     /// Start with all existing records, as puts. With --name, each run starts with them until one
     /// run has printed them all, and again if the watch has lost changes.
     #[arg(long)]

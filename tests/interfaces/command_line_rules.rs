@@ -19,10 +19,13 @@ use crate::data::merges::script;
 use crate::support::{Cluster, DEADLINE};
 
 /// Commands that destroy no records, files, history or backups. `undo.rs` lists the others.
+///
+/// `backup forget` leaves the backups in their store, and `remote drop` is refused while a mirror needs the
+/// remote, so adding them again loses nothing. What `collection cancel` ends can be run again.
 pub const HARMLESS: &str = "
     dev, dev add, dev kill, dev pause, dev restart, dev cut, dev link, dev heal, dev wait
     dev check, dev chaos, init, start, status, du, completions
-    get, scan, increment, watch, clone, diff, log, lock, lock list, lock break
+    get, scan, increment, clone, diff, log, lock, lock list, lock break
     cluster console, cluster digest, cluster scrub, cluster ca rotate, cluster clock confirm
     cluster upgrade, cluster storage, cluster corrupt
     cluster snapshot list, cluster snapshot create, cluster snapshot verify
@@ -30,7 +33,7 @@ pub const HARMLESS: &str = "
     backup key, backup list, backup verify, backup forget, backup repair
     node add, node list, node set, node replace, node transfer-leader
     client create, client list, client set, client renew
-    client s3-key, client drop, client token create, client token list, client token revoke
+    client s3-key, client token create, client token list, client token revoke
     namespace create, namespace list
     collection create, collection list, collection describe, collection rename
     collection cancel, collection materialize, tag create, tag list

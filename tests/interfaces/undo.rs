@@ -3,8 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use futures::TryStreamExt;
+use ratoon_client::{Code, Failure, Record, ScanOptions};
+use ratoon_core::files::FILE_TYPE;
+
 use super::command_line_rules::{CALLING, HARMLESS, LOCAL, examples, is_example_of, names};
 use crate::data::merges::{FUNCTIONS, script};
+use crate::security::bad_input::callers::runtime;
 use crate::support::Cluster;
 
 /// Commands that print how to undo them. After `SETUP`, each removes or overwrites a record of `a/b`.
@@ -13,6 +18,7 @@ const UNDOABLE: &[&str] = &[
     "put a/b k --file large --json",
     "patch a/b j '{\"id\":null}' --json",
     "copy a/b j a/b k",
+    "copy a/b d a/b e -r",
     "move a/b j a/b k",
     "move a/b d a/b e -r",
     "delete a/b d -r",
@@ -38,6 +44,10 @@ const FINAL: &[(&str, &str)] = &[
     ("namespace drop a --recursive --purge", "drop a/b with 6 records"),
     ("collection drop a/forgetful", "drop a/forgetful with 1 record"),
     ("delete a/forgetful --all", "delete 1 record in a/forgetful"),
+    ("move a/b d a/forgetful e -r", "all of 1 record in a/forgetful"),
+    ("import lines a/forgetful --key id --replace --non-atomic", "all of 1 record in a/forgetful"),
+    ("watch a/b --name w --drop", "drop the watch w"),
+    ("client drop app", "drop the client app"),
     ("collection set a/b --history 1m", "more than 1m ago"),
     ("collection set a/b --undo 1d", "more than 1d ago"),
     ("collection set a/c --ttl 1h", "purge a/c in 1h"),
@@ -49,17 +59,35 @@ const FINAL: &[(&str, &str)] = &[
     ("backup schedule $PWD/backups --keep 1h", "older than 1h"),
 ];
 
-/// Commands that are refused, with what they would destroy, until they get `--force` or `--overwrite`.
-/// The tests of each command show that.
-const GUARDED: &str = "
-    export, fetch, push, mirror create, mirror drop, node remove, cluster recover";
+/// Commands that are refused after `SETUP`, with what they would destroy, until they get a flag.
+const GUARDED: &[(&str, &str)] = &[
+    ("export a/b lines --format jsonl", "--force"),
+    ("fetch self:a/b a/c", "--overwrite"),
+    ("push a/b self:a/c", "--overwrite"),
+    ("mirror create self:a/b a/c", "--overwrite"),
+    ("mirror drop far/b", "--force"),
+];
+
+/// Such commands that need more than a running node, each with the file and the name of its test.
+const GUARDED_IN: &[(&str, &str, &str)] = &[
+    (
+        "node remove",
+        include_str!("../../src/core/admin/tests.rs"),
+        "a_node_with_packs_that_others_lack_is_not_removed_without_force",
+    ),
+    (
+        "cluster recover",
+        include_str!("../operations/health/test_take_overs.py"),
+        "test_the_marker_of_an_unknown_take_over_needs_force",
+    ),
+];
 
 /// Gives every destructive command something to destroy, in a new namespace `a`.
 const SETUP: &str = r#"
     ratoon namespace drop a --recursive --purge || true
     ratoon namespace create a; ratoon collection create a/b; ratoon put a/b k 1; ratoon tag create a/ t
     test -e key || ratoon backup key key; ratoon backup create $PWD/backups --key-file key
-    echo '{"id":"k"}' >lines; echo '{"id":"j"}' >more
+    echo '{"id":"k"}' >lines; echo '{"id":"j"}' >more; ratoon put a/b j 0
     ratoon import more a/b --key id --json | grep -o '"index":[0-9]*' | cut -d : -f 2 >imported
     ratoon put a/b k 2; ratoon put a/b '$ k' 3; ratoon put a/b d/1 4; ratoon put a/b e/1 5
     seq 100000 >large; ratoon put a/b large --file large
@@ -74,14 +102,25 @@ const REUSES: [&str; 3] = [
      ratoon collection create a/b; ratoon put a/b foreign 1; ratoon put a/b k foreign",
 ];
 
-/// The keys of a collection, each with a checksum of its content. Empty if it does not exist.
+/// The keys of a collection, each with its value, or a checksum of its file. Empty if it does not exist.
 fn records(cluster: &Cluster, name: &str) -> BTreeSet<String> {
-    let listing = format!(
-        r#"ratoon scan {name} --keys-only 2>/dev/null | while read -r key; do
-             echo "$key $(ratoon get {name} "$key" | cksum)"
-           done"#
-    );
-    cluster.script(&listing).stdout.lines().map(str::to_owned).collect()
+    let collection = name.parse().unwrap();
+    let scan =
+        async { cluster.client(1).scan(&collection, ScanOptions::default()).try_collect().await };
+    let found: Vec<Record> = match runtime().block_on(scan) {
+        Err(Failure { code: Code::CollectionNotFound | Code::NamespaceNotFound, .. }) => Vec::new(),
+        found => found.unwrap(),
+    };
+
+    let shown = |Record { key, value, content_type, .. }| {
+        let key = key.escape_ascii();
+        if content_type == FILE_TYPE {
+            format!("{key} {}", script(cluster, &format!("ratoon get {name} '{key}' | cksum")))
+        } else {
+            format!("{key} {}", value.escape_ascii())
+        }
+    };
+    found.into_iter().map(shown).collect()
 }
 
 /// The command that undoes a change, from the text or the JSON that the change has printed.
@@ -110,8 +149,9 @@ fn follow(cluster: &Cluster, command: &str) {
 #[test]
 fn every_command_is_in_one_list_and_only_those_with_a_preview_take_a_dry_run() {
     let previewed = || UNDOABLE.iter().copied().chain(FINAL.iter().map(|(example, _)| *example));
+    let guarded = || GUARDED.iter().map(|it| it.0).chain(GUARDED_IN.iter().map(|it| it.0));
     for name in &names(&ratoon_cli::grammar()) {
-        let is_destructive = previewed().chain(examples(GUARDED)).any(|it| is_example_of(it, name));
+        let is_destructive = previewed().chain(guarded()).any(|it| is_example_of(it, name));
         let is_harmless = examples(HARMLESS).any(|harmless| harmless == name);
         assert!(is_destructive != is_harmless, "add `{name}` to HARMLESS, or to a list of undo.rs");
     }
@@ -138,15 +178,67 @@ fn what_a_destructive_command_prints_brings_its_records_back_also_if_the_name_wa
             assert!(!lost.is_empty(), "`{command}` destroys nothing: {printed}");
 
             script(&cluster, reuse);
+            let foreign = records(&cluster, "a/b");
             let undo = way_back(&printed).unwrap_or_else(|| panic!("`{command}`: {printed}"));
             follow(&cluster, undo);
 
             if reuse.is_empty() {
                 assert_eq!(records(&cluster, "a/b"), before, "{command}");
+            } else {
+                let names = script(&cluster, "ratoon collection list a | grep -o '^a/[^ ]*'");
+                let is_kept = names.lines().any(|name| records(&cluster, name) == foreign);
+                assert!(is_kept, "the undo of `{command}` has changed the namesake: {names}");
             }
             let homes = ["a/b", "a/old"].map(|name| records(&cluster, name));
             assert!(homes.iter().any(|home| lost.is_subset(home)), "`{command}`, then `{reuse}`");
         }
+    }
+}
+
+#[test]
+fn without_a_history_a_destructive_command_prints_a_way_back_that_works_or_says_that_there_is_none()
+{
+    let cluster = Cluster::of_one(&[]);
+    for command in UNDOABLE {
+        script(&cluster, SETUP);
+        script(&cluster, "ratoon collection set a/b --history 0s");
+        let before = records(&cluster, "a/b");
+        let printed = script(&cluster, &format!("ratoon {command}"));
+
+        // Only the log retains what the history does not, and only `revert` reads that.
+        if let Some(undo) = way_back(&printed) {
+            assert!(undo.starts_with("ratoon revert"), "`{command}`: {printed}");
+            follow(&cluster, undo);
+            assert_eq!(records(&cluster, "a/b"), before, "{command}");
+        } else {
+            let says_so =
+                printed.contains("cannot be undone") || printed.contains(r#""undo":null"#);
+            assert!(says_so, "`{command}`: {printed}");
+        }
+    }
+}
+
+#[test]
+fn a_guarded_command_changes_nothing_without_its_flag() {
+    let cluster = Cluster::of_one(&[]);
+    script(&cluster, SETUP);
+    script(
+        &cluster,
+        "ratoon remote add self profiles/profiles/test.toml
+         ratoon namespace create far; ratoon mirror create self:a/b far/b",
+    );
+    let content = || (records(&cluster, "a/c"), script(&cluster, "cat lines"));
+    let before = content();
+
+    for (command, flag) in GUARDED {
+        let refused = cluster.script(&format!("ratoon {command}"));
+        assert!(refused.code != Some(0) && refused.stdout.contains(flag), "{command}: {refused:?}");
+    }
+    assert_eq!(content(), before);
+    assert_ne!(cluster.script("ratoon put far/b k 1").code, Some(0), "it is still a mirror");
+
+    for (command, source, test) in GUARDED_IN {
+        assert!(source.contains(&format!(" {test}(")), "the test of `{command}` is gone");
     }
 }
 
@@ -156,7 +248,8 @@ fn what_cannot_be_undone_has_a_preview_and_asks_first() {
     script(&cluster, SETUP);
     script(
         &cluster,
-        "ratoon collection create a/forgetful --history 0s; ratoon put a/forgetful k 1
+        "ratoon collection create a/forgetful --history 5s; ratoon put a/forgetful e/1 1
+         ratoon watch a/b --name w --no-follow; ratoon client create app --grant a=read
          ratoon namespace create origin; ratoon clone origin/ branch/
          ratoon remote add self profiles/profiles/test.toml
          ratoon namespace create far; ratoon mirror create self:a/b far/b",
@@ -166,11 +259,10 @@ fn what_cannot_be_undone_has_a_preview_and_asks_first() {
     let before = script(&cluster, changes);
 
     for (command, loss) in FINAL {
+        // The preview of an import is its own, with exact counts.
         let preview = script(&cluster, &format!("ratoon {command} --dry-run"));
-        assert!(
-            preview.contains(loss) && preview.contains("cannot be undone"),
-            "{command}: {preview}"
-        );
+        let is_shown = preview.contains(loss) && preview.contains("cannot be undone");
+        assert!(is_shown || is_example_of(command, "import"), "{command}: {preview}");
 
         let unasked = cluster.script(&format!("RATOON_YES= ratoon {command}"));
         assert!(unasked.stdout.contains(loss) && unasked.stdout.contains("--yes"), "{unasked:?}");
@@ -204,7 +296,34 @@ fn a_deletion_says_how_much_it_has_removed_and_a_dry_run_what_would_return() {
         let preview = script(&cluster, &format!("ratoon {command} --dry-run"));
         assert_eq!(preview.matches("add\teu/").count(), count, "{command}: {preview}");
     }
-    assert!(records(&cluster, "users").is_empty());
+    assert!(records(&cluster, "default/users").is_empty());
+}
+
+#[test]
+fn the_hint_of_a_plain_import_names_the_later_writes_and_spares_those_beside_its_prefix() {
+    let cluster = Cluster::of_one(&[]);
+    let printed = script(
+        &cluster,
+        r#"ratoon collection create c; ratoon put c eu/k old
+           echo '{"id":"k"}' | ratoon import - c --key id --prefix eu/ --non-atomic
+           ratoon put c us/k later"#,
+    );
+    assert!(printed.contains("all later writes"), "{printed}");
+
+    follow(&cluster, way_back(&printed).unwrap());
+    script(&cluster, "test $(ratoon get c eu/k) = old; test $(ratoon get c us/k) = later");
+}
+
+#[test]
+fn the_revert_of_a_put_leads_to_the_restore_of_that_key_alone() {
+    let cluster = Cluster::of_one(&[]);
+    script(&cluster, "ratoon collection create c; ratoon put c k old");
+    let index = &cluster.ok(&["put", "c", "k", "new"])["version"];
+    cluster.put("c", "other", "later");
+
+    let refused = cluster.script(&format!("ratoon revert c@{index}")).stdout;
+    follow(&cluster, &refused.split('`').nth(1).unwrap().replace("KEY", "k"));
+    script(&cluster, "test $(ratoon get c k) = old; test $(ratoon get c other) = later");
 }
 
 /// The tag `v1` names other content than the backup has, and no reader may ever see that as current.
@@ -260,7 +379,62 @@ fn a_hint_names_its_profile_and_asks_before_it_hands_data_to_a_new_namesake() {
 
     let unasked = cluster.script(&format!("RATOON_YES= {undo}"));
     assert!(unasked.stdout.contains("was created later"), "{unasked:?}");
+    assert!(!unasked.stdout.contains("cannot be undone"), "{unasked:?}");
     assert!(records(&cluster, "a/b").is_empty());
+
+    let in_the_way = cluster.script(&format!("ratoon collection create a/b; RATOON_YES= {undo}"));
+    assert!(in_the_way.stdout.contains("a name that is in use"), "{in_the_way:?}");
+    assert!(!in_the_way.stdout.contains("--yes"), "{in_the_way:?}");
+}
+
+#[test]
+fn a_restore_from_a_backup_brings_its_tags_or_names_the_tag_that_is_in_the_way() {
+    let cluster = Cluster::of_one(&[]);
+    script(
+        &cluster,
+        "ratoon collection create c; ratoon put c k tagged; ratoon tag create c v1; ratoon put c k good
+         ratoon backup key key; ratoon backup create $PWD/backups --key-file key",
+    );
+    let restore = "ratoon restore c --from $PWD/backups --key-file key";
+
+    for tag in ["v1", "newer"] {
+        script(
+            &cluster,
+            &format!("ratoon tag drop c v1; ratoon put c k bad; ratoon tag create c {tag}"),
+        );
+        let refused = cluster.script(restore);
+        let step = format!("ratoon tag drop default/c {tag}");
+        assert!(refused.code != Some(0) && refused.stdout.contains(&step), "{refused:?}");
+        assert_eq!(script(&cluster, "ratoon get c k").trim(), "bad");
+
+        // The second restore finds the same tag at another index.
+        script(&cluster, &format!("{step}; {restore}; {restore}"));
+        script(&cluster, "test $(ratoon get c k) = good; test $(ratoon get c@v1 k) = tagged");
+    }
+}
+
+#[test]
+fn the_hints_after_a_purge_lead_to_a_restore_point_that_has_the_collection() {
+    let cluster = Cluster::of_one(&[]);
+    script(&cluster, "ratoon collection create c; ratoon put c k 1; ratoon backup key key");
+    let back_up = || cluster.script("ratoon backup create $PWD/backups --key-file key --json");
+    let oldest = back_up().document().unwrap()["index"].clone();
+    script(&cluster, "ratoon collection drop c --purge");
+    back_up();
+    let restore = |what: &str| {
+        cluster.script(&format!("ratoon restore {what} --from $PWD/backups --key-file key"))
+    };
+
+    let span = format!("the oldest restore point is index {oldest},");
+    assert!(restore("c@-1d").stdout.contains(&span));
+    let hint = restore("c").stdout;
+    assert!(hint.contains(&span) && hint.contains("`ratoon log`"), "{hint}");
+
+    let purge =
+        script(&cluster, "ratoon log | grep -E 'drop|purge' | grep -o '[0-9]*' | head -n 1");
+    let restored = restore(&format!("c@{}", purge.trim().parse::<u64>().unwrap() - 1));
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    assert_eq!(script(&cluster, "ratoon get c k").trim(), "1");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::describe::full_name;
 use crate::failure::CliError;
 use crate::log::{self, NoteFlags};
 use crate::output::{documents, extended};
-use crate::undo::{self, Undo};
+use crate::undo::{self, UndoCommand};
 use crate::{parse, text};
 use ratoon_api::types::{
     Code, Failure, MergeOptions, MergeRules, Name, OnConflict, Resolution, Revision, Scope,
@@ -267,6 +267,14 @@ pub fn note_unused(context: &Context, rules: &MergeRules, response: &v1::MergeRe
     }
 }
 
+/// How long the entries of one index can be reverted, in whole seconds. To revert an addition or a
+/// rename needs no earlier content.
+fn revertible_ms(entries: &[v1::LogEntry]) -> u64 {
+    let losses = entries.iter().filter(|entry| entry.dropped || entry.changed > 0 && !entry.added);
+    let periods = losses.map(|entry| entry.undo_unix_ms().saturating_sub(entry.unix_ms));
+    periods.min().map_or(u64::MAX, |ms| ms.saturating_add(500) / 1_000 * 1_000)
+}
+
 /// A completed merge, restore or revert.
 pub struct Done {
     /// Like "merged A into B".
@@ -298,7 +306,7 @@ impl Done {
             }
         };
         entries.retain(|entry| entry.index == index);
-        let is_final = entries.iter().any(|entry| entry.undo_unix_ms.is_none());
+        let lasts_ms = revertible_ms(&entries);
         entries.retain(|entry| entry.added || entry.dropped || entry.renamed_from.is_some());
 
         let mut lines = vec![what];
@@ -313,8 +321,8 @@ impl Done {
         document["collections"] = documents(&entries);
 
         let has_changed = changed > 0 || !entries.is_empty();
-        let undo =
-            (has_changed && !is_final).then(|| Undo::revert(context, cluster, &scope, index));
+        let undo = has_changed
+            .then(|| UndoCommand::revert(context, cluster, &scope, index).within(lasts_ms));
         undo::report(context, extended(&response, document), &lines.join("\n"), undo)
     }
 }

@@ -35,7 +35,7 @@ use super::location::{self, Location};
 use super::log::NoteFlags;
 use super::progress::Progress;
 use super::text::Listing;
-use super::undo::{self, Keys, Undo};
+use super::undo::{self, Keys, Undo, UndoCommand};
 use super::{content, parse, text};
 use ratoon_api::limits::{IMPORT_SORTED_BYTES_MAX, LOAD_IDLE_MS_MAX};
 use ratoon_api::types::{Code, CollectionName, Failure};
@@ -165,6 +165,20 @@ impl Arguments {
             note: NoteFlags::default(),
         }
     }
+
+    /// The prefix within which it removes all other records; `None` if it removes none.
+    pub fn replaced_prefix(&self) -> Result<Option<Bytes>, CliError> {
+        self.replace.then(|| parse::key_bound(&self.prefix, false)).transpose()
+    }
+
+    /// How long a collection keeps what this import replaces.
+    pub fn kept_ms(&self, settings: &v1::CollectionSettings) -> u64 {
+        if self.non_atomic {
+            settings.history_ms()
+        } else {
+            settings.history_ms().max(settings.undo_ms())
+        }
+    }
 }
 
 /// An import whose input was checked, and that has written nothing yet.
@@ -174,6 +188,8 @@ struct Prepared {
     options: Options,
     /// Whether the collection exists already.
     exists: bool,
+    settings: v1::CollectionSettings,
+    prefix: Bytes,
     _downloads: Vec<tempfile::NamedTempFile>,
 }
 
@@ -204,20 +220,34 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             counts.check(replacement).map_err(|refusal| with_hint(refusal.into(), &arguments))?;
         }
     } else {
-        let undo = way_back(context, &arguments, &counts);
+        let undo = way_back(context, &arguments, &prepared, &counts, started.elapsed());
         undo::report(context, report.document(), &report.text(), undo)?;
     }
     require_all(collection, &unread)
 }
 
-/// How to undo an import; `None` if it has only added records.
-fn way_back(context: &Context, arguments: &Arguments, counts: &Counts) -> Option<Undo> {
+/// How to undo an import that has taken this long; `None` if it has only added records.
+fn way_back(
+    context: &Context,
+    arguments: &Arguments,
+    Prepared { settings, prefix, .. }: &Prepared,
+    counts: &Counts,
+    taken: Duration,
+) -> Option<Undo> {
+    if counts.changed_records + counts.removed_records == 0 {
+        return None;
+    }
     let cluster = arguments.target.profile.as_deref();
     let scope = (&arguments.target.collection).into();
-    (counts.changed_records + counts.removed_records > 0).then(|| match counts.index {
-        Some(index) => Undo::revert(context, cluster, &scope, index),
-        None => Undo::restore(context, cluster, &scope, counts.index_before, Keys::All),
-    })
+    let kept_ms = arguments.kept_ms(settings);
+    if let Some(index) = counts.index {
+        return Some(UndoCommand::revert(context, cluster, &scope, index).within(kept_ms));
+    }
+
+    // What the first batch has replaced began to age when the import began.
+    let lasts_ms = kept_ms.saturating_sub(taken.as_secs() / 60 * 60_000);
+    let keys = if prefix.is_empty() { Keys::All } else { Keys::Prefix(prefix) };
+    Some(UndoCommand::restore(context, cluster, &scope, counts.index_before, keys).within(lasts_ms))
 }
 
 async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, CliError> {
@@ -252,12 +282,12 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
     if arguments.replace {
         let default_max = checked.plan.may_be_truncated.then_some(RemovedMax::Records(0));
         let removed_max = arguments.max_removed.or(default_max);
-        let replacement = Replacement { prefix, removed_max, allow_empty: false };
+        let replacement = Replacement { prefix: prefix.clone(), removed_max, allow_empty: false };
         replacement.check_input(checked.plan.records)?;
         options.replace = Some(replacement);
     }
 
-    Ok(Prepared { client, checked, options, exists, _downloads })
+    Ok(Prepared { client, checked, options, exists, settings, prefix, _downloads })
 }
 
 /// Warns of CSV files that do not end with a newline. That is valid, but nearly every truncated
@@ -425,7 +455,7 @@ async fn describe(
     }
 }
 
-fn is_missing(failure: &Failure) -> bool {
+pub fn is_missing(failure: &Failure) -> bool {
     matches!(failure.code, Code::NamespaceNotFound | Code::CollectionNotFound)
 }
 
