@@ -1,6 +1,8 @@
 //! Every command that destroys data either says how to undo it, or asks first. A new command must be
 //! added to one of the lists here.
 
+mod interrupted;
+
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt;
@@ -8,7 +10,7 @@ use ratoon_client::{Code, Failure, Record, ScanOptions};
 use ratoon_core::files::FILE_TYPE;
 
 use super::command_line_rules::{CALLING, HARMLESS, LOCAL, examples, is_example_of, names};
-use crate::data::merges::{FUNCTIONS, script};
+use crate::data::merges::script;
 use crate::security::bad_input::callers::runtime;
 use crate::support::Cluster;
 
@@ -324,46 +326,6 @@ fn the_revert_of_a_put_leads_to_the_restore_of_that_key_alone() {
     let refused = cluster.script(&format!("ratoon revert c@{index}")).stdout;
     follow(&cluster, &refused.split('`').nth(1).unwrap().replace("KEY", "k"));
     script(&cluster, "test $(ratoon get c k) = old; test $(ratoon get c other) = later");
-}
-
-/// The tag `v1` names other content than the backup has, and no reader may ever see that as current.
-const GOOD_AND_BAD: &str = r#"
-    lines tagged 1 1 3000 >tagged; lines good 1 1 6000 >good; lines bad 2 1 6001 >bad
-    write c tagged; ratoon tag create default/c v1; write c good
-    ratoon backup key key; ratoon backup create $PWD/backups --key-file key --json |
-      grep -o '"index":[0-9]*' | head -n 1 | cut -d : -f 2 >index
-    from_history="default/c@$(cat index)" from_backup="default/c --from $PWD/backups --key-file key"
-    spoil() { write c bad --replace; }
-    while [ ! -e stop ]; do
-      ratoon export default/c read --format lines --force >/dev/null 2>&1 && cksum <read
-    done >seen &
-    check_reader() { touch stop; wait; test "$(sort -u seen)" = "$( (cksum <good; cksum <bad) | sort)"; }"#;
-
-#[test]
-fn a_restore_that_is_killed_or_fails_shows_the_old_content_or_the_new_and_the_same_command_finishes()
- {
-    let cluster = Cluster::of_one(&[]);
-    let steps = r#"
-        finish() { ratoon restore $1; expect good; test "$(ratoon scan default/c@v1 --count --json | grep -o 3000)"; }
-        for seconds in 0.1 0.5 1 2; do
-          spoil; timeout -s KILL $seconds "$PROGRAM" restore $from_history || true; finish "$from_history"
-        done
-        # With the tag, the restore writes into the collection. Without it, it replaces the collection.
-        for seconds in 0.5 1 2 3; do
-          spoil; timeout -s KILL $seconds "$PROGRAM" restore $from_backup || true; finish "$from_backup"
-          spoil; ratoon tag drop default/c v1
-          timeout -s KILL $seconds "$PROGRAM" restore $from_backup || true; finish "$from_backup"
-        done
-
-        # A quota fails the copy of the tag, the copy of the content, and the change of the target.
-        for limit in 'default.restore-* 100KiB' 'default.restore-* 500KiB' 'default 100KiB'; do
-          spoil; ratoon tag drop default/c v1; ratoon namespace set "${limit% *}" --quota "${limit#* }"
-          if ratoon restore $from_backup; then exit 1; fi
-          expect bad; ratoon namespace set "${limit% *}" --quota none; finish "$from_backup"
-        done
-        check_reader; test -z "$(ratoon namespace list | grep restore-)"
-    "#;
-    script(&cluster, &format!("{FUNCTIONS}\ntrap 'touch stop' EXIT\n{GOOD_AND_BAD}\n{steps}"));
 }
 
 #[test]
