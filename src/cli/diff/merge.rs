@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::choices::count_left_out;
 use super::print::{Form, Printed, Printer};
 use crate::address::{self, Location, Named};
 use crate::context::Context;
@@ -14,7 +13,7 @@ use crate::describe::full_name;
 use crate::failure::CliError;
 use crate::log::{self, NoteFlags};
 use crate::output::{documents, extended};
-use crate::undo::{self, Undo};
+use crate::undo::{self, UndoCommand};
 use crate::{parse, text};
 use ratoon_api::types::{
     Code, Failure, MergeOptions, MergeRules, Name, OnConflict, Resolution, Revision, Scope,
@@ -203,25 +202,22 @@ pub fn conflict_hint(printed: &Printed, rules: &MergeRules, to_choose: &str) -> 
 pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     let Merge { profile, clone, options } = &merge;
     let client = context.patient(&context.client_of(profile.as_deref())?);
-    let diff = |rules| {
-        client.diff_of_merge(clone.clone(), &MergeOptions { rules, ..options.clone() }, true)
-    };
+    let diff = || client.diff_of_merge(clone.clone(), options, true);
     if context.global.dry_run {
-        let printed = preview(context, &client, diff(options.rules.clone()), clone).await?;
+        let printed = preview(context, &client, diff(), clone).await?;
         return if printed.conflicts == 0 { Ok(()) } else { Err(merge.refusal(&printed).into()) };
     }
 
-    let left_out = count_left_out(context, &options.rules, diff).await?;
     let response = match client.merge(clone.clone(), options.clone()).await {
         Err(failure) if failure.code == Code::MergeConflict => {
-            let printed =
-                print_conflicts(context, &client, diff(options.rules.clone()), clone).await?;
+            let printed = print_conflicts(context, &client, diff(), clone).await?;
             return Err(
                 if printed.conflicts == 0 { failure } else { merge.refusal(&printed) }.into()
             );
         }
         response => response?,
     };
+    note_unused(context, &options.rules, &response);
 
     let clone = address::shown(clone);
     let target = address::shown(&response.target.parse()?);
@@ -230,7 +226,7 @@ pub async fn merge(context: &Context, merge: Merge) -> Result<(), CliError> {
     } else {
         format!("merged {clone}@{} into {target}", response.from_index)
     };
-    let done = Done { what, response, left_out, document: json!({}) };
+    let done = Done { what, response, document: json!({}) };
     done.report(context, &client, profile.as_deref()).await
 }
 
@@ -258,13 +254,32 @@ pub async fn print_conflicts(
     Printer { output: context.output, form: Form::Conflicts }.all(client, diff, scope).await
 }
 
+/// Names the keys for which a side was chosen in vain, since they may be mistyped.
+pub fn note_unused(context: &Context, rules: &MergeRules, response: &v1::MergeResponse) {
+    for (Resolution { collection, key, .. }, position) in rules.resolutions.iter().zip(0..) {
+        if !response.used_resolutions.contains(&position) {
+            let slash = if collection.is_empty() { "" } else { "/" };
+            let key = text::escape(key);
+            context
+                .output
+                .note(&format!("{collection}{slash}{key} has no conflict, so no side is chosen"));
+        }
+    }
+}
+
+/// How long the entries of one index can be reverted, in whole seconds. To revert an addition or a
+/// rename needs no earlier content.
+fn revertible_ms(entries: &[v1::LogEntry]) -> u64 {
+    let losses = entries.iter().filter(|entry| entry.dropped || entry.changed > 0 && !entry.added);
+    let periods = losses.map(|entry| entry.undo_unix_ms().saturating_sub(entry.unix_ms));
+    periods.min().map_or(u64::MAX, |ms| ms.saturating_add(500) / 1_000 * 1_000)
+}
+
 /// A completed merge, restore or revert.
 pub struct Done {
     /// Like "merged A into B".
     pub what: String,
     pub response: v1::MergeResponse,
-    /// The conflicts that were resolved in favour of the target.
-    pub left_out: u64,
     /// Further fields of the result.
     pub document: Value,
 }
@@ -277,8 +292,8 @@ impl Done {
         client: &Client,
         cluster: Option<&str>,
     ) -> Result<(), CliError> {
-        let Done { what, response, left_out, mut document } = self;
-        let v1::MergeResponse { changed, index, .. } = response;
+        let Done { what, response, mut document } = self;
+        let v1::MergeResponse { changed, index, kept_conflicts, .. } = response;
         let scope: Scope = response.target.parse()?;
 
         // The change is done, so the command must not fail now.
@@ -291,7 +306,7 @@ impl Done {
             }
         };
         entries.retain(|entry| entry.index == index);
-        let is_final = entries.iter().any(|entry| entry.undo_unix_ms.is_none());
+        let lasts_ms = revertible_ms(&entries);
         entries.retain(|entry| entry.added || entry.dropped || entry.renamed_from.is_some());
 
         let mut lines = vec![what];
@@ -299,16 +314,15 @@ impl Done {
             lines[0] += &format!(": {} changed", text::counted(changed, "record"));
         }
         lines.extend(entries.iter().map(log::summary));
-        if left_out > 0 {
-            let conflicts = text::counted(left_out, "conflict");
+        if kept_conflicts > 0 {
+            let conflicts = text::counted(kept_conflicts, "conflict");
             lines.push(format!("  left out: {conflicts}, decided for ours"));
         }
-        document["kept_conflicts"] = left_out.into();
         document["collections"] = documents(&entries);
 
         let has_changed = changed > 0 || !entries.is_empty();
-        let undo =
-            (has_changed && !is_final).then(|| Undo::revert(context, cluster, &scope, index));
+        let undo = has_changed
+            .then(|| UndoCommand::revert(context, cluster, &scope, index).within(lasts_ms));
         undo::report(context, extended(&response, document), &lines.join("\n"), undo)
     }
 }

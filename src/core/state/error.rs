@@ -4,7 +4,7 @@
 //! only this node.
 
 use ratoon_model::codec::DecodeError;
-use ratoon_model::kv::{Family, KvError, StoreFault};
+use ratoon_model::kv::{Family, KvError};
 use ratoon_model::types::{Code, Failure, Index};
 use thiserror::Error;
 
@@ -94,6 +94,7 @@ impl From<RequestError> for Failure {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::kv::StoreFault;
     use ratoon_model::types::Retry;
 
     use super::*;

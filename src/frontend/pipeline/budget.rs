@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ratoon_model::limits::{API_READ_BYTES, API_SMALL_ANSWER_BYTES_MAX};
-use ratoon_model::types::{Code, Failure, Name};
+use ratoon_model::types::{Code, Failure};
 
 use super::shares::{Resource, Share, Units};
 

@@ -258,7 +258,7 @@ fn has_left_namespace(view: &dyn View, holder: &Member, index: Index) -> Result<
 }
 
 fn decision(ours: Option<Member>, theirs: Option<Member>, name: Option<Name>) -> Decision {
-    Decision { ours, theirs, name, conflict: None, must_stay_unchanged: false }
+    Decision { ours, theirs, name, conflict: None, choice: None, must_stay_unchanged: false }
 }
 
 /// The tags of a collection, except the temporary ones of its readers.
@@ -277,8 +277,15 @@ fn require_no_lost_tag(
     let Some(tag) = tags(view, dropped)?.difference(&kept).next().cloned() else { return Ok(()) };
     let name = &dropped.name;
     let message = format!("the restore would drop {name}, and with it the tag {tag}");
-    let hint =
-        format!("move it to another namespace, or first run `ratoon collection drop {name}`");
+    let hint = match copy {
+        Some(_) => format!(
+            "the backup has a tag that {name} lacks. To keep both, restore it under another name \
+             with --into; otherwise first run `ratoon tag drop {name} {tag}`"
+        ),
+        None => {
+            format!("move it to another namespace, or first run `ratoon collection drop {name}`")
+        }
+    };
     Err(Failure::new(Code::HasDependants, message).hint(hint).into())
 }
 
