@@ -3,50 +3,27 @@
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
 //! index, the time, and the refusal in the client's session.
 
-use std::cell::Cell;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
 use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
 use ratoon_model::types::{
-    Code, Command, CommitTime, Committed, ConfState, EncodedResponse, Failure, Index, Payload,
-    Purged, RegisteredClient, Revision, TEST_LEVEL,
+    Code, Command, Committed, ConfState, EncodedResponse, Failure, Payload, TEST_LEVEL,
 };
 
 use super::commands::{Effect, Plan, PlannedRequest, plan_request};
 use super::commits::time_row;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::quotas::Ledger;
-use super::stored::{self, Applied, OwnedRow};
+use super::overlay::Overlay;
+use super::quotas::{self};
+use super::stored::{self};
 use super::transaction::Transaction;
-use super::{Outcome, State, rows};
-
-/// The entry being applied. Other modules add methods for their commands.
-pub struct Execution<'a> {
-    /// The state machine. Its `applied` already refers to this entry.
-    pub state: &'a mut State,
-    pub transaction: Transaction<'a>,
-    pub pins_changed: bool,
-    pub nodes_changed: bool,
-    /// Whether the entry asks for a content digest.
-    pub digest_due: bool,
-    /// Whether the entry gives the jobs of the leader new work.
-    pub starts_work: bool,
-    /// The garbage that the entry has deleted.
-    pub purged: Purged,
-    /// The client whose command is executed; None: a node's own command, which has all permissions.
-    pub client: Option<Arc<RegisteredClient>>,
-    /// Bytes of old values that the entry has read and parsed.
-    pub work_bytes: Cell<usize>,
-    pub ledger: Ledger,
-}
+use super::{Outcome, State, audit, membership, protection, sessions, work, write};
 
 /// Applies the entry that follows the last applied one.
 pub fn apply(
     state: &mut State,
-    transaction: Transaction<'_>,
+    rows: Overlay<'_>,
     committed: &Committed,
 ) -> Result<Outcome, StateError> {
     let applied = &mut state.applied;
@@ -58,15 +35,17 @@ pub fn apply(
             applied_term: applied.term,
         });
     }
+
     applied.term = committed.term;
     let counters = state.counters.clone();
-    let mut execution = Execution::at(state, transaction, committed.index);
+    let tx = &mut Transaction::at(state, rows, committed.index);
+
     let (index, reply) = match &committed.payload {
         Payload::Empty => (committed.index, Ok(EncodedResponse::default())),
-        Payload::Command(entry) => match execution.open(entry)? {
+        Payload::Command(entry) => match open(tx, entry)? {
             Ok(Some((request, bytes))) => {
-                let executed = execution.run(request, &bytes)?;
-                execution.charge_work(bytes.len());
+                let executed = sessions::admit_and_execute(tx, request, &bytes)?;
+                work::charge_work(tx, bytes.len());
                 executed
             }
             // The only purpose of an entry without a request is to expire records.
@@ -74,163 +53,90 @@ pub fn apply(
             Err(failure) => (committed.index, Err(failure)),
         },
         Payload::ConfChange { context, conf_state } => {
-            let result = execution.change_membership(context, conf_state)?;
+            let result = membership::change_membership(tx, context, conf_state)?;
             (committed.index, result.map(|()| EncodedResponse::default()))
         }
     };
-    execution.close(&counters);
-    let Execution { pins_changed, nodes_changed, digest_due, starts_work, purged, .. } = execution;
+
+    close(tx, &counters);
+    let Transaction { pins_changed, nodes_changed, digest_due, starts_work, purged, .. } = *tx;
     Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due, starts_work, purged })
 }
 
-impl<'a> Execution<'a> {
-    /// Begins the entry with this index. It must end with `close`.
-    pub fn at(state: &'a mut State, mut transaction: Transaction<'a>, index: Index) -> Self {
-        transaction.chain = state.applied.chain;
-        state.applied.index = index;
-        Execution {
-            state,
-            transaction,
-            pins_changed: false,
-            nodes_changed: false,
-            digest_due: false,
-            starts_work: false,
-            purged: Purged::default(),
-            client: None,
-            work_bytes: Cell::new(0),
-            ledger: Ledger::default(),
+/// Sets the commit time, and returns the entry's request, planned and encoded; None if the
+/// entry only advances the time.
+///
+/// Every replica refuses malformed bytes in the same way. If only a newer release can read the
+/// bytes, this node halts, because other nodes may have executed them.
+pub fn open(
+    tx: &mut Transaction<'_>,
+    entry: &Bytes,
+) -> Result<Result<Option<(PlannedRequest, Bytes)>, Failure>, StateError> {
+    let (monotonic_ms, request) = match decode_entry(entry.clone()) {
+        Ok(entry) => entry,
+        Err(error) => return refuse(tx, error),
+    };
+    tx.state.applied.pass_time(monotonic_ms);
+    if request.is_empty() {
+        return Ok(Ok(None));
+    }
+    match plan_request(request.clone()) {
+        Ok(planned) => Ok(Ok(Some((planned, request)))),
+        Err(error) => refuse(tx, error),
+    }
+}
+
+fn refuse<T>(tx: &Transaction<'_>, error: DecodeError) -> Result<Result<T, Failure>, StateError> {
+    match error {
+        DecodeError::Unknown { .. } => {
+            Err(StateError::TooOld { problem: format!("entry {}: {error}", tx.index()) })
+        }
+        DecodeError::Malformed { .. } | DecodeError::Refused(_) => Ok(Err(error.into())),
+    }
+}
+
+/// Executes a command, regardless of its session.
+pub fn execute(
+    tx: &mut Transaction<'_>,
+    plan: Plan,
+) -> Result<Result<EncodedResponse, Failure>, StateError> {
+    if let Err(refusal) = protection::check_protection(tx, &plan)? {
+        return Ok(Err(refusal));
+    }
+    let Plan { rules, effect, .. } = plan;
+    let audit = rules.audit.map(|audit| audit::classify(tx, audit)).transpose()?;
+    let result = tx.attempt(|tx| {
+        let reply = perform(tx, effect)?;
+        quotas::settle(tx, rules.may_overdraw_quota).map(|()| reply)
+    })?;
+    if let (Ok(_), Some(audit)) = (&result, audit) {
+        audit::audit(tx, audit)?;
+    }
+    Ok(result)
+}
+
+fn perform(tx: &mut Transaction<'_>, effect: Effect) -> Result<EncodedResponse, RequestError> {
+    match effect {
+        Effect::Write(batch) => Ok(EncodedResponse::of(&write::write(tx, &batch)?)),
+        Effect::Call(call) => call(tx),
+        Effect::Membership(_) => {
+            // An ordinary command would change this state, but not Raft's membership.
+            let message = "a membership change must be in a conf change entry";
+            Err(Failure::new(Code::InvalidArgument, message).into())
         }
     }
+}
 
-    /// This entry's index.
-    pub fn index(&self) -> Index {
-        self.state.applied.index
+/// Writes the rows that every entry changes.
+pub fn close(tx: &mut Transaction<'_>, counters_before: &stored::Counters) {
+    let has_test_level = tx.state.feature_level() >= TEST_LEVEL;
+    if tx.state.counters != *counters_before || has_test_level {
+        tx.rows.put(&Key::Counters, &tx.state.counters);
     }
-
-    /// This entry's commit time.
-    pub fn time(&self) -> CommitTime {
-        self.state.applied.time
-    }
-
-    /// Resolves the revisions that depend on the time of this entry, which the rows of the state do
-    /// not contain yet. A duration before now becomes a time, and a time since the previous entry
-    /// becomes the index of that entry.
-    pub fn earlier(&self, revision: &Revision) -> Result<Revision, StateError> {
-        let now_unix_ms = self.time().unix_ms;
-        let unix_ms = match revision {
-            Revision::Time(time) if *time <= now_unix_ms => *time,
-            Revision::Ago(ms) => now_unix_ms.saturating_sub(*ms),
-            Revision::Within(ms) => {
-                let passed = self.time().since(super::read::time(&self.transaction)?);
-                return Ok(Revision::Within(ms.saturating_sub(passed.ms)));
-            }
-            other => return Ok(other.clone()),
-        };
-        let previous: Applied = rows::required(&self.transaction, &Key::Applied)?;
-        Ok(match unix_ms >= previous.time.unix_ms {
-            true => Revision::Index(previous.index),
-            false => Revision::Time(unix_ms),
-        })
-    }
-
-    /// The row after all earlier writes, including those of this entry.
-    pub fn find<T: OwnedRow>(&self, key: &Key) -> Result<Option<T>, StateError> {
-        rows::find(&self.transaction, key)
-    }
-
-    /// Sets the commit time, and returns the entry's request, planned and encoded; None if the
-    /// entry only advances the time.
-    ///
-    /// Every replica refuses malformed bytes in the same way. If only a newer release can read the
-    /// bytes, this node halts, because other nodes may have executed them.
-    pub fn open(
-        &mut self,
-        entry: &Bytes,
-    ) -> Result<Result<Option<(PlannedRequest, Bytes)>, Failure>, StateError> {
-        let (monotonic_ms, request) = match decode_entry(entry.clone()) {
-            Ok(entry) => entry,
-            Err(error) => return self.refuse(error),
-        };
-        self.state.applied.pass_time(monotonic_ms);
-        if request.is_empty() {
-            return Ok(Ok(None));
-        }
-        match plan_request(request.clone()) {
-            Ok(planned) => Ok(Ok(Some((planned, request)))),
-            Err(error) => self.refuse(error),
-        }
-    }
-
-    fn refuse<T>(&self, error: DecodeError) -> Result<Result<T, Failure>, StateError> {
-        match error {
-            DecodeError::Unknown { .. } => {
-                Err(StateError::TooOld { problem: format!("entry {}: {error}", self.index()) })
-            }
-            DecodeError::Malformed { .. } | DecodeError::Refused(_) => Ok(Err(error.into())),
-        }
-    }
-
-    /// Executes a command, regardless of its session.
-    pub fn execute(&mut self, plan: Plan) -> Result<Result<EncodedResponse, Failure>, StateError> {
-        if let Err(refusal) = self.check_protection(&plan)? {
-            return Ok(Err(refusal));
-        }
-        let Plan { rules, effect, .. } = plan;
-        let audit = rules.audit.map(|audit| self.classify(audit)).transpose()?;
-        let result = self.attempt(|execution| {
-            let reply = execution.perform(effect)?;
-            execution.settle(rules.may_overdraw_quota).map(|()| reply)
-        })?;
-        if let (Ok(_), Some(audit)) = (&result, audit) {
-            self.audit(audit)?;
-        }
-        Ok(result)
-    }
-
-    /// Runs the work atomically: if it is refused, its writes are rolled back.
-    pub fn attempt<T>(
-        &mut self,
-        work: impl FnOnce(&mut Self) -> Result<T, RequestError>,
-    ) -> Result<Result<T, Failure>, StateError> {
-        let savepoint = self.transaction.savepoint();
-        let counters = self.state.counters.clone();
-        let register = self.state.register.clone();
-        match work(self) {
-            Ok(done) => Ok(Ok(done)),
-            Err(RequestError::State(error)) => Err(error),
-            Err(refusal) => {
-                self.transaction.roll_back(savepoint);
-                self.state.counters = counters;
-                self.state.register = register;
-                self.ledger = Ledger::default();
-                Ok(Err(refusal.into()))
-            }
-        }
-    }
-
-    fn perform(&mut self, effect: Effect) -> Result<EncodedResponse, RequestError> {
-        match effect {
-            Effect::Write(batch) => Ok(EncodedResponse::of(&self.write(&batch)?)),
-            Effect::Call(call) => call(self),
-            Effect::Membership(_) => {
-                // An ordinary command would change this state, but not Raft's membership.
-                let message = "a membership change must be in a conf change entry";
-                Err(Failure::new(Code::InvalidArgument, message).into())
-            }
-        }
-    }
-
-    /// Writes the rows that every entry changes.
-    pub fn close(&mut self, counters_before: &stored::Counters) {
-        let has_test_level = self.state.feature_level() >= TEST_LEVEL;
-        if self.state.counters != *counters_before || has_test_level {
-            self.transaction.put(&Key::Counters, &self.state.counters);
-        }
-        let (key, row) = time_row(&self.state.applied);
-        self.transaction.put(&key, &row);
-        self.state.applied.chain = self.transaction.chain;
-        self.transaction.put(&Key::Applied, &self.state.applied);
-    }
+    let (key, row) = time_row(&tx.state.applied);
+    tx.put(&key, &row);
+    tx.state.applied.chain = tx.rows.chain;
+    tx.rows.put(&Key::Applied, &tx.state.applied);
 }
 
 /// Converts an entry of a log to the form in which it is applied to `state`.

@@ -10,11 +10,12 @@ use std::fmt::Display;
 use ratoon_model::limits::AUDIT_ENTRIES_MAX;
 use ratoon_model::types::{Index, Scope, escape};
 
-use super::apply::Execution;
+use super::collections::disposal;
 use super::error::StateError;
 use super::key::{AuditPart, Key};
 use super::rows;
 use super::stored::{AuditEntry, AuditShare};
+use super::transaction::Transaction;
 
 /// The line that a command adds to the audit log if it succeeds.
 pub struct Audit {
@@ -70,64 +71,64 @@ pub fn shortened(key: &[u8]) -> String {
     if key.len() > SHOWN_BYTES_MAX { escape(&key[..SHOWN_BYTES_MAX]) + "..." } else { escape(key) }
 }
 
-impl Execution<'_> {
-    /// Chooses the part for a line. Call it before the command, which may drop its subject.
-    pub fn classify(&self, audit: Audit) -> Result<Audit, StateError> {
-        Ok(match &audit.subject {
-            Some(scope) if self.is_disposable(scope)? => Audit { part: AuditPart::Clones, ..audit },
-            _ => audit,
-        })
-    }
+/// Chooses the part for a line. Call it before the command, which may drop its subject.
+pub fn classify(tx: &Transaction<'_>, audit: Audit) -> Result<Audit, StateError> {
+    Ok(match &audit.subject {
+        Some(scope) if disposal::is_disposable(tx, scope)? => {
+            Audit { part: AuditPart::Clones, ..audit }
+        }
+        _ => audit,
+    })
+}
 
-    /// Adds a line. The rules of a command usually name it; its effect calls this if only some
-    /// executions are worth a line.
-    pub fn audit(&mut self, audit: Audit) -> Result<(), StateError> {
-        let Audit { part, action, object, is_routine_for_nodes, .. } = audit;
-        let client = self.client_name().to_owned();
-        if client.is_empty() && is_routine_for_nodes {
-            return Ok(());
-        }
-        let counters = &mut self.state.counters;
-        if counters.audited[part as usize] < AUDIT_ENTRIES_MAX {
-            counters.audited[part as usize] += 1;
-        } else {
-            self.evict_from_largest_share(part)?;
-        }
-        let key = Key::AuditShare(part, client.clone());
-        let share = self.find(&key)?.unwrap_or(AuditShare { entries: 0, from: self.index() });
-        self.transaction.put(&key, &AuditShare { entries: share.entries + 1, ..share });
-        let entry =
-            AuditEntry { unix_ms: self.time().unix_ms, client, action: action.to_owned(), object };
-        self.transaction.put(&Key::Audit(part, self.index()), &entry);
-        Ok(())
+/// Adds a line. The rules of a command usually name it; its effect calls this if only some
+/// executions are worth a line.
+pub fn audit(tx: &mut Transaction<'_>, audit: Audit) -> Result<(), StateError> {
+    let Audit { part, action, object, is_routine_for_nodes, .. } = audit;
+    let client = tx.client_name().to_owned();
+    if client.is_empty() && is_routine_for_nodes {
+        return Ok(());
     }
+    let counters = &mut tx.state.counters;
+    if counters.audited[part as usize] < AUDIT_ENTRIES_MAX {
+        counters.audited[part as usize] += 1;
+    } else {
+        evict_from_largest_share(tx, part)?;
+    }
+    let key = Key::AuditShare(part, client.clone());
+    let share = tx.find(&key)?.unwrap_or(AuditShare { entries: 0, from: tx.index() });
+    tx.put(&key, &AuditShare { entries: share.entries + 1, ..share });
+    let entry =
+        AuditEntry { unix_ms: tx.time().unix_ms, client, action: action.to_owned(), object };
+    tx.put(&Key::Audit(part, tx.index()), &entry);
+    Ok(())
+}
 
-    fn evict_from_largest_share(&mut self, part: AuditPart) -> Result<(), StateError> {
-        let shares = rows::audit_shares(part).all(&self.transaction)?;
-        let largest = shares.into_iter().max_by_key(|(_, share)| share.entries);
-        let Some((client, share)) = largest else { return Ok(()) };
-        let oldest = self.first_audit_entry(part, &client, share.from)?;
-        self.transaction.delete(&Key::Audit(part, oldest));
-        let key = Key::AuditShare(part, client);
-        match share.entries.saturating_sub(1) {
-            0 => self.transaction.delete(&key),
-            entries => self.transaction.put(&key, &AuditShare { entries, from: oldest + 1 }),
-        }
-        Ok(())
+fn evict_from_largest_share(tx: &mut Transaction<'_>, part: AuditPart) -> Result<(), StateError> {
+    let shares = rows::audit_shares(part).all(tx)?;
+    let largest = shares.into_iter().max_by_key(|(_, share)| share.entries);
+    let Some((client, share)) = largest else { return Ok(()) };
+    let oldest = first_audit_entry(tx, part, &client, share.from)?;
+    tx.delete(&Key::Audit(part, oldest));
+    let key = Key::AuditShare(part, client);
+    match share.entries.saturating_sub(1) {
+        0 => tx.delete(&key),
+        entries => tx.put(&key, &AuditShare { entries, from: oldest + 1 }),
     }
+    Ok(())
+}
 
-    fn first_audit_entry(
-        &self,
-        part: AuditPart,
-        client: &str,
-        from: Index,
-    ) -> Result<Index, StateError> {
-        for row in rows::audit(part).starting_at(&Key::Audit(part, from)).rows(&self.transaction) {
-            let (index, entry) = row?;
-            if entry.client == client {
-                return Ok(index);
-            }
+fn first_audit_entry(
+    tx: &Transaction<'_>,
+    part: AuditPart,
+    client: &str,
+    from: Index,
+) -> Result<Index, StateError> {
+    for row in rows::audit(part).starting_at(&Key::Audit(part, from)).rows(tx) {
+        let (index, entry) = row?;
+        if entry.client == client {
+            return Ok(index);
         }
-        Err(StateError::corrupt("the entries of the audit are miscounted"))
     }
+    Err(StateError::corrupt("the entries of the audit are miscounted"))
 }

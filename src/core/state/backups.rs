@@ -11,11 +11,11 @@ use ratoon_model::types::{
     BackupCommand, Code, CommitTime, Failure, Index, ShownTime, validate_store_url,
 };
 
-use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
+use super::transaction::Transaction;
 use crate::backup::messages::BackupRow;
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
@@ -73,103 +73,100 @@ pub fn fingerprint(view: &dyn View) -> Result<Bytes, StateError> {
     Ok(hasher.finalize().as_bytes()[..16].to_vec().into())
 }
 
-impl Execution<'_> {
-    pub fn backup_command(&mut self, command: &BackupCommand) -> Result<(), RequestError> {
-        let (url, row) = match command {
-            BackupCommand::Set(set) => {
-                self.starts_work = true;
-                return self.set_backup(set);
-            }
-            BackupCommand::Start(url) => {
-                (url, BackupRow { job: self.index(), ..destination(&self.transaction, url)? })
-            }
-            BackupCommand::Report(report) => {
-                let mut row = destination(&self.transaction, &report.url)?;
-                if row.job != report.job {
-                    return Err(Failure::new(
-                        Code::ConditionFailed,
-                        "a newer job writes this backup",
-                    )
-                    .into());
-                }
-                let stored = row.status.get_or_insert_default().progress.get_or_insert_default();
-                // A delayed report must not undo a later one.
-                if let Some(new) = report
-                    .progress
-                    .clone()
-                    .filter(|it| it.manifest >= stored.manifest && it.served >= stored.served)
-                {
-                    *stored = new;
-                }
-                (&report.url, row)
-            }
-        };
-        self.transaction.put_message(&Key::Backup(url.clone()), &row);
-        Ok(())
-    }
-
-    fn set_backup(&mut self, set: &SetBackupRequest) -> Result<(), RequestError> {
-        validate_store_url(&set.url)?;
-        let key = Key::Backup(set.url.clone());
-        let invalid = |it: &str| Err(Failure::new(Code::InvalidArgument, it).into());
-        let mut row = match destination(&self.transaction, &set.url) {
-            Err(RequestError::Refused(_)) if !set.key.is_empty() => {
-                if rows::backups().rows(&self.transaction).count() >= BACKUPS_MAX {
-                    return Err(limit_reached("destinations of backups", BACKUPS_MAX as u64).into());
-                }
-                let status = Backup {
-                    url: set.url.clone(),
-                    keep_ms: BACKUP_KEEP_MS_DEFAULT,
-                    ..Backup::default()
-                };
-                BackupRow { status: Some(status), ..BackupRow::default() }
-            }
-            row => row?,
-        };
-        let backup = row.status.get_or_insert_default();
-        if !set.key.is_empty() && set.key != row.key {
-            if set.key.len() != 32 || backup.progress.as_ref().is_some_and(|it| it.manifest > 0) {
-                return invalid(
-                    "this is not the key of the backups at this URL; a new key needs a new URL",
+pub fn backup_command(
+    tx: &mut Transaction<'_>,
+    command: &BackupCommand,
+) -> Result<(), RequestError> {
+    let (url, row) = match command {
+        BackupCommand::Set(set) => {
+            tx.starts_work = true;
+            return set_backup(tx, set);
+        }
+        BackupCommand::Start(url) => (url, BackupRow { job: tx.index(), ..destination(tx, url)? }),
+        BackupCommand::Report(report) => {
+            let mut row = destination(tx, &report.url)?;
+            if row.job != report.job {
+                return Err(
+                    Failure::new(Code::ConditionFailed, "a newer job writes this backup").into()
                 );
             }
-            row.key = set.key.clone();
-            row.job = 0;
+            let stored = row.status.get_or_insert_default().progress.get_or_insert_default();
+            // A delayed report must not undo a later one.
+            if let Some(new) = report
+                .progress
+                .clone()
+                .filter(|it| it.manifest >= stored.manifest && it.served >= stored.served)
+            {
+                *stored = new;
+            }
+            (&report.url, row)
         }
-        backup.every_ms = set.every_ms.unwrap_or(backup.every_ms).min(TTL_MS_MAX);
-        let keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
-        match set.action() {
-            // Applies to this request only: a short retention that is meant to free a full store
-            // must not also limit all later history.
-            BackupAction::Prune => row.prune_keep_ms = keep_ms,
-            _ => backup.keep_ms = keep_ms,
+    };
+    tx.put_message(&Key::Backup(url.clone()), &row);
+    Ok(())
+}
+
+fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), RequestError> {
+    validate_store_url(&set.url)?;
+    let key = Key::Backup(set.url.clone());
+    let invalid = |it: &str| Err(Failure::new(Code::InvalidArgument, it).into());
+    let mut row = match destination(tx, &set.url) {
+        Err(RequestError::Refused(_)) if !set.key.is_empty() => {
+            if rows::backups().rows(tx).count() >= BACKUPS_MAX {
+                return Err(limit_reached("destinations of backups", BACKUPS_MAX as u64).into());
+            }
+            let status = Backup {
+                url: set.url.clone(),
+                keep_ms: BACKUP_KEEP_MS_DEFAULT,
+                ..Backup::default()
+            };
+            BackupRow { status: Some(status), ..BackupRow::default() }
         }
-        backup.rate = set.rate.unwrap_or(backup.rate);
-        if (1..BACKUP_EVERY_MS_MIN).contains(&backup.every_ms)
-            || (1..BULK_RATE_MIN).contains(&backup.rate)
-        {
+        row => row?,
+    };
+    let backup = row.status.get_or_insert_default();
+    if !set.key.is_empty() && set.key != row.key {
+        if set.key.len() != 32 || backup.progress.as_ref().is_some_and(|it| it.manifest > 0) {
             return invalid(
-                "the interval of backups is at least 1 s, and their rate at least 16 KiB/s",
+                "this is not the key of the backups at this URL; a new key needs a new URL",
             );
         }
-        match set.action() {
-            BackupAction::Unspecified => {}
-            BackupAction::Create => backup.requested = self.index(),
-            BackupAction::Prune => {
-                backup.requested = self.index();
-                row.prune_requested = self.index();
-            }
-            BackupAction::Heal => {
-                backup.requested = self.index();
-                row.heal_requested = self.index();
-            }
-            BackupAction::NoteVerified => backup.verified_unix_ms = self.time().unix_ms,
-            BackupAction::Forget => {
-                self.transaction.delete(&key);
-                return Ok(());
-            }
-        }
-        self.transaction.put_message(&key, &row);
-        Ok(())
+        row.key = set.key.clone();
+        row.job = 0;
     }
+    backup.every_ms = set.every_ms.unwrap_or(backup.every_ms).min(TTL_MS_MAX);
+    let keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
+    match set.action() {
+        // Applies to this request only: a short retention that is meant to free a full store
+        // must not also limit all later history.
+        BackupAction::Prune => row.prune_keep_ms = keep_ms,
+        _ => backup.keep_ms = keep_ms,
+    }
+    backup.rate = set.rate.unwrap_or(backup.rate);
+    if (1..BACKUP_EVERY_MS_MIN).contains(&backup.every_ms)
+        || (1..BULK_RATE_MIN).contains(&backup.rate)
+    {
+        return invalid(
+            "the interval of backups is at least 1 s, and their rate at least 16 KiB/s",
+        );
+    }
+    match set.action() {
+        BackupAction::Unspecified => {}
+        BackupAction::Create => backup.requested = tx.index(),
+        BackupAction::Prune => {
+            backup.requested = tx.index();
+            row.prune_requested = tx.index();
+        }
+        BackupAction::Heal => {
+            backup.requested = tx.index();
+            row.heal_requested = tx.index();
+        }
+        BackupAction::NoteVerified => backup.verified_unix_ms = tx.time().unix_ms,
+        BackupAction::Forget => {
+            tx.delete(&key);
+            return Ok(());
+        }
+    }
+    tx.put_message(&key, &row);
+    Ok(())
 }

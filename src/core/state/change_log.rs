@@ -18,11 +18,11 @@ use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::KIB;
 use ratoon_model::types::{Index, LayerId};
 
-use super::apply::Execution;
 use super::error::StateError;
 use super::key::{Key, split_change};
 use super::rows::KeyRange;
 use super::stored::{self, Change, ChangeGroup, ChangeLog, Layer};
+use super::transaction::Transaction;
 
 /// The maximum number of keys in a group. It is small, because removing one key rewrites its group.
 const GROUP_KEYS_MAX: usize = 32;
@@ -205,148 +205,160 @@ fn group_length(changes: &[(&[u8], Change)]) -> usize {
 }
 
 /// These methods change the layer's row in memory, and the caller stores it.
-impl Execution<'_> {
-    /// Adds a change of this entry. Unlike `log_sorted_changes`, it reads nothing, so the entry must not
-    /// use both for one layer.
-    pub fn log_change(&mut self, id: LayerId, layer: &mut Layer, key: &[u8], change: Change) {
-        layer.changes.bytes += change_bytes(key) + end_bytes(&change) as u64;
-        self.put_group(id, self.index(), [key].into_iter(), change);
-    }
+/// Adds a change of this entry. Unlike `log_sorted_changes`, it reads nothing, so the entry must not
+/// use both for one layer.
+pub fn log_change(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    key: &[u8],
+    change: Change,
+) {
+    layer.changes.bytes += change_bytes(key) + end_bytes(&change) as u64;
+    put_group(tx, id, tx.index(), [key].into_iter(), change);
+}
 
-    /// Adds all changes that this entry makes to a layer. Their keys are distinct, and in any order.
-    pub fn log_all_changes(
-        &mut self,
-        id: LayerId,
-        layer: &mut Layer,
-        mut changes: Vec<(&[u8], Change)>,
-    ) {
-        changes.sort_unstable_by_key(|(key, _)| *key);
-        layer.changes.bytes += total_bytes(&changes);
-        self.put_groups(id, self.index(), &changes);
-    }
+/// Adds all changes that this entry makes to a layer. Their keys are distinct, and in any order.
+pub fn log_all_changes(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    mut changes: Vec<(&[u8], Change)>,
+) {
+    changes.sort_unstable_by_key(|(key, _)| *key);
+    layer.changes.bytes += total_bytes(&changes);
+    put_groups(tx, id, tx.index(), &changes);
+}
 
-    /// Adds changes whose keys are in ascending order, and are new in this version.
-    pub fn log_sorted_changes(
-        &mut self,
-        id: LayerId,
-        layer: &mut Layer,
-        version: Index,
-        changes: &[(&[u8], Change)],
-    ) -> Result<(), StateError> {
-        let Some(((first, _), (last, _))) = changes.first().zip(changes.last()) else {
-            return Ok(());
-        };
-        // No watch reads the changes of a collection from before it had a name.
-        if version <= layer.changes.trimmed_to {
-            return Ok(());
+/// Adds changes whose keys are in ascending order, and are new in this version.
+pub fn log_sorted_changes(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    version: Index,
+    changes: &[(&[u8], Change)],
+) -> Result<(), StateError> {
+    let Some(((first, _), (last, _))) = changes.first().zip(changes.last()) else {
+        return Ok(());
+    };
+    // No watch reads the changes of a collection from before it had a name.
+    if version <= layer.changes.trimmed_to {
+        return Ok(());
+    }
+    layer.changes.bytes += total_bytes(changes);
+    let is_among_others =
+        next_group(tx, id, version, first)?.is_some_and(|next| next.keys[0] <= **last);
+    if is_among_others {
+        for key in keys_within_groups(tx, id, version, changes)? {
+            split_group(tx, id, version, key)?;
         }
-        layer.changes.bytes += total_bytes(changes);
-        let is_among_others =
-            self.next_group(id, version, first)?.is_some_and(|next| next.keys[0] <= **last);
-        if is_among_others {
-            for key in self.keys_within_groups(id, version, changes)? {
-                self.split_group(id, version, key)?;
-            }
-            for (key, change) in changes {
-                self.put_group(id, version, [*key].into_iter(), change.clone());
-            }
-        } else {
-            self.put_groups(id, version, changes);
+        for (key, change) in changes {
+            put_group(tx, id, version, [*key].into_iter(), change.clone());
         }
-        Ok(())
+    } else {
+        put_groups(tx, id, version, changes);
     }
+    Ok(())
+}
 
-    pub fn remove_change(
-        &mut self,
-        id: LayerId,
-        layer: &mut Layer,
-        version: Index,
-        key: &[u8],
-    ) -> Result<(), StateError> {
-        layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(key));
-        self.split_group(id, version, key)
-    }
+pub fn remove_change(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    version: Index,
+    key: &[u8],
+) -> Result<(), StateError> {
+    layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(key));
+    split_group(tx, id, version, key)
+}
 
-    pub fn remove_group(&mut self, layer: &mut Layer, group: GroupSummary) {
-        let bytes = group.changes_bytes + group.end_bytes as u64;
-        layer.changes.bytes = layer.changes.bytes.saturating_sub(bytes);
-        self.transaction.single_delete(Family::Changes, group.row);
-    }
+pub fn remove_group(tx: &mut Transaction<'_>, layer: &mut Layer, group: GroupSummary) {
+    let bytes = group.changes_bytes + group.end_bytes as u64;
+    layer.changes.bytes = layer.changes.bytes.saturating_sub(bytes);
+    tx.rows.single_delete(Family::Changes, group.row);
+}
 
-    /// The first group of a version that ends at this key or later.
-    fn next_group(
-        &self,
-        id: LayerId,
-        version: Index,
-        key: &[u8],
-    ) -> Result<Option<Group>, StateError> {
-        let range = KeyRange { start: row_of(id, version, key), ..rows_to(id, version) };
-        range.map(&self.transaction, Group::decode).next().transpose()
-    }
+/// The first group of a version that ends at this key or later.
+fn next_group(
+    tx: &Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    key: &[u8],
+) -> Result<Option<Group>, StateError> {
+    let range = KeyRange { start: row_of(id, version, key), ..rows_to(id, version) };
+    range.map(tx, Group::decode).next().transpose()
+}
 
-    /// Returns the keys of `changes` that lie within an existing group. This is like `next_group`
-    /// for each key, but uses one cursor, and at most one seek for each group.
-    fn keys_within_groups<'k>(
-        &self,
-        id: LayerId,
-        version: Index,
-        changes: &[(&'k [u8], Change)],
-    ) -> Result<Vec<&'k [u8]>, StateError> {
-        let end = rows_to(id, version).end;
-        let mut cursor = self.transaction.cursor_before(Family::Changes, &end);
-        let mut keys = changes.iter().map(|(key, _)| *key).peekable();
-        let mut within = Vec::new();
-        while let Some(key) = keys.peek() {
-            cursor.seek(&row_of(id, version, key));
-            let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
-            let group = Group::decode(row, value)?;
-            while let Some(key) =
-                keys.next_if(|key| group.keys.last().is_some_and(|last| last >= key))
-            {
-                within.extend((*key >= group.keys[0]).then_some(key));
-            }
-        }
-        Ok(cursor.status().map(|()| within)?)
-    }
-
-    /// Replaces the group that has or surrounds a key with two groups, of the keys before and after
-    /// it.
-    fn split_group(&mut self, id: LayerId, version: Index, key: &[u8]) -> Result<(), StateError> {
-        let Some(group) = self.next_group(id, version, key)?.filter(|next| next.keys[0] <= *key)
-        else {
-            return Ok(());
-        };
-        self.transaction.single_delete(Family::Changes, group.row(id));
-        let Group { keys, change, .. } = group;
-        let keys = keys.iter().map(|other| &other[..]);
-        self.put_group(id, version, keys.clone().filter(|other| *other < key), change.clone());
-        self.put_group(id, version, keys.filter(|other| *other > key), change);
-        Ok(())
-    }
-
-    /// Stores changes as groups. Their keys must ascend, and the version must have no other change
-    /// between the first key and the last.
-    fn put_groups(&mut self, id: LayerId, version: Index, mut changes: &[(&[u8], Change)]) {
-        while !changes.is_empty() {
-            let (group, rest) = changes.split_at(group_length(changes));
-            self.put_group(id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
-            changes = rest;
+/// Returns the keys of `changes` that lie within an existing group. This is like `next_group`
+/// for each key, but uses one cursor, and at most one seek for each group.
+fn keys_within_groups<'k>(
+    tx: &Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    changes: &[(&'k [u8], Change)],
+) -> Result<Vec<&'k [u8]>, StateError> {
+    let end = rows_to(id, version).end;
+    let mut cursor = tx.rows.cursor_before(Family::Changes, &end);
+    let mut keys = changes.iter().map(|(key, _)| *key).peekable();
+    let mut within = Vec::new();
+    while let Some(key) = keys.peek() {
+        cursor.seek(&row_of(id, version, key));
+        let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
+        let group = Group::decode(row, value)?;
+        while let Some(key) = keys.next_if(|key| group.keys.last().is_some_and(|last| last >= key))
+        {
+            within.extend((*key >= group.keys[0]).then_some(key));
         }
     }
+    Ok(cursor.status().map(|()| within)?)
+}
 
-    /// Stores one group. Does nothing if there are no keys.
-    fn put_group<'k>(
-        &mut self,
-        id: LayerId,
-        version: Index,
-        mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
-        change: Change,
-    ) {
-        let Some(last) = keys.next_back() else { return };
-        let group = ChangeGroup { change, earlier_keys: keys.collect() };
-        let key = Bytes::copy_from_slice(last);
-        self.transaction.put(&Key::Change { layer: id, index: version, key }, &group);
+/// Replaces the group that has or surrounds a key with two groups, of the keys before and after
+/// it.
+fn split_group(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    key: &[u8],
+) -> Result<(), StateError> {
+    let Some(group) = next_group(tx, id, version, key)?.filter(|next| next.keys[0] <= *key) else {
+        return Ok(());
+    };
+    tx.rows.single_delete(Family::Changes, group.row(id));
+    let Group { keys, change, .. } = group;
+    let keys = keys.iter().map(|other| &other[..]);
+    put_group(tx, id, version, keys.clone().filter(|other| *other < key), change.clone());
+    put_group(tx, id, version, keys.filter(|other| *other > key), change);
+    Ok(())
+}
+
+/// Stores changes as groups. Their keys must ascend, and the version must have no other change
+/// between the first key and the last.
+fn put_groups(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    mut changes: &[(&[u8], Change)],
+) {
+    while !changes.is_empty() {
+        let (group, rest) = changes.split_at(group_length(changes));
+        put_group(tx, id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
+        changes = rest;
     }
+}
+
+/// Stores one group. Does nothing if there are no keys.
+fn put_group<'k>(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
+    change: Change,
+) {
+    let Some(last) = keys.next_back() else { return };
+    let group = ChangeGroup { change, earlier_keys: keys.collect() };
+    let key = Bytes::copy_from_slice(last);
+    tx.put(&Key::Change { layer: id, index: version, key }, &group);
 }
 
 #[cfg(test)]
@@ -360,8 +372,8 @@ mod tests {
     use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
+    use crate::state::overlay::Overlay;
     use crate::state::testing::Replica;
-    use crate::state::transaction::Transaction;
     use crate::state::{State, catalog};
 
     const LAYER: LayerId = 7;
@@ -379,18 +391,18 @@ mod tests {
             Log { store: MemoryState::new(), state: replica.state.clone(), layer }
         }
 
-        fn edit(&mut self, edit: impl FnOnce(&mut Execution<'_>, &mut Layer)) {
+        fn edit(&mut self, edit: impl FnOnce(&mut Transaction<'_>, &mut Layer)) {
             let view = self.store.latest();
             let mut batch = Batch::default();
-            let transaction = Transaction::new(&view, &mut batch);
-            edit(&mut Execution::at(&mut self.state, transaction, 100), &mut self.layer);
+            let transaction = Overlay::new(&view, &mut batch);
+            edit(&mut Transaction::at(&mut self.state, transaction, 100), &mut self.layer);
             self.store.write(&batch).unwrap();
         }
 
         fn add(&mut self, version: Index, keys: &[Bytes]) {
             let changes: Vec<_> = keys.iter().map(|key| (&key[..], change_of(key))).collect();
             self.edit(|log, layer| {
-                log.log_sorted_changes(LAYER, layer, version, &changes).unwrap()
+                log_sorted_changes(log, LAYER, layer, version, &changes).unwrap()
             });
         }
 
@@ -435,7 +447,7 @@ mod tests {
                     .into_iter()
                     .partition(|key| model.remove(&(version, key.clone())).is_some());
                 log.edit(|log, layer| {
-                    removed.iter().for_each(|key| log.remove_change(LAYER, layer, version, key).unwrap());
+                    removed.iter().for_each(|key| remove_change(log, LAYER, layer, version, key).unwrap());
                 });
                 log.add(version, &added);
                 model.extend(added.iter().map(|key| ((version, key.clone()), change_of(key))));
@@ -447,7 +459,7 @@ mod tests {
             let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
             prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
             let groups = oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX).unwrap();
-            log.edit(|log, layer| groups.into_iter().for_each(|group| log.remove_group(layer, group)));
+            log.edit(|log, layer| groups.into_iter().for_each(|group| remove_group(log, layer, group)));
             prop_assert_eq!((log.layer.changes.bytes, log.group_lengths().len()), (0, 0));
         }
     }

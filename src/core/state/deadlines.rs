@@ -7,13 +7,14 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, Dependants, RunningTime, Scope};
 
-use super::apply::Execution;
 use super::audit::Audit;
-use super::collections::Disposal;
+use super::collections::{Disposal, clones, disposal, log, retention};
 use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Expiring, Key};
+use super::merge::load;
 use super::stored::Deadline;
-use super::{catalog, rows};
+use super::transaction::Transaction;
+use super::{audit, catalog, isolation, locks, rows};
 
 /// The maximum number of deadlines that one entry expires. It is small, because each may drop a
 /// namespace with many collections.
@@ -36,77 +37,75 @@ pub fn due(view: &dyn View, now: CommitTime) -> Result<Vec<Expiring>, StateError
     Ok(due)
 }
 
-impl Execution<'_> {
-    /// Replaces the deadline of an owner. None: it never expires.
-    pub fn set_deadline(
-        &mut self,
-        owner: Expiring,
-        after_ms: Option<u64>,
-    ) -> Result<(), StateError> {
-        if let Some(old) = deadline_of(&self.transaction, &owner)? {
-            self.transaction.delete(&Key::Due(old.ms, owner.clone()));
-            self.transaction.delete(&Key::Deadline(owner.clone()));
-        }
-        if let Some(end) = after_ms.map(|ms| self.time().deadline(ms)) {
-            self.transaction.put(&Key::Due(end.ms, owner.clone()), &Deadline(end));
-            self.transaction.put(&Key::Deadline(owner), &Deadline(end));
-        }
-        Ok(())
+/// Replaces the deadline of an owner. None: it never expires.
+pub fn set_deadline(
+    tx: &mut Transaction<'_>,
+    owner: Expiring,
+    after_ms: Option<u64>,
+) -> Result<(), StateError> {
+    if let Some(old) = deadline_of(tx, &owner)? {
+        tx.delete(&Key::Due(old.ms, owner.clone()));
+        tx.delete(&Key::Deadline(owner.clone()));
     }
-
-    /// Postpones deadlines, so that every clone lives at least this long.
-    pub fn postpone_clones(&mut self, ms: u64) -> Result<(), StateError> {
-        let earliest = self.time().after(ms);
-        for (owner, Deadline(end)) in rows::deadlines().all(&self.transaction)? {
-            let is_clone = matches!(owner, Expiring::Namespace(_) | Expiring::Collection(_));
-            if is_clone && end.has_passed(earliest) {
-                self.set_deadline(owner, Some(ms))?;
-            }
-        }
-        Ok(())
+    if let Some(end) = after_ms.map(|ms| tx.time().deadline(ms)) {
+        tx.put(&Key::Due(end.ms, owner.clone()), &Deadline(end));
+        tx.put(&Key::Deadline(owner), &Deadline(end));
     }
+    Ok(())
+}
 
-    pub fn expire(&mut self, lacks_space: bool) -> Result<(), RequestError> {
-        self.remove_yielding_tags(lacks_space)?;
-
-        let mut purged = Vec::new();
-        for owner in due(&self.transaction, self.time())? {
-            // The purge of a namespace also removes the deadlines of its collections.
-            if deadline_of(&self.transaction, &owner)?.is_none() {
-                continue;
-            }
-            match self.attempt(|execution| execution.end(&owner))? {
-                Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
-                Err(_refusal) => self.set_deadline(owner, Some(RETRY_MS))?,
-            }
+/// Postpones deadlines, so that every clone lives at least this long.
+pub fn postpone_clones(tx: &mut Transaction<'_>, ms: u64) -> Result<(), StateError> {
+    let earliest = tx.time().after(ms);
+    for (owner, Deadline(end)) in rows::deadlines().all(tx)? {
+        let is_clone = matches!(owner, Expiring::Namespace(_) | Expiring::Collection(_));
+        if is_clone && end.has_passed(earliest) {
+            set_deadline(tx, owner, Some(ms))?;
         }
-        if !purged.is_empty() {
-            let audit = Audit::access("expire clone", purged.join(", "));
-            self.audit(Audit { part: AuditPart::Clones, ..audit })?;
-        }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Expires one owner. If that purges a clone, returns the name of the clone.
-    fn end(&mut self, owner: &Expiring) -> Result<Option<Scope>, RequestError> {
-        match owner {
-            Expiring::Namespace(name) => {
-                self.drop_namespace_recursively(name, Disposal::Purge)?;
-                Ok(Some(name.into()))
-            }
-            Expiring::Collection(id) => {
-                let name = catalog::name_in(&catalog::newest_descriptor(&self.transaction, *id)?)?;
-                self.drop_collection(&name, Dependants::Detach, Disposal::Purge)?;
-                Ok(Some((&name).into()))
-            }
-            Expiring::Lock(name) => Ok(self.remove_lock(name).map(|()| None)?),
-            Expiring::Tag(id, name) => Ok(self.remove_tag(*id, name).map(|()| None)?),
-            Expiring::Undo(id, index) => Ok(self.end_undo(*id, *index).map(|()| None)?),
-            Expiring::Load(index) => Ok(self.expire_load(*index).map(|()| None)?),
-            Expiring::MergeOutcome(index) => {
-                self.transaction.delete(&Key::MergeOutcome(*index));
-                Ok(self.set_deadline(owner.clone(), None).map(|()| None)?)
-            }
+pub fn expire(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), RequestError> {
+    isolation::remove_yielding_tags(tx, lacks_space)?;
+
+    let mut purged = Vec::new();
+    for owner in due(tx, tx.time())? {
+        // The purge of a namespace also removes the deadlines of its collections.
+        if deadline_of(tx, &owner)?.is_none() {
+            continue;
+        }
+        match tx.attempt(|tx| end(tx, &owner))? {
+            Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
+            Err(_refusal) => set_deadline(tx, owner, Some(RETRY_MS))?,
+        }
+    }
+    if !purged.is_empty() {
+        let audit = Audit::access("expire clone", purged.join(", "));
+        audit::audit(tx, Audit { part: AuditPart::Clones, ..audit })?;
+    }
+    Ok(())
+}
+
+/// Expires one owner. If that purges a clone, returns the name of the clone.
+fn end(tx: &mut Transaction<'_>, owner: &Expiring) -> Result<Option<Scope>, RequestError> {
+    match owner {
+        Expiring::Namespace(name) => {
+            disposal::drop_namespace_recursively(tx, name, Disposal::Purge)?;
+            Ok(Some(name.into()))
+        }
+        Expiring::Collection(id) => {
+            let name = catalog::name_in(&catalog::newest_descriptor(tx, *id)?)?;
+            clones::drop_collection(tx, &name, Dependants::Detach, Disposal::Purge)?;
+            Ok(Some((&name).into()))
+        }
+        Expiring::Lock(name) => Ok(locks::remove_lock(tx, name).map(|()| None)?),
+        Expiring::Tag(id, name) => Ok(retention::remove_tag(tx, *id, name).map(|()| None)?),
+        Expiring::Undo(id, index) => Ok(log::end_undo(tx, *id, *index).map(|()| None)?),
+        Expiring::Load(index) => Ok(load::expire_load(tx, *index).map(|()| None)?),
+        Expiring::MergeOutcome(index) => {
+            tx.delete(&Key::MergeOutcome(*index));
+            Ok(set_deadline(tx, owner.clone(), None).map(|()| None)?)
         }
     }
 }

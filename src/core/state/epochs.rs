@@ -28,13 +28,15 @@ use ratoon_model::types::{
     ClusterId, Code, ConfState, Failure, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
 };
 
-use super::apply::Execution;
 use super::audit::Audit;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::merge::steps;
+use super::overlay::Overlay;
 use super::stored::{self, AtIndex, Cluster, Gap};
 use super::transaction::Transaction;
-use super::{State, files, read, rows};
+use super::visibility::publications;
+use super::{State, apply, audit, collections, deadlines, files, locks, quotas, read, rows, write};
 use crate::backup::messages::BackupRow;
 
 /// The distance of an epoch from the last known index, if the clock cannot be used.
@@ -145,7 +147,7 @@ impl Gap {
 /// The writes that begin the epoch. The Raft log of the node must start at its first index.
 pub fn begin(view: &dyn View, new: &NewEpoch) -> Result<Batch, StateError> {
     let mut batch = Batch::default();
-    let mut transaction = Transaction::new(view, &mut batch);
+    let mut transaction = Overlay::new(view, &mut batch);
     replace_cluster(view, &mut transaction, new)?;
     replace_nodes(view, &mut transaction, new)?;
     reassign_packs(view, &mut transaction, new)?;
@@ -160,13 +162,13 @@ pub fn begin(view: &dyn View, new: &NewEpoch) -> Result<Batch, StateError> {
         ClusterIdentity::TakeOver => cancel_pruning(view, &mut transaction)?,
     }
     let mut state = State::load(&transaction)?;
-    Execution::at(&mut state, transaction, new.epoch).perform_first_entry(new)?;
+    perform_first_entry(&mut Transaction::at(&mut state, transaction, new.epoch), new)?;
     Ok(batch)
 }
 
 fn replace_cluster(
     view: &dyn View,
-    transaction: &mut Transaction<'_>,
+    transaction: &mut Overlay<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
     let mut row = rows::required::<Cluster>(view, &Key::Cluster)?;
@@ -183,7 +185,7 @@ fn replace_cluster(
 
 fn delete_all(
     view: &dyn View,
-    transaction: &mut Transaction<'_>,
+    transaction: &mut Overlay<'_>,
     table: &rows::KeyRange,
 ) -> Result<(), StateError> {
     for row in table.rows(view) {
@@ -194,7 +196,7 @@ fn delete_all(
 
 fn replace_nodes(
     view: &dyn View,
-    transaction: &mut Transaction<'_>,
+    transaction: &mut Overlay<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
     for table in
@@ -218,7 +220,7 @@ fn replace_nodes(
 
 fn reassign_packs(
     view: &dyn View,
-    transaction: &mut Transaction<'_>,
+    transaction: &mut Overlay<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
     let leaves_stores = matches!(new.identity, ClusterIdentity::New { keeps_stores: false, .. });
@@ -244,7 +246,7 @@ fn reassign_packs(
 /// Clears the prune requests of all backups. The restore point that a prune writes still contains
 /// the prune request. After a restore, that request would delete the newer restore points of the
 /// old cluster.
-fn cancel_pruning(view: &dyn View, transaction: &mut Transaction<'_>) -> Result<(), StateError> {
+fn cancel_pruning(view: &dyn View, transaction: &mut Overlay<'_>) -> Result<(), StateError> {
     for (url, row) in rows::backups().all(view)? {
         let row = BackupRow { prune_requested: 0, ..rows::decode_message(row)? };
         transaction.put_message(&Key::Backup(url), &row);
@@ -252,10 +254,7 @@ fn cancel_pruning(view: &dyn View, transaction: &mut Transaction<'_>) -> Result<
     Ok(())
 }
 
-fn leave_original_alone(
-    view: &dyn View,
-    transaction: &mut Transaction<'_>,
-) -> Result<(), StateError> {
+fn leave_original_alone(view: &dyn View, transaction: &mut Overlay<'_>) -> Result<(), StateError> {
     delete_all(view, transaction, &rows::token_restrictions())?;
     delete_all(view, transaction, &rows::access_tokens().range)?;
     delete_all(view, transaction, &rows::backups().range)?;
@@ -266,62 +265,60 @@ fn leave_original_alone(
     Ok(())
 }
 
-impl Execution<'_> {
-    fn perform_first_entry(mut self, new: &NewEpoch) -> Result<(), StateError> {
-        let counters = self.state.counters.clone();
-        // Advance the clock: with the same time as the last entry, this one would overwrite that
-        // entry's row among the commit times.
-        self.state.applied.pass_time(self.time().monotonic_ms + 1);
-        // Cursors and `--overwrite` name collections by their ids.
-        self.state.counters.next_layer = new.epoch;
-        let action = match new.identity {
-            ClusterIdentity::TakeOver => "take over",
-            ClusterIdentity::New { .. } => {
-                // No mirror follows the new cluster, so a lag limit would block its writes forever.
-                self.state.counters.lag_guards.clear();
-                "found cluster"
-            }
-        };
-        self.succeed_locks(rows::locks(), self.state.counters.last_fence)?;
-        // See `first_index`.
-        let outage_ms = (new.epoch / 1_000).saturating_sub(self.time().unix_ms);
-        self.postpone_clones(outage_ms + CLONE_GRACE_MS)?;
-        self.renew_versions(&new.tail)?;
-        self.charge_new_versions()?;
-        new.tail.after.map_or(Ok(()), |committed| self.restart_merges_after(committed))?;
-        self.audit(Audit::access(action, format!("node {}", new.node.id)))?;
-        self.close(&counters);
-        Ok(())
-    }
-
-    /// Gives a new version to each record that the tail has written, because the old cluster may
-    /// have reused the old version for another value. Frozen collections accept no conditional
-    /// writes, and are left as they are.
-    fn renew_versions(&mut self, tail: &Tail) -> Result<(), StateError> {
-        let Some(committed) = tail.after else { return Ok(()) };
-        for (_, entry) in rows::collections(None).all(&self.transaction)? {
-            let layers = entry.below.iter().map(|below| below.layer).chain([entry.layer]);
-            let keys: BTreeSet<&Bytes> =
-                layers.filter_map(|layer| tail.keys.get(&layer)).flatten().collect();
-            if keys.is_empty() || entry.watermark.is_some() {
-                continue;
-            }
-            let mut layer = self.layer(entry.layer)?;
-            for key in keys {
-                self.renew_version(entry.layer, &mut layer, key, committed)?;
-            }
-            self.put_layer(entry.layer, &layer)?;
+fn perform_first_entry(tx: &mut Transaction<'_>, new: &NewEpoch) -> Result<(), StateError> {
+    let counters = tx.state.counters.clone();
+    // Advance the clock: with the same time as the last entry, this one would overwrite that
+    // entry's row among the commit times.
+    tx.state.applied.pass_time(tx.time().monotonic_ms + 1);
+    // Cursors and `--overwrite` name collections by their ids.
+    tx.state.counters.next_layer = new.epoch;
+    let action = match new.identity {
+        ClusterIdentity::TakeOver => "take over",
+        ClusterIdentity::New { .. } => {
+            // No mirror follows the new cluster, so a lag limit would block its writes forever.
+            tx.state.counters.lag_guards.clear();
+            "found cluster"
         }
-        self.renew_publications(committed)
-    }
+    };
+    locks::succeed_locks(tx, rows::locks(), tx.state.counters.last_fence)?;
+    // See `first_index`.
+    let outage_ms = (new.epoch / 1_000).saturating_sub(tx.time().unix_ms);
+    deadlines::postpone_clones(tx, outage_ms + CLONE_GRACE_MS)?;
+    renew_versions(tx, &new.tail)?;
+    charge_new_versions(tx)?;
+    new.tail.after.map_or(Ok(()), |committed| steps::restart_merges_after(tx, committed))?;
+    audit::audit(tx, Audit::access(action, format!("node {}", new.node.id)))?;
+    apply::close(tx, &counters);
+    Ok(())
+}
 
-    fn charge_new_versions(&mut self) -> Result<(), StateError> {
-        let may_overdraw = true;
-        match self.settle(may_overdraw) {
-            Err(RequestError::State(error)) => Err(error),
-            // Work that may overdraw a quota is never refused.
-            _ => Ok(()),
+/// Gives a new version to each record that the tail has written, because the old cluster may
+/// have reused the old version for another value. Frozen collections accept no conditional
+/// writes, and are left as they are.
+fn renew_versions(tx: &mut Transaction<'_>, tail: &Tail) -> Result<(), StateError> {
+    let Some(committed) = tail.after else { return Ok(()) };
+    for (_, entry) in rows::collections(None).all(tx)? {
+        let layers = entry.below.iter().map(|below| below.layer).chain([entry.layer]);
+        let keys: BTreeSet<&Bytes> =
+            layers.filter_map(|layer| tail.keys.get(&layer)).flatten().collect();
+        if keys.is_empty() || entry.watermark.is_some() {
+            continue;
         }
+        let mut layer = tx.layer(entry.layer)?;
+        for key in keys {
+            write::renew_version(tx, entry.layer, &mut layer, key, committed)?;
+        }
+        collections::put_layer(tx, entry.layer, &layer)?;
+    }
+    publications::renew_publications(tx, committed)
+}
+
+fn charge_new_versions(tx: &mut Transaction<'_>) -> Result<(), StateError> {
+    let may_overdraw = true;
+    match quotas::settle(tx, may_overdraw) {
+        Err(RequestError::State(error)) => Err(error),
+        // Work that may overdraw a quota is never refused.
+        _ => Ok(()),
     }
 }
 

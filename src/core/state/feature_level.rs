@@ -5,10 +5,10 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::{Code, Failure, FeatureLevel, NodeId, Release};
 
-use super::apply::Execution;
 use super::audit::Audit;
 use super::error::{RequestError, StateError};
-use super::{State, read};
+use super::transaction::Transaction;
+use super::{State, audit, read};
 
 /// Fails unless `release` can run a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {
@@ -22,29 +22,27 @@ pub fn load_supported(view: &dyn View, release: &Release) -> Result<State, State
     State::load(view)
 }
 
-impl Execution<'_> {
-    /// Raises the feature level. `confirmed` are the nodes that have said that they support the
-    /// level. The reply is `Started` if the level has changed.
-    ///
-    /// This node may have been rolled back since it has confirmed the level. So whoever applies
-    /// entries must call `require_supported` before it stores their writes.
-    pub fn raise_feature_level(
-        &mut self,
-        level: FeatureLevel,
-        confirmed: &[u64],
-    ) -> Result<(), RequestError> {
-        if level <= self.state.feature_level() {
-            return Ok(());
-        }
-        let is_unconfirmed = |node: &&NodeId| !confirmed.contains(&node.0);
-        if let Some(node) = self.state.nodes.keys().find(is_unconfirmed) {
-            let message = format!("node {node} has joined while the upgrade was finalized");
-            return Err(Failure::new(Code::MembershipBusy, message).hint("try again").into());
-        }
-        self.state.counters.feature_level = level;
-        self.starts_work = true;
-        Ok(self.audit(Audit::access("finalize upgrade", format!("feature level {level}")))?)
+/// Raises the feature level. `confirmed` are the nodes that have said that they support the
+/// level. The reply is `Started` if the level has changed.
+///
+/// This node may have been rolled back since it has confirmed the level. So whoever applies
+/// entries must call `require_supported` before it stores their writes.
+pub fn raise_feature_level(
+    tx: &mut Transaction<'_>,
+    level: FeatureLevel,
+    confirmed: &[u64],
+) -> Result<(), RequestError> {
+    if level <= tx.state.feature_level() {
+        return Ok(());
     }
+    let is_unconfirmed = |node: &&NodeId| !confirmed.contains(&node.0);
+    if let Some(node) = tx.state.nodes.keys().find(is_unconfirmed) {
+        let message = format!("node {node} has joined while the upgrade was finalized");
+        return Err(Failure::new(Code::MembershipBusy, message).hint("try again").into());
+    }
+    tx.state.counters.feature_level = level;
+    tx.starts_work = true;
+    Ok(audit::audit(tx, Audit::access("finalize upgrade", format!("feature level {level}")))?)
 }
 
 #[cfg(test)]

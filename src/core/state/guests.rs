@@ -10,11 +10,11 @@ use std::sync::Arc;
 use ratoon_model::kv::View;
 use ratoon_model::types::{Failure, Invitations, Name, Permission};
 
-use super::apply::Execution;
 use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::stored::{Invitation, Namespace};
+use super::transaction::Transaction;
 use super::{catalog, rows};
 
 type ByGuest = BTreeMap<Name, Arc<Invitations>>;
@@ -45,69 +45,76 @@ fn permission_of(row: &Invitation) -> Result<Permission, StateError> {
         .map_err(|failure| StateError::corrupt(format!("an invitation: {failure}")))
 }
 
-impl Execution<'_> {
-    /// Gives clients permissions in a new namespace until it is dropped.
-    pub fn invite(
-        &mut self,
-        namespace: &Name,
-        guests: &[(Name, Permission)],
-    ) -> Result<(), RequestError> {
-        let mut invited = Vec::new();
-        for (guest, permission) in guests {
-            let known = self.state.register.clients.get(guest).cloned();
-            let known = known.ok_or_else(|| client_not_found(guest))?;
-            // An administrator's explicit grant for this name is left unchanged.
-            if known.grants.admin || known.grants.namespaces.contains_key(namespace) {
-                known.require(namespace, *permission)?;
-                continue;
-            }
-            invited.push((known, *permission));
+/// Gives clients permissions in a new namespace until it is dropped.
+pub fn invite(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    guests: &[(Name, Permission)],
+) -> Result<(), RequestError> {
+    let mut invited = Vec::new();
+    for (guest, permission) in guests {
+        let known = tx.state.register.clients.get(guest).cloned();
+        let known = known.ok_or_else(|| client_not_found(guest))?;
+        // An administrator's explicit grant for this name is left unchanged.
+        if known.grants.admin || known.grants.namespaces.contains_key(namespace) {
+            known.require(namespace, *permission)?;
+            continue;
         }
-        if invited.is_empty() {
-            return Ok(());
-        }
-        let row = catalog::require_namespace(&self.transaction, namespace)?;
-        let guests = invited.iter().map(|(guest, _)| guest.name.to_string()).collect();
-        self.transaction.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
-        for (guest, permission) in invited {
-            self.put_invitation(&guest.name, namespace, permission);
-        }
-        Ok(())
+        invited.push((known, *permission));
     }
+    if invited.is_empty() {
+        return Ok(());
+    }
+    let row = catalog::require_namespace(tx, namespace)?;
+    let guests = invited.iter().map(|(guest, _)| guest.name.to_string()).collect();
+    tx.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
+    for (guest, permission) in invited {
+        put_invitation(tx, &guest.name, namespace, permission);
+    }
+    Ok(())
+}
 
-    /// Revokes what `invite` has granted.
-    pub fn dismiss_guests(&mut self, namespace: &Name, row: &Namespace) -> Result<(), Failure> {
-        for guest in &row.guests {
-            let guest = Name::parse("client", guest)?;
-            self.end_invitation(&guest, namespace);
-        }
-        Ok(())
+/// Revokes what `invite` has granted.
+pub fn dismiss_guests(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    row: &Namespace,
+) -> Result<(), Failure> {
+    for guest in &row.guests {
+        let guest = Name::parse("client", guest)?;
+        end_invitation(tx, &guest, namespace);
     }
+    Ok(())
+}
 
-    pub fn end_invitations_of(&mut self, guest: &Name) {
-        let all = self.state.register.invitations.get(guest).cloned().unwrap_or_default();
-        all.keys().for_each(|namespace| self.end_invitation(guest, namespace));
-    }
+pub fn end_invitations_of(tx: &mut Transaction<'_>, guest: &Name) {
+    let all = tx.state.register.invitations.get(guest).cloned().unwrap_or_default();
+    all.keys().for_each(|namespace| end_invitation(tx, guest, namespace));
+}
 
-    fn put_invitation(&mut self, guest: &Name, namespace: &Name, permission: Permission) {
-        let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
-        self.transaction.put(&key, &Invitation { permission: permission.as_str().to_owned() });
-        let own = self.invitations_mut().entry(guest.clone()).or_default();
-        Arc::make_mut(own).insert(namespace.clone(), permission);
-    }
+fn put_invitation(
+    tx: &mut Transaction<'_>,
+    guest: &Name,
+    namespace: &Name,
+    permission: Permission,
+) {
+    let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
+    tx.put(&key, &Invitation { permission: permission.as_str().to_owned() });
+    let own = invitations_mut(tx).entry(guest.clone()).or_default();
+    Arc::make_mut(own).insert(namespace.clone(), permission);
+}
 
-    fn end_invitation(&mut self, guest: &Name, namespace: &Name) {
-        let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
-        self.transaction.delete(&key);
-        let all = self.invitations_mut();
-        let Some(own) = all.get_mut(guest) else { return };
-        Arc::make_mut(own).remove(namespace);
-        if own.is_empty() {
-            all.remove(guest);
-        }
+fn end_invitation(tx: &mut Transaction<'_>, guest: &Name, namespace: &Name) {
+    let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
+    tx.delete(&key);
+    let all = invitations_mut(tx);
+    let Some(own) = all.get_mut(guest) else { return };
+    Arc::make_mut(own).remove(namespace);
+    if own.is_empty() {
+        all.remove(guest);
     }
+}
 
-    fn invitations_mut(&mut self) -> &mut ByGuest {
-        Arc::make_mut(&mut Arc::make_mut(&mut self.state.register).invitations)
-    }
+fn invitations_mut<'a>(tx: &'a mut Transaction<'_>) -> &'a mut ByGuest {
+    Arc::make_mut(&mut Arc::make_mut(&mut tx.state.register).invitations)
 }

@@ -18,11 +18,13 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::{RANGES_PER_LAYER_MAX, TEMPORARY_TAGS_OF_CLIENT_MAX};
 use ratoon_model::types::{Code, CollectionId, Failure, Name, Permission};
 
-use super::apply::Execution;
+use super::collections::retention;
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::merge::load;
 use super::stored::Tag;
-use super::{catalog, quotas, rows};
+use super::transaction::Transaction;
+use super::{catalog, clients, locks, quotas, rows, sessions, slots};
 
 /// The work of reading one temporary tag.
 const TAG_COST_BYTES: u64 = 256;
@@ -66,51 +68,52 @@ fn temporary_tags(view: &dyn View) -> Result<Vec<TemporaryTag>, StateError> {
     Ok(tags)
 }
 
-impl Execution<'_> {
-    /// Ends all that a client keeps alive, because it is disabled or dropped.
-    pub fn evict_client(&mut self, client: &Name) -> Result<(), StateError> {
-        for tag in temporary_tags(&self.transaction)? {
-            if tag.row.client == client.as_str() {
-                self.remove_tag(tag.collection_id, &tag.name)?;
-            }
+/// Ends all that a client keeps alive, because it is disabled or dropped.
+pub fn evict_client(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {
+    for tag in temporary_tags(tx)? {
+        if tag.row.client == client.as_str() {
+            retention::remove_tag(tx, tag.collection_id, &tag.name)?;
         }
-        self.remove_slots(|_, slot| slot.client == client.as_str())?;
-        self.remove_locks_of(client)?;
-        self.cancel_loads_of(client)?;
-        self.end_sessions_of(client);
-        self.revoke_credentials(client);
-        Ok(())
     }
+    slots::remove_slots(tx, |_, slot| slot.client == client.as_str())?;
+    locks::remove_locks_of(tx, client)?;
+    load::cancel_loads_of(tx, client)?;
+    sessions::end_sessions_of(tx, client);
+    clients::revoke_credentials(tx, client);
+    Ok(())
+}
 
-    /// Removes all yielding tags at once. If one stayed, its client could tag its revision again.
-    pub fn remove_yielding_tags(&mut self, lacks_space: bool) -> Result<(), StateError> {
-        for tag in yielding_tags(&self.transaction, lacks_space)? {
-            self.remove_tag(tag.collection_id, &tag.name)?;
-        }
-        Ok(())
+/// Removes all yielding tags at once. If one stayed, its client could tag its revision again.
+pub fn remove_yielding_tags(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), StateError> {
+    for tag in yielding_tags(tx, lacks_space)? {
+        retention::remove_tag(tx, tag.collection_id, &tag.name)?;
     }
+    Ok(())
+}
 
-    pub fn require_room_for_temporary_tag(&self) -> Result<(), RequestError> {
-        let tags = temporary_tags(&self.transaction)?;
-        self.count_metadata(tags.len() as u64 * TAG_COST_BYTES);
+pub fn require_room_for_temporary_tag(tx: &Transaction<'_>) -> Result<(), RequestError> {
+    let tags = temporary_tags(tx)?;
+    tx.count_metadata(tags.len() as u64 * TAG_COST_BYTES);
 
-        let own = tags.iter().filter(|tag| tag.row.client == self.client_name());
-        if own.count() >= TEMPORARY_TAGS_OF_CLIENT_MAX {
-            let message = format!(
-                "the client has its limit of {TEMPORARY_TAGS_OF_CLIENT_MAX} temporary tags"
-            );
-            return Err(Failure::new(Code::LimitReached, message).into());
-        }
-        Ok(())
+    let own = tags.iter().filter(|tag| tag.row.client == tx.client_name());
+    if own.count() >= TEMPORARY_TAGS_OF_CLIENT_MAX {
+        let message =
+            format!("the client has its limit of {TEMPORARY_TAGS_OF_CLIENT_MAX} temporary tags");
+        return Err(Failure::new(Code::LimitReached, message).into());
     }
+    Ok(())
+}
 
-    /// Fails unless the client may change what `creator` keeps in a namespace.
-    pub fn require_creator_or_owner(&self, creator: &str, namespace: &Name) -> Result<(), Failure> {
-        match &self.client {
-            Some(client) if client.name.as_str() != creator => client
-                .require(namespace, Permission::Own)
-                .map_err(|failure| failure.hint(format!("it belongs to the client {creator}"))),
-            _ => Ok(()),
-        }
+/// Fails unless the client may change what `creator` keeps in a namespace.
+pub fn require_creator_or_owner(
+    tx: &Transaction<'_>,
+    creator: &str,
+    namespace: &Name,
+) -> Result<(), Failure> {
+    match &tx.client {
+        Some(client) if client.name.as_str() != creator => client
+            .require(namespace, Permission::Own)
+            .map_err(|failure| failure.hint(format!("it belongs to the client {creator}"))),
+        _ => Ok(()),
     }
 }

@@ -22,12 +22,13 @@ use ratoon_model::types::{
     RunningTime, Scope, ShownDuration, Write,
 };
 
-use super::apply::Execution;
-use super::deadlines::deadline_of;
+use super::deadlines::{self, deadline_of};
 use super::error::{RequestError, StateError};
+use super::isolation;
 use super::key::{Expiring, Key};
 use super::rows::{self, Table};
 use super::stored::{Lock, LockCount};
+use super::transaction::Transaction;
 use super::visibility::require_thawed;
 use super::write::shown_key;
 
@@ -63,184 +64,195 @@ pub fn longest_lock_ms(
     Ok(longest_ms)
 }
 
-impl Execution<'_> {
-    pub fn acquire_lock(
-        &mut self,
-        name: &LockName,
-        ttl: LockTtl,
-        holder: String,
-    ) -> Result<u64, RequestError> {
-        self.require_lockable(name)?;
-        self.require_no_former_holders(&name.collection)?;
-        if let Some(lock) = self.held_lock(name)? {
-            let mut message = format!("{} is held", shown(name));
-            if !lock.client.is_empty() {
-                message += &format!(" by the client {}", lock.client);
-            }
-            let hint = "try again when its holder has released it";
-            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+pub fn acquire_lock(
+    tx: &mut Transaction<'_>,
+    name: &LockName,
+    ttl: LockTtl,
+    holder: String,
+) -> Result<u64, RequestError> {
+    require_lockable(tx, name)?;
+    require_no_former_holders(tx, &name.collection)?;
+    if let Some(lock) = held_lock(tx, name)? {
+        let mut message = format!("{} is held", shown(name));
+        if !lock.client.is_empty() {
+            message += &format!(" by the client {}", lock.client);
         }
-
-        // The row of an expired lock still counts for its client.
-        self.remove_lock(name)?;
-        let client = self.client_name().to_owned();
-        if self.count_locks(&client, 1)? > LOCKS_OF_CLIENT_MAX {
-            let message = format!("the client has its limit of {LOCKS_OF_CLIENT_MAX} locks");
-            return Err(Failure::new(Code::LimitReached, message).into());
-        }
-
-        let fence = self.index().max(self.state.counters.last_fence + 1);
-        self.state.counters.last_fence = fence;
-        let lock =
-            Lock { fence, reserved_ms: ttl.reserved_ms(), client, holder, acquired_unix_ms: 0 };
-        self.put_lock(name, lock)?;
-        Ok(fence)
+        let hint = "try again when its holder has released it";
+        return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
     }
 
-    pub fn renew_lock(&mut self, name: &LockName, fence: u64) -> Result<(), RequestError> {
-        self.require_lockable(name)?;
-        let lock = self.require_holder(name, fence)?;
-        self.set_deadline(Expiring::Lock(name.clone()), Some(lock.reserved_ms))?;
-        Ok(())
+    // The row of an expired lock still counts for its client.
+    remove_lock(tx, name)?;
+    let client = tx.client_name().to_owned();
+    if count_locks(tx, &client, 1)? > LOCKS_OF_CLIENT_MAX {
+        let message = format!("the client has its limit of {LOCKS_OF_CLIENT_MAX} locks");
+        return Err(Failure::new(Code::LimitReached, message).into());
     }
 
-    pub fn release_lock(&mut self, name: &LockName, fence: u64) -> Result<(), RequestError> {
-        self.require_holder(name, fence)?;
-        self.remove_lock(name)?;
-        Ok(())
+    let fence = tx.index().max(tx.state.counters.last_fence + 1);
+    tx.state.counters.last_fence = fence;
+    let lock = Lock { fence, reserved_ms: ttl.reserved_ms(), client, holder, acquired_unix_ms: 0 };
+    put_lock(tx, name, lock)?;
+    Ok(fence)
+}
+
+pub fn renew_lock(
+    tx: &mut Transaction<'_>,
+    name: &LockName,
+    fence: u64,
+) -> Result<(), RequestError> {
+    require_lockable(tx, name)?;
+    let lock = require_holder(tx, name, fence)?;
+    deadlines::set_deadline(tx, Expiring::Lock(name.clone()), Some(lock.reserved_ms))?;
+    Ok(())
+}
+
+pub fn release_lock(
+    tx: &mut Transaction<'_>,
+    name: &LockName,
+    fence: u64,
+) -> Result<(), RequestError> {
+    require_holder(tx, name, fence)?;
+    remove_lock(tx, name)?;
+    Ok(())
+}
+
+/// Frees a lock at once. Its holder learns that at its next renewal or guarded write.
+pub fn break_lock(tx: &mut Transaction<'_>, name: &LockName) -> Result<(), RequestError> {
+    if held_lock(tx, name)?.is_none() {
+        let message = format!("{} is not held", shown(name));
+        let hint = format!("`ratoon lock list {}` shows its locks", name.collection);
+        return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
     }
+    remove_lock(tx, name)?;
+    Ok(())
+}
 
-    /// Frees a lock at once. Its holder learns that at its next renewal or guarded write.
-    pub fn break_lock(&mut self, name: &LockName) -> Result<(), RequestError> {
-        if self.held_lock(name)?.is_none() {
-            let message = format!("{} is not held", shown(name));
-            let hint = format!("`ratoon lock list {}` shows its locks", name.collection);
-            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
-        }
-        self.remove_lock(name)?;
-        Ok(())
+pub(super) fn remove_lock(tx: &mut Transaction<'_>, name: &LockName) -> Result<(), StateError> {
+    let key = Key::Lock(name.clone());
+    let Some(lock) = tx.find::<Lock>(&key)? else { return Ok(()) };
+    count_locks(tx, &lock.client, -1)?;
+    tx.delete(&key);
+    deadlines::set_deadline(tx, Expiring::Lock(name.clone()), None)
+}
+
+pub(super) fn remove_locks_in(tx: &mut Transaction<'_>, scope: &Scope) -> Result<(), StateError> {
+    for (name, _) in rows::locks_in(scope).all(tx)? {
+        remove_lock(tx, &name)?;
     }
+    Ok(())
+}
 
-    pub(super) fn remove_lock(&mut self, name: &LockName) -> Result<(), StateError> {
-        let key = Key::Lock(name.clone());
-        let Some(lock) = self.find::<Lock>(&key)? else { return Ok(()) };
-        self.count_locks(&lock.client, -1)?;
-        self.transaction.delete(&key);
-        self.set_deadline(Expiring::Lock(name.clone()), None)
-    }
-
-    pub(super) fn remove_locks_in(&mut self, scope: &Scope) -> Result<(), StateError> {
-        for (name, _) in rows::locks_in(scope).all(&self.transaction)? {
-            self.remove_lock(&name)?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn remove_locks_of(&mut self, client: &Name) -> Result<(), StateError> {
-        for (name, lock) in rows::locks().all(&self.transaction)? {
-            if lock.client == client.as_str() {
-                self.remove_lock(&name)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes over these locks from another cluster, whose last known fence is given. Locks from before
-    /// are revoked, but their deadlines stay, because the holders do not know that yet.
-    pub(super) fn succeed_locks(
-        &mut self,
-        locks: Table<LockName, Lock>,
-        last_fence: u64,
-    ) -> Result<(), StateError> {
-        for (name, lock) in locks.all(&self.transaction)? {
-            self.transaction.put(&Key::Lock(name), &Lock { fence: REVOKED, ..lock });
-        }
-
-        let counters = &mut self.state.counters;
-        let skipped_to = last_fence.min(REPORTED_FENCE_MAX) + FENCES_SKIPPED;
-        counters.last_fence = counters.last_fence.max(skipped_to);
-        Ok(())
-    }
-
-    /// Grants no lock of a mirrored collection until the holders at its source have given up.
-    pub(super) fn await_former_holders(
-        &mut self,
-        collection: CollectionName,
-        left_ms: u64,
-    ) -> Result<(), RequestError> {
-        let left_ms = left_ms.min(LockTtl::from_ms(LOCK_TTL_MS_MAX)?.reserved_ms());
-        let lock = Lock { fence: REVOKED, reserved_ms: left_ms, ..Lock::default() };
-        Ok(self.put_lock(&LockName::all_of(collection), lock)?)
-    }
-
-    /// Whether a write is the guard of a lock's current holder.
-    pub(super) fn is_valid_guard(&self, write: &Write) -> Result<bool, StateError> {
-        let Write { action: Action::Check, condition: Condition::Version(fence), .. } = write
-        else {
-            return Ok(false);
-        };
-        let name = LockName { collection: write.collection.clone(), key: write.key.clone() };
-        Ok(self.lock_with_fence(&name, *fence)?.is_some())
-    }
-
-    fn put_lock(&mut self, name: &LockName, lock: Lock) -> Result<(), StateError> {
-        let lock = Lock { acquired_unix_ms: self.time().unix_ms, ..lock };
-        self.transaction.put(&Key::Lock(name.clone()), &lock);
-        self.set_deadline(Expiring::Lock(name.clone()), Some(lock.reserved_ms))
-    }
-
-    /// Adds to the number of a client's locks, and returns it. The locks of nodes are not counted.
-    fn count_locks(&mut self, client: &str, more: i64) -> Result<u64, StateError> {
-        let Ok(client) = Name::parse("client", client) else { return Ok(0) };
-        let key = Key::LockCount(client);
-        let LockCount(count) = self.find(&key)?.unwrap_or_default();
-        let count = count.saturating_add_signed(more);
-        if count == 0 {
-            self.transaction.delete(&key);
-        } else {
-            self.transaction.put(&key, &LockCount(count));
-        }
-        Ok(count)
-    }
-
-    fn held_lock(&self, name: &LockName) -> Result<Option<Lock>, StateError> {
-        match held_until(&self.transaction, name, self.time())? {
-            Some(_) => self.find(&Key::Lock(name.clone())),
-            None => Ok(None),
+pub(super) fn remove_locks_of(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {
+    for (name, lock) in rows::locks().all(tx)? {
+        if lock.client == client.as_str() {
+            remove_lock(tx, &name)?;
         }
     }
+    Ok(())
+}
 
-    fn lock_with_fence(&self, name: &LockName, fence: u64) -> Result<Option<Lock>, StateError> {
-        Ok(self.held_lock(name)?.filter(|lock| lock.fence == fence && fence != REVOKED))
+/// Takes over these locks from another cluster, whose last known fence is given. Locks from before
+/// are revoked, but their deadlines stay, because the holders do not know that yet.
+pub(super) fn succeed_locks(
+    tx: &mut Transaction<'_>,
+    locks: Table<LockName, Lock>,
+    last_fence: u64,
+) -> Result<(), StateError> {
+    for (name, lock) in locks.all(tx)? {
+        tx.put(&Key::Lock(name), &Lock { fence: REVOKED, ..lock });
     }
 
-    /// Fences are no secret, so this also checks the client.
-    fn require_holder(&self, name: &LockName, fence: u64) -> Result<Lock, RequestError> {
-        let Some(lock) = self.lock_with_fence(name, fence)? else {
-            let message = format!("{} is not held with fence {fence}", shown(name));
-            let hint = "stop the work that needs the lock, and acquire it again";
-            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
-        };
-        self.require_creator_or_owner(&lock.client, &name.collection.namespace)?;
-        Ok(lock)
-    }
+    let counters = &mut tx.state.counters;
+    let skipped_to = last_fence.min(REPORTED_FENCE_MAX) + FENCES_SKIPPED;
+    counters.last_fence = counters.last_fence.max(skipped_to);
+    Ok(())
+}
 
-    /// Fails if the collection of a lock is missing or frozen. A mirror grants no locks, because they
-    /// would not exclude the holders at its source.
-    fn require_lockable(&self, name: &LockName) -> Result<(), RequestError> {
-        let layer = self.layer(self.collection(&name.collection)?.layer)?;
-        Ok(require_thawed(&name.collection, &layer)?)
-    }
+/// Grants no lock of a mirrored collection until the holders at its source have given up.
+pub(super) fn await_former_holders(
+    tx: &mut Transaction<'_>,
+    collection: CollectionName,
+    left_ms: u64,
+) -> Result<(), RequestError> {
+    let left_ms = left_ms.min(LockTtl::from_ms(LOCK_TTL_MS_MAX)?.reserved_ms());
+    let lock = Lock { fence: REVOKED, reserved_ms: left_ms, ..Lock::default() };
+    Ok(put_lock(tx, &LockName::all_of(collection), lock)?)
+}
 
-    fn require_no_former_holders(&self, collection: &CollectionName) -> Result<(), RequestError> {
-        let all = LockName::all_of(collection.clone());
-        let Some(end) = held_until(&self.transaction, &all, self.time())? else { return Ok(()) };
+/// Whether a write is the guard of a lock's current holder.
+pub(super) fn is_valid_guard(tx: &Transaction<'_>, write: &Write) -> Result<bool, StateError> {
+    let Write { action: Action::Check, condition: Condition::Version(fence), .. } = write else {
+        return Ok(false);
+    };
+    let name = LockName { collection: write.collection.clone(), key: write.key.clone() };
+    Ok(lock_with_fence(tx, &name, *fence)?.is_some())
+}
 
-        let left = ShownDuration(left_ms(end, self.time()));
-        let message = format!("locks of {collection} are held at its former source for {left}");
-        let hint = format!("wait, or stop their holders and run `ratoon lock break {collection}`");
-        Err(Failure::new(Code::ConditionFailed, message).hint(hint).into())
+fn put_lock(tx: &mut Transaction<'_>, name: &LockName, lock: Lock) -> Result<(), StateError> {
+    let lock = Lock { acquired_unix_ms: tx.time().unix_ms, ..lock };
+    tx.put(&Key::Lock(name.clone()), &lock);
+    deadlines::set_deadline(tx, Expiring::Lock(name.clone()), Some(lock.reserved_ms))
+}
+
+/// Adds to the number of a client's locks, and returns it. The locks of nodes are not counted.
+fn count_locks(tx: &mut Transaction<'_>, client: &str, more: i64) -> Result<u64, StateError> {
+    let Ok(client) = Name::parse("client", client) else { return Ok(0) };
+    let key = Key::LockCount(client);
+    let LockCount(count) = tx.find(&key)?.unwrap_or_default();
+    let count = count.saturating_add_signed(more);
+    if count == 0 {
+        tx.delete(&key);
+    } else {
+        tx.put(&key, &LockCount(count));
     }
+    Ok(count)
+}
+
+fn held_lock(tx: &Transaction<'_>, name: &LockName) -> Result<Option<Lock>, StateError> {
+    match held_until(tx, name, tx.time())? {
+        Some(_) => tx.find(&Key::Lock(name.clone())),
+        None => Ok(None),
+    }
+}
+
+fn lock_with_fence(
+    tx: &Transaction<'_>,
+    name: &LockName,
+    fence: u64,
+) -> Result<Option<Lock>, StateError> {
+    Ok(held_lock(tx, name)?.filter(|lock| lock.fence == fence && fence != REVOKED))
+}
+
+/// Fences are no secret, so this also checks the client.
+fn require_holder(tx: &Transaction<'_>, name: &LockName, fence: u64) -> Result<Lock, RequestError> {
+    let Some(lock) = lock_with_fence(tx, name, fence)? else {
+        let message = format!("{} is not held with fence {fence}", shown(name));
+        let hint = "stop the work that needs the lock, and acquire it again";
+        return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+    };
+    isolation::require_creator_or_owner(tx, &lock.client, &name.collection.namespace)?;
+    Ok(lock)
+}
+
+/// Fails if the collection of a lock is missing or frozen. A mirror grants no locks, because they
+/// would not exclude the holders at its source.
+fn require_lockable(tx: &Transaction<'_>, name: &LockName) -> Result<(), RequestError> {
+    let layer = tx.layer(tx.collection(&name.collection)?.layer)?;
+    Ok(require_thawed(&name.collection, &layer)?)
+}
+
+fn require_no_former_holders(
+    tx: &Transaction<'_>,
+    collection: &CollectionName,
+) -> Result<(), RequestError> {
+    let all = LockName::all_of(collection.clone());
+    let Some(end) = held_until(tx, &all, tx.time())? else { return Ok(()) };
+
+    let left = ShownDuration(left_ms(end, tx.time()));
+    let message = format!("locks of {collection} are held at its former source for {left}");
+    let hint = format!("wait, or stop their holders and run `ratoon lock break {collection}`");
+    Err(Failure::new(Code::ConditionFailed, message).hint(hint).into())
 }
 
 fn left_ms(end: RunningTime, now: CommitTime) -> u64 {

@@ -60,6 +60,7 @@ pub mod lost_time;
 mod membership;
 mod merge;
 mod namesakes;
+mod overlay;
 pub mod prefixes;
 mod protection;
 mod quotas;
@@ -105,10 +106,10 @@ pub use feature_level::{load_supported, require_supported};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
 pub use merge::first_to_advance;
-pub use transaction::chained;
+pub use overlay::chained;
 
 use self::key::Key;
-use self::transaction::Transaction;
+use self::overlay::Overlay;
 
 /// The state machine. Caches the rows that nearly every entry needs, including changes whose batch
 /// is not written yet.
@@ -192,7 +193,7 @@ impl State {
         batch: &mut Batch,
         committed: &Committed,
     ) -> Result<Outcome, StateError> {
-        apply::apply(self, Transaction::new(view, batch), committed)
+        apply::apply(self, Overlay::new(view, batch), committed)
     }
 
     pub fn applied(&self) -> Index {

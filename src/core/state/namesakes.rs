@@ -19,11 +19,11 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::{Index, Name, RegisteredClient};
 
-use super::apply::Execution;
 use super::error::StateError;
 use super::key::Key;
 use super::rows;
 use super::stored::Namespace;
+use super::transaction::Transaction;
 
 /// The index at which the namespace that now has this name was created; None if there is no such
 /// namespace.
@@ -47,9 +47,11 @@ pub fn reaches(
     Ok(client.is_none_or(|client| client.grants.admin) || existed_at(view, namespace, index)?)
 }
 
-impl Execution<'_> {
-    /// [`reaches`], for the client of this entry.
-    pub fn reaches(&self, namespace: &Name, index: Index) -> Result<bool, StateError> {
-        reaches(&self.transaction, self.client.as_deref(), namespace, index)
-    }
+/// [`reaches`], for the client of this entry.
+pub fn client_reaches(
+    tx: &Transaction<'_>,
+    namespace: &Name,
+    index: Index,
+) -> Result<bool, StateError> {
+    reaches(tx, tx.client.as_deref(), namespace, index)
 }

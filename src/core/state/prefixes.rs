@@ -29,7 +29,7 @@ use ratoon_model::limits::{
 };
 use ratoon_model::types::{Action, Code, CollectionName, Failure, Name, Revision, Scope, Write};
 
-use super::apply::Execution;
+use super::collections::clones;
 use super::error::{RequestError, StateError};
 use super::files::UPLOADS_COLLECTION;
 use super::files::messages::PrefixList;
@@ -37,7 +37,9 @@ use super::key::Key;
 use super::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read::read_view::{ReadView, resolve};
 use super::read::{self, ROW_COST_BYTES};
+use super::replication::reservations;
 use super::stored::{CollectionEntry, Namespace};
+use super::transaction::Transaction;
 use super::{catalog, rows};
 
 /// The name of the collection, in each namespace, that holds the objects whose prefix has no
@@ -109,100 +111,97 @@ pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, Reque
     }
 }
 
-impl Execution<'_> {
-    /// Adds an undecided prefix to the list of its family, or closes the list.
-    pub fn place_prefix(&mut self, prefix: &CollectionName) -> Result<(), RequestError> {
-        self.require_unreserved(prefix)?;
-        let view = &self.transaction;
-        if place_of(view, prefix)? != Place::Undecided {
-            return Ok(());
-        }
-        let key = list_key(view, &prefix.namespace)?;
-        let mut list: PrefixList = rows::message(view, &key)?.unwrap_or_default();
-        let existing = catalog::count_collections(view, &prefix.namespace, PREFIX_COLLECTIONS_MAX)?;
-        if list.names.len().max(existing) < PREFIX_COLLECTIONS_MAX {
-            list.names.push(prefix.name.to_string());
-        } else {
-            list.is_closed = true;
-        }
-        self.transaction.put_message(&key, &list);
-        Ok(())
+/// Adds an undecided prefix to the list of its family, or closes the list.
+pub fn place_prefix(tx: &mut Transaction<'_>, prefix: &CollectionName) -> Result<(), RequestError> {
+    reservations::require_unreserved(tx, prefix)?;
+    let view = &tx.rows;
+    if place_of(view, prefix)? != Place::Undecided {
+        return Ok(());
     }
+    let key = list_key(view, &prefix.namespace)?;
+    let mut list: PrefixList = rows::message(view, &key)?.unwrap_or_default();
+    let existing = catalog::count_collections(view, &prefix.namespace, PREFIX_COLLECTIONS_MAX)?;
+    if list.names.len().max(existing) < PREFIX_COLLECTIONS_MAX {
+        list.names.push(prefix.name.to_string());
+    } else {
+        list.is_closed = true;
+    }
+    tx.put_message(&key, &list);
+    Ok(())
+}
 
-    /// Deletes the list of a dropped namespace. If it was the last clone of its source, the source
-    /// starts a new list, so that discarded branches do not use it up.
-    pub fn leave_family(&mut self, name: &Name, dropped: &Namespace) -> Result<(), StateError> {
-        let source = catalog::source_of(&self.transaction, dropped)?;
-        for owner in [name.clone()].into_iter().chain(source) {
-            let key = Key::PrefixList(owner.clone());
-            if rows::message::<PrefixList>(&self.transaction, &key)?.is_some()
-                && !has_clones(&self.transaction, &owner)?
-            {
-                self.transaction.delete(&key);
+/// Deletes the list of a dropped namespace. If it was the last clone of its source, the source
+/// starts a new list, so that discarded branches do not use it up.
+pub fn leave_family(
+    tx: &mut Transaction<'_>,
+    name: &Name,
+    dropped: &Namespace,
+) -> Result<(), StateError> {
+    let source = catalog::source_of(tx, dropped)?;
+    for owner in [name.clone()].into_iter().chain(source) {
+        let key = Key::PrefixList(owner.clone());
+        if rows::message::<PrefixList>(tx, &key)?.is_some() && !has_clones(tx, &owner)? {
+            tx.delete(&key);
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a write would give the root an object that a collection hides.
+pub fn require_reachable(tx: &Transaction<'_>, write: &Write) -> Result<(), RequestError> {
+    if write.collection.name.as_str() != ROOT_COLLECTION
+        || matches!(write.action, Action::Delete | Action::Check)
+    {
+        return Ok(());
+    }
+    let key = String::from_utf8_lossy(&write.key);
+    match split_key(&write.collection.namespace, &key) {
+        Some((prefix, _)) if has_collection(tx, &prefix)? => {
+            Err(in_two_places(&prefix).hint(format!("write to {prefix}")).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a prefix now has two places. Call it after this entry has given a collection its
+/// name, or has published records in the scope.
+pub fn require_one_place(tx: &Transaction<'_>, changed: &Scope) -> Result<(), RequestError> {
+    let name = changed.collection().unwrap_or_else(|| root_of(&changed.namespace));
+    require_one_place_each(tx, &changed.namespace, vec![name])
+}
+
+/// Like `require_one_place`, for some collections of a namespace. The check of other prefixes
+/// could fail for lack of budget, so they are left alone unless the root has changed.
+pub fn require_one_place_each(
+    tx: &Transaction<'_>,
+    namespace: &Name,
+    changed: Vec<CollectionName>,
+) -> Result<(), RequestError> {
+    let root_name = root_of(namespace);
+    let Some(root) = tx.find::<CollectionEntry>(&Key::Collection(root_name.clone()))? else {
+        return Ok(());
+    };
+    let root = clones::current_read_view(tx, root.collection_id)?;
+    let prefixes =
+        if changed.contains(&root_name) { read::collection_names(tx, namespace)? } else { changed };
+    let mut budget = PROOF_BUDGET;
+    for prefix in prefixes.iter().filter(|prefix| !is_reserved(&prefix.name)) {
+        let (occupancy, spent) = search(tx, &root, &prefix.name, budget)?;
+        tx.count_metadata(spent.bytes + (spent.rows * ROW_COST_BYTES) as u64);
+        budget = budget.minus(spent);
+        let hint = match occupancy {
+            Occupancy::Empty => continue,
+            Occupancy::Objects => {
+                "give the collection another name, or move those objects to another prefix"
             }
-        }
-        Ok(())
-    }
-
-    /// Fails if a write would give the root an object that a collection hides.
-    pub fn require_reachable(&self, write: &Write) -> Result<(), RequestError> {
-        if write.collection.name.as_str() != ROOT_COLLECTION
-            || matches!(write.action, Action::Delete | Action::Check)
-        {
-            return Ok(());
-        }
-        let key = String::from_utf8_lossy(&write.key);
-        match split_key(&write.collection.namespace, &key) {
-            Some((prefix, _)) if has_collection(&self.transaction, &prefix)? => {
-                Err(in_two_places(&prefix).hint(format!("write to {prefix}")).into())
+            Occupancy::Unknown => {
+                "too many deleted objects remain to rule that out; give the collection \
+                 another name, or wait until they have left the history"
             }
-            _ => Ok(()),
-        }
-    }
-
-    /// Fails if a prefix now has two places. Call it after this entry has given a collection its
-    /// name, or has published records in the scope.
-    pub fn require_one_place(&self, changed: &Scope) -> Result<(), RequestError> {
-        let name = changed.collection().unwrap_or_else(|| root_of(&changed.namespace));
-        self.require_one_place_each(&changed.namespace, vec![name])
-    }
-
-    /// Like `require_one_place`, for some collections of a namespace. The check of other prefixes
-    /// could fail for lack of budget, so they are left alone unless the root has changed.
-    pub fn require_one_place_each(
-        &self,
-        namespace: &Name,
-        changed: Vec<CollectionName>,
-    ) -> Result<(), RequestError> {
-        let root_name = root_of(namespace);
-        let Some(root) = self.find::<CollectionEntry>(&Key::Collection(root_name.clone()))? else {
-            return Ok(());
         };
-        let root = self.current_read_view(root.collection_id)?;
-        let prefixes = if changed.contains(&root_name) {
-            read::collection_names(&self.transaction, namespace)?
-        } else {
-            changed
-        };
-        let mut budget = PROOF_BUDGET;
-        for prefix in prefixes.iter().filter(|prefix| !is_reserved(&prefix.name)) {
-            let (occupancy, spent) = search(&self.transaction, &root, &prefix.name, budget)?;
-            self.count_metadata(spent.bytes + (spent.rows * ROW_COST_BYTES) as u64);
-            budget = budget.minus(spent);
-            let hint = match occupancy {
-                Occupancy::Empty => continue,
-                Occupancy::Objects => {
-                    "give the collection another name, or move those objects to another prefix"
-                }
-                Occupancy::Unknown => {
-                    "too many deleted objects remain to rule that out; give the collection \
-                     another name, or wait until they have left the history"
-                }
-            };
-            return Err(in_two_places(prefix).hint(hint).into());
-        }
-        Ok(())
+        return Err(in_two_places(prefix).hint(hint).into());
     }
+    Ok(())
 }
 
 fn is_reserved(name: &Name) -> bool {

@@ -15,13 +15,14 @@
 
 use ratoon_model::types::{Code, CollectionName, Failure, Name};
 
-use super::apply::Execution;
 use super::commands::Plan;
 use super::error::{RequestError, StateError};
 use super::key::{Expiring, Key};
+use super::replication::reservations;
 use super::stored::Namespace;
+use super::transaction::Transaction;
 use super::visibility::require_idle;
-use super::{catalog, rows};
+use super::{catalog, deadlines, rows};
 
 impl Namespace {
     pub fn is_protected(&self) -> bool {
@@ -29,78 +30,82 @@ impl Namespace {
     }
 }
 
-impl Execution<'_> {
-    pub fn set_protection(
-        &mut self,
-        namespace: &Name,
-        is_protected: bool,
-    ) -> Result<(), RequestError> {
-        let mut row = catalog::require_namespace(&self.transaction, namespace)?;
-        if row.is_protected() == is_protected {
-            return Ok(());
-        }
-        if is_protected {
-            self.rule_out_pending_changes(namespace)?;
-            row.protected_index = self.index();
-            self.state.counters.protected_namespaces += 1;
-        } else {
-            row.protected_index = 0;
-            let count = &mut self.state.counters.protected_namespaces;
-            *count = count.saturating_sub(1);
-        }
-        self.transaction.put(&Key::Namespace(namespace.clone()), &row);
-        Ok(())
+pub fn set_protection(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    is_protected: bool,
+) -> Result<(), RequestError> {
+    let mut row = catalog::require_namespace(tx, namespace)?;
+    if row.is_protected() == is_protected {
+        return Ok(());
     }
+    if is_protected {
+        rule_out_pending_changes(tx, namespace)?;
+        row.protected_index = tx.index();
+        tx.state.counters.protected_namespaces += 1;
+    } else {
+        row.protected_index = 0;
+        let count = &mut tx.state.counters.protected_namespaces;
+        *count = count.saturating_sub(1);
+    }
+    tx.put(&Key::Namespace(namespace.clone()), &row);
+    Ok(())
+}
 
-    /// Refuses a command that would change a protected namespace.
-    pub fn check_protection(&self, plan: &Plan) -> Result<Result<(), Failure>, StateError> {
-        // Without a protected namespace, writes pay nothing for the check.
-        if self.state.counters.protected_namespaces == 0 {
-            return Ok(Ok(()));
-        }
-        for namespace in plan.changed_namespaces() {
-            if self.is_protected(&namespace)? {
-                return Ok(Err(refusal(&namespace)));
-            }
-        }
-        Ok(Ok(()))
+/// Refuses a command that would change a protected namespace.
+pub fn check_protection(
+    tx: &Transaction<'_>,
+    plan: &Plan,
+) -> Result<Result<(), Failure>, StateError> {
+    // Without a protected namespace, writes pay nothing for the check.
+    if tx.state.counters.protected_namespaces == 0 {
+        return Ok(Ok(()));
     }
+    for namespace in plan.changed_namespaces() {
+        if is_protected(tx, &namespace)? {
+            return Ok(Err(refusal(&namespace)));
+        }
+    }
+    Ok(Ok(()))
+}
 
-    pub fn require_unprotected(&self, namespace: &Name) -> Result<(), RequestError> {
-        if self.is_protected(namespace)? {
-            return Err(refusal(namespace).into());
-        }
-        Ok(())
+pub fn require_unprotected(tx: &Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {
+    if is_protected(tx, namespace)? {
+        return Err(refusal(namespace).into());
     }
+    Ok(())
+}
 
-    /// Fails if one of these clones is in a protected namespace. The refusal does not name the
-    /// namespace, because the client may have no permission to know it.
-    pub fn require_unprotected_clones<'a>(
-        &self,
-        clones: impl Iterator<Item = &'a CollectionName>,
-    ) -> Result<(), RequestError> {
-        for clone in clones {
-            if self.is_protected(&clone.namespace)? {
-                let failure = Failure::new(Code::ReadOnly, "a clone is in a protected namespace");
-                return Err(failure.hint("--detach leaves the clones as they are").into());
-            }
+/// Fails if one of these clones is in a protected namespace. The refusal does not name the
+/// namespace, because the client may have no permission to know it.
+pub fn require_unprotected_clones<'a>(
+    tx: &Transaction<'_>,
+    clones: impl Iterator<Item = &'a CollectionName>,
+) -> Result<(), RequestError> {
+    for clone in clones {
+        if is_protected(tx, &clone.namespace)? {
+            let failure = Failure::new(Code::ReadOnly, "a clone is in a protected namespace");
+            return Err(failure.hint("--detach leaves the clones as they are").into());
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    pub fn is_protected(&self, namespace: &Name) -> Result<bool, StateError> {
-        let row = self.find::<Namespace>(&Key::Namespace(namespace.clone()))?;
-        Ok(row.is_some_and(|row| row.is_protected()))
-    }
+pub fn is_protected(tx: &Transaction<'_>, namespace: &Name) -> Result<bool, StateError> {
+    let row = tx.find::<Namespace>(&Key::Namespace(namespace.clone()))?;
+    Ok(row.is_some_and(|row| row.is_protected()))
+}
 
-    fn rule_out_pending_changes(&mut self, namespace: &Name) -> Result<(), RequestError> {
-        self.require_no_reservation(namespace)?;
-        for (name, entry) in rows::collections(Some(namespace)).all(&self.transaction)? {
-            require_idle(&name, &self.layer(entry.layer)?)?;
-            self.set_deadline(Expiring::Collection(entry.collection_id), None)?;
-        }
-        Ok(self.set_deadline(Expiring::Namespace(namespace.clone()), None)?)
+fn rule_out_pending_changes(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+) -> Result<(), RequestError> {
+    reservations::require_no_reservation(tx, namespace)?;
+    for (name, entry) in rows::collections(Some(namespace)).all(tx)? {
+        require_idle(&name, &tx.layer(entry.layer)?)?;
+        deadlines::set_deadline(tx, Expiring::Collection(entry.collection_id), None)?;
     }
+    Ok(deadlines::set_deadline(tx, Expiring::Namespace(namespace.clone()), None)?)
 }
 
 fn refusal(namespace: &Name) -> Failure {

@@ -6,9 +6,10 @@
 use ratoon_model::proto::v1::{CreateTagRequest, DropTagRequest};
 use ratoon_model::types::{Command, FileCommand, Index, Keyring, Name};
 
-use super::apply::Execution;
 use super::audit::Audit;
 use super::error::RequestError;
+use super::transaction::Transaction;
+use super::{audit, keyring};
 
 /// Whether a cluster executes the command although it has a rival. A command that is not listed is refused.
 pub(super) fn runs_despite_rivals(command: &Command) -> bool {
@@ -37,16 +38,14 @@ pub(super) fn runs_despite_rivals(command: &Command) -> bool {
     }
 }
 
-impl Execution<'_> {
-    /// Records another takeover by its epoch.
-    pub fn record_rival(&mut self, epoch: Index) -> Result<(), RequestError> {
-        let mut keyring = Keyring::clone(&self.state.register.keyring);
-        match &mut keyring.take_over {
-            Some(take_over) if take_over.is_new_rival(epoch) => take_over.rivals.push(epoch),
-            _ => return Ok(()),
-        }
-        self.put_keyring(keyring)?;
-        self.starts_work = true;
-        Ok(self.audit(Audit::access("meet rival", format!("epoch {epoch}")))?)
+/// Records another takeover by its epoch.
+pub fn record_rival(tx: &mut Transaction<'_>, epoch: Index) -> Result<(), RequestError> {
+    let mut keyring = Keyring::clone(&tx.state.register.keyring);
+    match &mut keyring.take_over {
+        Some(take_over) if take_over.is_new_rival(epoch) => take_over.rivals.push(epoch),
+        _ => return Ok(()),
     }
+    keyring::put_keyring(tx, keyring)?;
+    tx.starts_work = true;
+    Ok(audit::audit(tx, Audit::access("meet rival", format!("epoch {epoch}")))?)
 }

@@ -10,11 +10,11 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::S3Key;
 use ratoon_model::types::{Name, Register, RegisteredClient, S3KeyHash};
 
-use super::apply::Execution;
 use super::clients::client_not_found;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::rows;
+use super::transaction::Transaction;
 
 pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
     let hashes = rows::s3_keys().rows(view).map(|row| {
@@ -37,30 +37,27 @@ pub fn s3_client(
     Ok(signer.map(|client| (client, key.secret)))
 }
 
-impl Execution<'_> {
-    /// Sets the S3 secret of a client. The secret is stored with the client's current key, and is
-    /// valid only while the client has that key.
-    pub fn set_s3_key(&mut self, key: &S3Key) -> Result<(), RequestError> {
-        let name = Name::parse("client", &key.client)?;
-        let client =
-            self.state.register.clients.get(&name).ok_or_else(|| client_not_found(&name))?;
-        let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
-        self.transaction.put_message(&Key::S3Secret(name.clone()), &key);
-        self.s3_keys_mut().insert(name, S3KeyHash::of(&key));
-        Ok(())
-    }
+/// Sets the S3 secret of a client. The secret is stored with the client's current key, and is
+/// valid only while the client has that key.
+pub fn set_s3_key(tx: &mut Transaction<'_>, key: &S3Key) -> Result<(), RequestError> {
+    let name = Name::parse("client", &key.client)?;
+    let client = tx.state.register.clients.get(&name).ok_or_else(|| client_not_found(&name))?;
+    let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
+    tx.put_message(&Key::S3Secret(name.clone()), &key);
+    s3_keys_mut(tx).insert(name, S3KeyHash::of(&key));
+    Ok(())
+}
 
-    pub fn revoke_s3_key(&mut self, client: &Name) {
-        self.transaction.delete(&Key::S3Secret(client.clone()));
-        self.s3_keys_mut().remove(client);
-    }
+pub fn revoke_s3_key(tx: &mut Transaction<'_>, client: &Name) {
+    tx.delete(&Key::S3Secret(client.clone()));
+    s3_keys_mut(tx).remove(client);
+}
 
-    pub fn revoke_all_s3_keys(&mut self) {
-        let all = self.state.register.s3_keys.clone();
-        all.keys().for_each(|client| self.revoke_s3_key(client));
-    }
+pub fn revoke_all_s3_keys(tx: &mut Transaction<'_>) {
+    let all = tx.state.register.s3_keys.clone();
+    all.keys().for_each(|client| revoke_s3_key(tx, client));
+}
 
-    fn s3_keys_mut(&mut self) -> &mut BTreeMap<Name, S3KeyHash> {
-        Arc::make_mut(&mut Arc::make_mut(&mut self.state.register).s3_keys)
-    }
+fn s3_keys_mut<'a>(tx: &'a mut Transaction<'_>) -> &'a mut BTreeMap<Name, S3KeyHash> {
+    Arc::make_mut(&mut Arc::make_mut(&mut tx.state.register).s3_keys)
 }

@@ -12,11 +12,11 @@ use ratoon_model::proto::internal::v1::{
 use ratoon_model::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
 use ratoon_model::types::{LayerId, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
-use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
 use super::key::{KEYED_ANSWER, Key, SESSION};
 use super::stored::{self, Applied, Session};
+use super::transaction::Transaction;
 use super::{catalog, files, read, rows};
 
 /// The limit of each list: running scrubs, finished ones, and repair events.
@@ -24,99 +24,96 @@ const LISTED_MAX: usize = 8;
 /// The families whose keys begin with a layer.
 const LAYER_FAMILIES: [Family; 3] = [Family::Records, Family::Ranges, Family::Changes];
 
-impl Execution<'_> {
-    /// Applies a command about scrubs. Returns whether it is an event for the audit log.
-    pub fn scrub_command(&mut self, command: &ScrubCommand) -> Result<bool, RequestError> {
-        let mut row = row(&self.transaction)?;
-        let is_event = match command {
-            ScrubCommand::Start(request) => self.start_scrub(&mut row, request)?,
-            ScrubCommand::Advance(progress) => self.advance_scrub(&mut row, progress),
-            ScrubCommand::Repair(repair) => {
-                let status = row.status.get_or_insert_default();
-                let last = status.repairs.iter().rfind(|it| it.node == repair.node);
-                let is_new = last.is_none_or(|it| Repair { unix_ms: 0, ..it.clone() } != *repair);
-                if is_new {
-                    if repair.event == REPAIR_COMPLETED {
-                        status.completed_repairs += 1;
-                    }
-                    push(
-                        &mut status.repairs,
-                        Repair { unix_ms: self.time().unix_ms, ..repair.clone() },
-                    );
+/// Applies a command about scrubs. Returns whether it is an event for the audit log.
+pub fn scrub_command(
+    tx: &mut Transaction<'_>,
+    command: &ScrubCommand,
+) -> Result<bool, RequestError> {
+    let mut row = row(tx)?;
+    let is_event = match command {
+        ScrubCommand::Start(request) => start_scrub(tx, &mut row, request)?,
+        ScrubCommand::Advance(progress) => advance_scrub(tx, &mut row, progress),
+        ScrubCommand::Repair(repair) => {
+            let status = row.status.get_or_insert_default();
+            let last = status.repairs.iter().rfind(|it| it.node == repair.node);
+            let is_new = last.is_none_or(|it| Repair { unix_ms: 0, ..it.clone() } != *repair);
+            if is_new {
+                if repair.event == REPAIR_COMPLETED {
+                    status.completed_repairs += 1;
                 }
-                is_new
+                push(&mut status.repairs, Repair { unix_ms: tx.time().unix_ms, ..repair.clone() });
             }
-        };
-        self.transaction.put_message(&Key::Scrub, &row);
-        self.starts_work = is_event;
-        Ok(is_event)
-    }
+            is_new
+        }
+    };
+    tx.put_message(&Key::Scrub, &row);
+    tx.starts_work = is_event;
+    Ok(is_event)
+}
 
-    /// Records that no scrub has compared a node's state yet, because the node may receive a
-    /// snapshot. See `ScrubRow::uncompared`.
-    pub(super) fn note_uncompared(&mut self, node: NodeId) -> Result<(), StateError> {
-        if self.state.counters.collections > 0 {
-            let mut row = row(&self.transaction)?;
-            row.uncompared.insert(node.0, self.index());
-            row.uncompared.retain(|id, _| self.state.nodes.contains_key(&NodeId(*id)));
-            self.transaction.put_message(&Key::Scrub, &row);
-        }
-        Ok(())
+/// Records that no scrub has compared a node's state yet, because the node may receive a
+/// snapshot. See `ScrubRow::uncompared`.
+pub(super) fn note_uncompared(tx: &mut Transaction<'_>, node: NodeId) -> Result<(), StateError> {
+    if tx.state.counters.collections > 0 {
+        let mut row = row(tx)?;
+        row.uncompared.insert(node.0, tx.index());
+        row.uncompared.retain(|id, _| tx.state.nodes.contains_key(&NodeId(*id)));
+        tx.put_message(&Key::Scrub, &row);
     }
+    Ok(())
+}
 
-    fn start_scrub(
-        &self,
-        row: &mut ScrubRow,
-        request: &ScrubRequest,
-    ) -> Result<bool, RequestError> {
-        let ScrubRequest { collection, now } = request.clone();
-        if !collection.is_empty() {
-            catalog::collection(&self.transaction, &collection.parse()?)?;
-        }
-        let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.collection == collection);
-        if !now && row.running.iter().any(is_same) {
-            return Ok(false);
-        }
-        row.running.retain(|it| !is_same(it));
-        if row.running.len() >= LISTED_MAX {
-            return Err(limit_reached("running scrubs", LISTED_MAX as u64).into());
-        }
-        let index = self.index();
-        let started_unix_ms = self.time().unix_ms;
-        let scrub = Some(Scrub { index, collection, now, started_unix_ms, ..Scrub::default() });
-        row.running.push(ScrubProgress { scrub, position: Some(ScrubPosition::default()) });
-        Ok(true)
+fn start_scrub(
+    tx: &Transaction<'_>,
+    row: &mut ScrubRow,
+    request: &ScrubRequest,
+) -> Result<bool, RequestError> {
+    let ScrubRequest { collection, now } = request.clone();
+    if !collection.is_empty() {
+        catalog::collection(tx, &collection.parse()?)?;
     }
+    let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.collection == collection);
+    if !now && row.running.iter().any(is_same) {
+        return Ok(false);
+    }
+    row.running.retain(|it| !is_same(it));
+    if row.running.len() >= LISTED_MAX {
+        return Err(limit_reached("running scrubs", LISTED_MAX as u64).into());
+    }
+    let index = tx.index();
+    let started_unix_ms = tx.time().unix_ms;
+    let scrub = Some(Scrub { index, collection, now, started_unix_ms, ..Scrub::default() });
+    row.running.push(ScrubProgress { scrub, position: Some(ScrubPosition::default()) });
+    Ok(true)
+}
 
-    /// Records the progress of a running scrub, and returns whether that ends the scrub. Ignores a
-    /// scrub that has already finished or was replaced.
-    fn advance_scrub(&self, row: &mut ScrubRow, progress: &ScrubProgress) -> bool {
-        let status = row.status.get_or_insert_default();
-        let scrub = progress.scrub.clone().unwrap_or_default();
-        let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.index == scrub.index);
-        let Some(at) = row.running.iter().position(is_same) else { return false };
-        let is_cycle_end = progress.position.is_none() && scrub.collection.is_empty();
-        let voters = &self.state.conf_state.voters;
-        let has_quorum =
-            2 * voters.iter().filter(|it| scrub.missed_nodes.contains(it)).count() < voters.len();
-        if !scrub.disputed.is_empty() || (is_cycle_end && has_quorum) {
-            status.alarm.clone_from(&scrub.disputed);
-        }
-        if progress.position.is_some() {
-            row.running[at] = progress.clone();
-            return false;
-        }
-        row.running.remove(at);
-        let scrub =
-            Scrub { end_index: self.index(), finished_unix_ms: self.time().unix_ms, ..scrub };
-        if is_cycle_end {
-            status.last_cycle = Some(scrub.clone());
-            row.cycle_ms = self.time().monotonic_ms;
-            row.uncompared.retain(|_, index| *index > scrub.index || !scrub.is_conclusive());
-        }
-        push(&mut status.finished, scrub);
-        true
+/// Records the progress of a running scrub, and returns whether that ends the scrub. Ignores a
+/// scrub that has already finished or was replaced.
+fn advance_scrub(tx: &Transaction<'_>, row: &mut ScrubRow, progress: &ScrubProgress) -> bool {
+    let status = row.status.get_or_insert_default();
+    let scrub = progress.scrub.clone().unwrap_or_default();
+    let is_same = |it: &ScrubProgress| it.scrub.iter().any(|it| it.index == scrub.index);
+    let Some(at) = row.running.iter().position(is_same) else { return false };
+    let is_cycle_end = progress.position.is_none() && scrub.collection.is_empty();
+    let voters = &tx.state.conf_state.voters;
+    let has_quorum =
+        2 * voters.iter().filter(|it| scrub.missed_nodes.contains(it)).count() < voters.len();
+    if !scrub.disputed.is_empty() || (is_cycle_end && has_quorum) {
+        status.alarm.clone_from(&scrub.disputed);
     }
+    if progress.position.is_some() {
+        row.running[at] = progress.clone();
+        return false;
+    }
+    row.running.remove(at);
+    let scrub = Scrub { end_index: tx.index(), finished_unix_ms: tx.time().unix_ms, ..scrub };
+    if is_cycle_end {
+        status.last_cycle = Some(scrub.clone());
+        row.cycle_ms = tx.time().monotonic_ms;
+        row.uncompared.retain(|_, index| *index > scrub.index || !scrub.is_conclusive());
+    }
+    push(&mut status.finished, scrub);
+    true
 }
 
 fn push<T>(list: &mut Vec<T>, newest: T) {

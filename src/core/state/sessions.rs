@@ -16,11 +16,12 @@ use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, EncodedResponse, Failure, Index, Name, SessionSequence};
 use twox_hash::XxHash3_128;
 
-use super::apply::Execution;
 use super::commands::PlannedRequest;
 use super::error::StateError;
 use super::key::Key;
 use super::stored::{self, Answer};
+use super::transaction::Transaction;
+use super::{apply, clients, idempotency, work};
 
 /// The index at which a command was executed, and its outcome.
 pub(super) type Executed = (Index, Result<EncodedResponse, Failure>);
@@ -41,125 +42,127 @@ impl stored::Session {
     }
 }
 
-impl Execution<'_> {
-    /// Executes a request, or returns its earlier outcome. `bytes` is the request as encoded in the
-    /// log.
-    pub fn run(&mut self, request: PlannedRequest, bytes: &[u8]) -> Result<Executed, StateError> {
-        let index = self.index();
-        // A refusal is not the outcome of a command: with more permissions, the client may retry
-        // it.
-        if let Some(client) = &request.client
-            && let Err(failure) = self.authorize(client, &request.plan)
-        {
-            return Ok((index, Err(failure)));
-        }
-        if !request.runs_despite_rivals
-            && let Err(failure) = self.state.register.keyring.require_no_rival()
-            && !self.is_repeated(&request)?
-        {
-            return Ok((index, Err(failure)));
-        }
-        if let Err(failure) = self.require_work_left(&request.plan)
-            && !self.is_repeated(&request)?
-        {
-            return Ok((index, Err(failure)));
-        }
-        let Some(position) = request.session else {
-            return Ok((index, self.execute(request.plan)?));
-        };
-        if let Some((client, key)) = self.idempotency_key(position) {
-            return self.run_keyed(client, key, request.plan, bytes);
-        }
-        let key = Key::Session(position.session);
-        let session = self.find::<stored::Session>(&key)?;
-        let Some(mut session) = session.filter(|it| it.client == self.client_name()) else {
-            let message = format!("session {} was never opened, or was evicted", position.session);
-            let failure = Failure::new(Code::SessionExpired, message)
-                .hint("check what the command did, then open a new session");
-            return Ok((index, Err(failure)));
-        };
-        self.touch(position.session, &mut session);
-        let executed = if position.sequence > session.sequence {
-            let result = if request.opens_session {
-                // It only uses up its sequence number; see `OpenSessionRequest`.
-                Ok(EncodedResponse::of(&v1::OpenSessionResponse { session: position.session }))
-            } else {
-                self.execute(request.plan)?
-            };
-            if !result.as_ref().is_err_and(is_passing) {
-                session.sequence = position.sequence;
-                let command = fingerprint(bytes);
-                session.outcome = Some(Answer { index, command, outcome: (&result).into() });
-            }
-            (index, result)
-        } else if position.sequence == session.sequence {
-            repeat(index, position, &session, bytes)?
+/// Executes a request, or returns its earlier outcome. `bytes` is the request as encoded in the
+/// log.
+pub fn admit_and_execute(
+    tx: &mut Transaction<'_>,
+    request: PlannedRequest,
+    bytes: &[u8],
+) -> Result<Executed, StateError> {
+    let index = tx.index();
+    // A refusal is not the outcome of a command: with more permissions, the client may retry
+    // it.
+    if let Some(client) = &request.client
+        && let Err(failure) = clients::authorize(tx, client, &request.plan)
+    {
+        return Ok((index, Err(failure)));
+    }
+    if !request.runs_despite_rivals
+        && let Err(failure) = tx.state.register.keyring.require_no_rival()
+        && !is_repeated(tx, &request)?
+    {
+        return Ok((index, Err(failure)));
+    }
+    if let Err(failure) = work::require_work_left(tx, &request.plan)
+        && !is_repeated(tx, &request)?
+    {
+        return Ok((index, Err(failure)));
+    }
+    let Some(position) = request.session else {
+        return Ok((index, apply::execute(tx, request.plan)?));
+    };
+    if let Some((client, key)) = idempotency::idempotency_key(tx, position) {
+        return idempotency::run_keyed(tx, client, key, request.plan, bytes);
+    }
+    let key = Key::Session(position.session);
+    let session = tx.find::<stored::Session>(&key)?;
+    let Some(mut session) = session.filter(|it| it.client == tx.client_name()) else {
+        let message = format!("session {} was never opened, or was evicted", position.session);
+        let failure = Failure::new(Code::SessionExpired, message)
+            .hint("check what the command did, then open a new session");
+        return Ok((index, Err(failure)));
+    };
+    touch(tx, position.session, &mut session);
+    let executed = if position.sequence > session.sequence {
+        let result = if request.opens_session {
+            // It only uses up its sequence number; see `OpenSessionRequest`.
+            Ok(EncodedResponse::of(&v1::OpenSessionResponse { session: position.session }))
         } else {
-            let message = format!(
-                "session {} is at sequence {}, the command has {}",
-                position.session, session.sequence, position.sequence
-            );
-            (index, Err(Failure::new(Code::SequenceStale, message)))
+            apply::execute(tx, request.plan)?
         };
-        // A client that has dropped itself has no sessions any more.
-        if self.state.session_uses.contains_key(&session.client) {
-            self.transaction.put_session(&key, &session);
+        if !result.as_ref().is_err_and(is_passing) {
+            session.sequence = position.sequence;
+            let command = fingerprint(bytes);
+            session.outcome = Some(Answer { index, command, outcome: (&result).into() });
         }
-        Ok(executed)
+        (index, result)
+    } else if position.sequence == session.sequence {
+        repeat(index, position, &session, bytes)?
+    } else {
+        let message = format!(
+            "session {} is at sequence {}, the command has {}",
+            position.session, session.sequence, position.sequence
+        );
+        (index, Err(Failure::new(Code::SequenceStale, message)))
+    };
+    // A client that has dropped itself has no sessions any more.
+    if tx.state.session_uses.contains_key(&session.client) {
+        tx.rows.put_session(&key, &session);
     }
+    Ok(executed)
+}
 
-    /// Whether the session has already used this sequence number. Such a request is not executed.
-    fn is_repeated(&self, request: &PlannedRequest) -> Result<bool, StateError> {
-        let Some(position) = request.session else { return Ok(false) };
-        let key = match self.idempotency_key(position) {
-            Some((client, key)) => Key::KeyedAnswer(client, key),
-            None => Key::Session(position.session),
-        };
-        let session = self.find::<stored::Session>(&key)?;
-        Ok(session.is_some_and(|session| position.sequence <= session.sequence))
-    }
+/// Whether the session has already used this sequence number. Such a request is not executed.
+fn is_repeated(tx: &Transaction<'_>, request: &PlannedRequest) -> Result<bool, StateError> {
+    let Some(position) = request.session else { return Ok(false) };
+    let key = match idempotency::idempotency_key(tx, position) {
+        Some((client, key)) => Key::KeyedAnswer(client, key),
+        None => Key::Session(position.session),
+    };
+    let session = tx.find::<stored::Session>(&key)?;
+    Ok(session.is_some_and(|session| position.sequence <= session.sequence))
+}
 
-    /// Moves a session to the end of the eviction order.
-    fn touch(&mut self, id: u64, session: &mut stored::Session) {
-        let last_use = std::mem::replace(&mut session.last_use, self.state.applied.index);
-        if let Some(uses) = self.state.session_uses.get_mut(&session.client) {
-            uses.remove(&(last_use, id));
-            uses.insert((session.last_use, id));
-        }
+/// Moves a session to the end of the eviction order.
+fn touch(tx: &mut Transaction<'_>, id: u64, session: &mut stored::Session) {
+    let last_use = std::mem::replace(&mut session.last_use, tx.state.applied.index);
+    if let Some(uses) = tx.state.session_uses.get_mut(&session.client) {
+        uses.remove(&(last_use, id));
+        uses.insert((session.last_use, id));
     }
+}
 
-    pub fn open_session(&mut self) -> v1::OpenSessionResponse {
-        let client = self.client_name().to_owned();
-        while self.state.session_uses.values().map(BTreeSet::len).sum::<usize>() >= SESSIONS_MAX
-            && let Some(oldest) = self.take_oldest_session()
-        {
-            self.transaction.delete(&Key::Session(oldest));
-        }
-        let id = self.index();
-        self.state.session_uses.entry(client.clone()).or_default().insert((id, id));
-        let session = stored::Session { client, last_use: id, sequence: 0, outcome: None };
-        self.transaction.put(&Key::Session(id), &session);
-        v1::OpenSessionResponse { session: id }
+pub fn open_session(tx: &mut Transaction<'_>) -> v1::OpenSessionResponse {
+    let client = tx.client_name().to_owned();
+    while tx.state.session_uses.values().map(BTreeSet::len).sum::<usize>() >= SESSIONS_MAX
+        && let Some(oldest) = take_oldest_session(tx)
+    {
+        tx.delete(&Key::Session(oldest));
     }
+    let id = tx.index();
+    tx.state.session_uses.entry(client.clone()).or_default().insert((id, id));
+    let session = stored::Session { client, last_use: id, sequence: 0, outcome: None };
+    tx.put(&Key::Session(id), &session);
+    v1::OpenSessionResponse { session: id }
+}
 
-    pub fn end_sessions_of(&mut self, client: &Name) {
-        for (_, id) in self.state.session_uses.remove(client.as_str()).unwrap_or_default() {
-            self.transaction.delete(&Key::Session(id));
-        }
+pub fn end_sessions_of(tx: &mut Transaction<'_>, client: &Name) {
+    for (_, id) in tx.state.session_uses.remove(client.as_str()).unwrap_or_default() {
+        tx.delete(&Key::Session(id));
     }
+}
 
-    /// The least recently used session of the client that has the most sessions. So a client cannot
-    /// evict the sessions of other clients by opening many of its own.
-    fn take_oldest_session(&mut self) -> Option<u64> {
-        let counts = self.state.session_uses.iter().map(|(client, uses)| (uses.len(), client));
-        let client = counts.max()?.1.clone();
-        let uses = self.state.session_uses.get_mut(&client)?;
-        let (_, oldest) = uses.pop_first()?;
-        if uses.is_empty() {
-            self.state.session_uses.remove(&client);
-        }
-        Some(oldest)
+/// The least recently used session of the client that has the most sessions. So a client cannot
+/// evict the sessions of other clients by opening many of its own.
+fn take_oldest_session(tx: &mut Transaction<'_>) -> Option<u64> {
+    let counts = tx.state.session_uses.iter().map(|(client, uses)| (uses.len(), client));
+    let client = counts.max()?.1.clone();
+    let uses = tx.state.session_uses.get_mut(&client)?;
+    let (_, oldest) = uses.pop_first()?;
+    if uses.is_empty() {
+        tx.state.session_uses.remove(&client);
     }
+    Some(oldest)
 }
 
 fn repeat(

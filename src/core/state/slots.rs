@@ -16,11 +16,11 @@ use ratoon_model::types::{
     Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, SetSlot,
 };
 
-use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::stored::{LagGuard, Layer, MirrorReport, Slot};
-use super::{catalog, quotas, replication, rows, visibility};
+use super::transaction::Transaction;
+use super::{catalog, isolation, quotas, replication, rows, visibility};
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);
@@ -154,170 +154,170 @@ impl MirrorReport {
     }
 }
 
-impl Execution<'_> {
-    pub fn set_slot(&mut self, set: &SetSlot) -> Result<Index, RequestError> {
-        let collection_id = catalog::scope_id(&self.transaction, &set.scope)?;
-        let collection_id = if set.scope.name.is_some() { collection_id } else { 0 };
-        if set.index > self.index() {
-            let message = format!("the log has not reached index {}", set.index);
-            return Err(Failure::new(Code::InvalidArgument, message).into());
+pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, RequestError> {
+    let collection_id = catalog::scope_id(tx, &set.scope)?;
+    let collection_id = if set.scope.name.is_some() { collection_id } else { 0 };
+    if set.index > tx.index() {
+        let message = format!("the log has not reached index {}", set.index);
+        return Err(Failure::new(Code::InvalidArgument, message).into());
+    }
+    let name = set.scope.with_name(set.name.clone());
+    let mut slot = match own_slot(tx, &name)? {
+        Some(slot) if slot.collection_id == collection_id => slot,
+        Some(Slot { scope, .. }) => {
+            let earlier =
+                if scope == set.scope.to_string() { "an earlier collection named " } else { "" };
+            let message = format!("the watch {name} is for {earlier}{scope}");
+            let hint =
+                format!("`ratoon watch {} --name {} --drop` removes it", name.namespace, name.name);
+            return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
         }
-        let name = set.scope.with_name(set.name.clone());
-        let mut slot = match self.own_slot(&name)? {
-            Some(slot) if slot.collection_id == collection_id => slot,
-            Some(Slot { scope, .. }) => {
-                let earlier = if scope == set.scope.to_string() {
-                    "an earlier collection named "
-                } else {
-                    ""
-                };
-                let message = format!("the watch {name} is for {earlier}{scope}");
-                let hint = format!(
-                    "`ratoon watch {} --name {} --drop` removes it",
-                    name.namespace, name.name
-                );
-                return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
-            }
-            None => self.new_slot(collection_id, set)?,
-        };
+        None => new_slot(tx, collection_id, set)?,
+    };
 
-        if set.with_content && slot.index < slot.lost_to {
-            slot.needs_content = true;
-        }
-        if slot.needs_content {
-            // The content replaces all earlier changes. It is complete once the reader reports an index.
-            slot.needs_content = set.index == 0;
-            slot.index = if slot.needs_content { self.index() } else { set.index };
-        }
-        slot.scope = set.scope.to_string();
-        slot.index = slot.index.max(set.index);
-        slot.set_at = self.time();
-        slot.lag_ms_max = set.lag_ms_max;
-        let now_ms = self.time().monotonic_ms;
-        slot.mirror =
-            set.is_mirror.then(|| MirrorReport::after(slot.mirror, set.published_ms, now_ms));
-        if set.bytes_max > 0 {
-            slot.bytes_max = set.bytes_max;
-        }
-        if slot.client.is_empty() {
-            slot.client = self.client_name().to_owned();
-        }
-
-        self.remove_lag_guard(&name);
-        if set.lag_ms_max > 0 && set.published_ms > 0 {
-            let guards = &mut self.state.counters.lag_guards;
-            if guards.len() >= LAG_GUARDS_MAX {
-                let message = format!("{LAG_GUARDS_MAX} mirrors already have a maximum lag");
-                return Err(Failure::new(Code::LimitReached, message).into());
-            }
-            let namespace = name.namespace.to_string();
-            let slot = name.name.to_string();
-            let until_ms = set.published_ms.saturating_add(set.lag_ms_max);
-            guards.push(LagGuard { namespace, slot, collection_id, until_ms });
-        }
-
-        self.transaction.put(&Key::Slot(name), &slot);
-        Ok(if slot.needs_content { 0 } else { slot.index })
+    if set.with_content && slot.index < slot.lost_to {
+        slot.needs_content = true;
+    }
+    if slot.needs_content {
+        // The content replaces all earlier changes. It is complete once the reader reports an index.
+        slot.needs_content = set.index == 0;
+        slot.index = if slot.needs_content { tx.index() } else { set.index };
+    }
+    slot.scope = set.scope.to_string();
+    slot.index = slot.index.max(set.index);
+    slot.set_at = tx.time();
+    slot.lag_ms_max = set.lag_ms_max;
+    let now_ms = tx.time().monotonic_ms;
+    slot.mirror = set.is_mirror.then(|| MirrorReport::after(slot.mirror, set.published_ms, now_ms));
+    if set.bytes_max > 0 {
+        slot.bytes_max = set.bytes_max;
+    }
+    if slot.client.is_empty() {
+        slot.client = tx.client_name().to_owned();
     }
 
-    fn new_slot(&mut self, collection_id: u64, set: &SetSlot) -> Result<Slot, RequestError> {
-        let now = self.time();
-        let mut own = Slots::load(&self.transaction)?.0;
-        own.retain(|(_, slot)| slot.client == self.client_name());
-        if own.len() >= SLOTS_OF_CLIENT_MAX {
-            let idle = own.extract_if(.., |(_, slot)| is_idle(slot, now) && slot.lag_ms_max == 0);
-            idle.for_each(|(name, _)| self.remove_slot(name));
-        }
-        if own.len() >= SLOTS_OF_CLIENT_MAX {
-            let message =
-                format!("the client has its limit of {SLOTS_OF_CLIENT_MAX} named watches");
+    remove_lag_guard(tx, &name);
+    if set.lag_ms_max > 0 && set.published_ms > 0 {
+        let guards = &mut tx.state.counters.lag_guards;
+        if guards.len() >= LAG_GUARDS_MAX {
+            let message = format!("{LAG_GUARDS_MAX} mirrors already have a maximum lag");
             return Err(Failure::new(Code::LimitReached, message).into());
         }
-
-        Ok(Slot {
-            scope: String::new(),
-            collection_id,
-            index: if set.index == 0 { self.index() } else { set.index },
-            bytes_max: SLOT_BYTES_DEFAULT,
-            lost_to: 0,
-            client: String::new(),
-            set_at: now,
-            lag_ms_max: 0,
-            mirror: None,
-            needs_content: set.with_content,
-        })
+        let namespace = name.namespace.to_string();
+        let slot = name.name.to_string();
+        let until_ms = set.published_ms.saturating_add(set.lag_ms_max);
+        guards.push(LagGuard { namespace, slot, collection_id, until_ms });
     }
 
-    pub fn drop_slot(&mut self, name: CollectionName) -> Result<(), RequestError> {
-        if self.own_slot(&name)?.is_none() {
-            return Err(
-                Failure::new(Code::WatchNotFound, format!("there is no watch {name}")).into()
-            );
+    tx.put(&Key::Slot(name), &slot);
+    Ok(if slot.needs_content { 0 } else { slot.index })
+}
+
+fn new_slot(
+    tx: &mut Transaction<'_>,
+    collection_id: u64,
+    set: &SetSlot,
+) -> Result<Slot, RequestError> {
+    let now = tx.time();
+    let mut own = Slots::load(tx)?.0;
+    own.retain(|(_, slot)| slot.client == tx.client_name());
+    if own.len() >= SLOTS_OF_CLIENT_MAX {
+        let idle = own.extract_if(.., |(_, slot)| is_idle(slot, now) && slot.lag_ms_max == 0);
+        idle.for_each(|(name, _)| remove_slot(tx, name));
+    }
+    if own.len() >= SLOTS_OF_CLIENT_MAX {
+        let message = format!("the client has its limit of {SLOTS_OF_CLIENT_MAX} named watches");
+        return Err(Failure::new(Code::LimitReached, message).into());
+    }
+
+    Ok(Slot {
+        scope: String::new(),
+        collection_id,
+        index: if set.index == 0 { tx.index() } else { set.index },
+        bytes_max: SLOT_BYTES_DEFAULT,
+        lost_to: 0,
+        client: String::new(),
+        set_at: now,
+        lag_ms_max: 0,
+        mirror: None,
+        needs_content: set.with_content,
+    })
+}
+
+pub fn drop_slot(tx: &mut Transaction<'_>, name: CollectionName) -> Result<(), RequestError> {
+    if own_slot(tx, &name)?.is_none() {
+        return Err(Failure::new(Code::WatchNotFound, format!("there is no watch {name}")).into());
+    }
+    remove_slot(tx, name);
+    Ok(())
+}
+
+/// Returns the slot with this name, if it exists. Fails if the client may not change it.
+fn own_slot(tx: &Transaction<'_>, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
+    let slot = tx.find::<Slot>(&Key::Slot(name.clone()))?;
+    if let Some(slot) = &slot
+        && !slot.client.is_empty()
+    {
+        isolation::require_creator_or_owner(tx, &slot.client, &name.namespace)?;
+    }
+    Ok(slot)
+}
+
+pub fn remove_slots(
+    tx: &mut Transaction<'_>,
+    which: impl Fn(&Name, &Slot) -> bool,
+) -> Result<(), StateError> {
+    let slots = Slots::load(tx)?.0.into_iter();
+    let slots = slots.filter(|(name, slot)| which(&name.namespace, slot));
+    slots.for_each(|(name, _)| remove_slot(tx, name));
+    Ok(())
+}
+
+pub fn remove_slot(tx: &mut Transaction<'_>, name: CollectionName) {
+    remove_lag_guard(tx, &name);
+    tx.delete(&Key::Slot(name));
+}
+
+fn remove_lag_guard(tx: &mut Transaction<'_>, CollectionName { namespace, name }: &CollectionName) {
+    let guards = &mut tx.state.counters.lag_guards;
+    guards.retain(|guard| guard.namespace != namespace.as_str() || guard.slot != name.as_str());
+}
+
+/// Marks the slots that needed changes which the layer no longer has.
+pub fn mark_lost_slots(
+    tx: &mut Transaction<'_>,
+    slots: &Slots,
+    layer: &Layer,
+    lost_to: Index,
+) -> Result<(), StateError> {
+    for (name, slot) in slots.of(tx, layer)? {
+        if slot.index.max(slot.lost_to) < lost_to {
+            tx.put(&Key::Slot(name.clone()), &Slot { lost_to, ..slot.clone() });
         }
-        self.remove_slot(name);
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Returns the slot with this name, if it exists. Fails if the client may not change it.
-    fn own_slot(&self, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
-        let slot = self.find::<Slot>(&Key::Slot(name.clone()))?;
-        if let Some(slot) = &slot
-            && !slot.client.is_empty()
-        {
-            self.require_creator_or_owner(&slot.client, &name.namespace)?;
-        }
-        Ok(slot)
+/// Fails if clients may not change the records of a collection now.
+pub fn require_writable(
+    tx: &Transaction<'_>,
+    name: &CollectionName,
+    layer: &Layer,
+) -> Result<(), Failure> {
+    visibility::require_thawed(name, layer)?;
+    if layer.staging.is_some_and(|staging| staging.blocks_writers) {
+        visibility::require_idle(name, layer)?;
     }
-
-    pub fn remove_slots(&mut self, which: impl Fn(&Name, &Slot) -> bool) -> Result<(), StateError> {
-        let slots = Slots::load(&self.transaction)?.0.into_iter();
-        let slots = slots.filter(|(name, slot)| which(&name.namespace, slot));
-        slots.for_each(|(name, _)| self.remove_slot(name));
-        Ok(())
-    }
-
-    pub fn remove_slot(&mut self, name: CollectionName) {
-        self.remove_lag_guard(&name);
-        self.transaction.delete(&Key::Slot(name));
-    }
-
-    fn remove_lag_guard(&mut self, CollectionName { namespace, name }: &CollectionName) {
-        let guards = &mut self.state.counters.lag_guards;
-        guards.retain(|guard| guard.namespace != namespace.as_str() || guard.slot != name.as_str());
-    }
-
-    /// Marks the slots that needed changes which the layer no longer has.
-    pub fn mark_lost_slots(
-        &mut self,
-        slots: &Slots,
-        layer: &Layer,
-        lost_to: Index,
-    ) -> Result<(), StateError> {
-        for (name, slot) in slots.of(&self.transaction, layer)? {
-            if slot.index.max(slot.lost_to) < lost_to {
-                self.transaction.put(&Key::Slot(name.clone()), &Slot { lost_to, ..slot.clone() });
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails if clients may not change the records of a collection now.
-    pub fn require_writable(&self, name: &CollectionName, layer: &Layer) -> Result<(), Failure> {
-        visibility::require_thawed(name, layer)?;
-        if layer.staging.is_some_and(|staging| staging.blocks_writers) {
-            visibility::require_idle(name, layer)?;
-        }
-        let late = self.state.counters.lag_guards.iter().find(|guard| {
-            guard.until_ms < self.time().monotonic_ms
-                && guard.namespace == name.namespace.as_str()
-                && covers(guard.collection_id, layer.collection_id)
-        });
-        let Some(LagGuard { namespace, slot, .. }) = late else { return Ok(()) };
-        let message = format!("a mirror of {name} is further behind than its maximum lag");
-        Err(Failure::new(Code::MirrorBehind, message).hint(format!(
-            "to write without that mirror: ratoon watch {namespace} --name {slot} --drop"
-        )))
-    }
+    let late = tx.state.counters.lag_guards.iter().find(|guard| {
+        guard.until_ms < tx.time().monotonic_ms
+            && guard.namespace == name.namespace.as_str()
+            && covers(guard.collection_id, layer.collection_id)
+    });
+    let Some(LagGuard { namespace, slot, .. }) = late else { return Ok(()) };
+    let message = format!("a mirror of {name} is further behind than its maximum lag");
+    Err(Failure::new(Code::MirrorBehind, message).hint(format!(
+        "to write without that mirror: ratoon watch {namespace} --name {slot} --drop"
+    )))
 }
 
 #[cfg(test)]

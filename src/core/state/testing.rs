@@ -16,9 +16,9 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 
 use super::key::Key;
+use super::overlay::Overlay;
 use super::rows::KeyRange;
 use super::stored::Counters;
-use super::transaction::Transaction;
 use super::{
     Genesis, Outcome, Planner, RequestError, State, StateError, Step, StepSizes, catalog,
     content_digest, genesis, read,
@@ -39,7 +39,7 @@ pub fn trim_events(view: &dyn View) -> Batch {
     let mut counters: Counters = super::rows::required(view, &Key::Counters).unwrap();
     counters.events_trimmed_to = read::applied(view).unwrap();
     let mut batch = Batch::default();
-    let mut transaction = Transaction::new(view, &mut batch);
+    let mut transaction = Overlay::new(view, &mut batch);
     transaction.put(&Key::Counters, &counters);
     for ((index, collection_id), _) in super::rows::events().all(view).unwrap() {
         transaction.delete(&Key::Event { index, collection_id });

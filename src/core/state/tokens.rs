@@ -14,153 +14,151 @@ use ratoon_model::types::{
     ShownDuration, TokenId,
 };
 
-use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::rows;
 use super::stored::{self, Token};
+use super::transaction::Transaction;
+use super::{keyring, rows};
 
 const NEW_TOKEN: &str = "create a new token on any node: ratoon node add";
 
-impl Execution<'_> {
-    pub fn create_token(
-        &mut self,
-        secret_hash: &[u8; 32],
-        ttl_ms: u64,
-        learner: bool,
-        host: &str,
-    ) -> Result<(), RequestError> {
-        if !(1..=TOKEN_TTL_MS_MAX).contains(&ttl_ms) {
-            let longest = ShownDuration(TOKEN_TTL_MS_MAX);
-            let message = format!("a join token expires after 1 ms to {longest}");
-            return Err(Failure::new(Code::InvalidArgument, message).into());
-        }
-        let key = Key::Token(*secret_hash);
-        if self.find::<Token>(&key)?.is_some() {
-            return Err(Failure::new(Code::AlreadyExists, "the join token exists already").into());
-        }
-        self.forget_old_tokens()?;
-        let expiry = self.time().after(ttl_ms);
-        let token = Token {
-            expires_ms: expiry.monotonic_ms,
-            expires_unix_ms: expiry.unix_ms,
-            learner,
-            used_by: None,
-            host: host.to_owned(),
-            client: self.client_name().to_owned(),
-        };
-        self.transaction.put(&key, &token);
-        Ok(())
+pub fn create_token(
+    tx: &mut Transaction<'_>,
+    secret_hash: &[u8; 32],
+    ttl_ms: u64,
+    learner: bool,
+    host: &str,
+) -> Result<(), RequestError> {
+    if !(1..=TOKEN_TTL_MS_MAX).contains(&ttl_ms) {
+        let longest = ShownDuration(TOKEN_TTL_MS_MAX);
+        let message = format!("a join token expires after 1 ms to {longest}");
+        return Err(Failure::new(Code::InvalidArgument, message).into());
     }
+    let key = Key::Token(*secret_hash);
+    if tx.find::<Token>(&key)?.is_some() {
+        return Err(Failure::new(Code::AlreadyExists, "the join token exists already").into());
+    }
+    forget_old_tokens(tx)?;
+    let expiry = tx.time().after(ttl_ms);
+    let token = Token {
+        expires_ms: expiry.monotonic_ms,
+        expires_unix_ms: expiry.unix_ms,
+        learner,
+        used_by: None,
+        host: host.to_owned(),
+        client: tx.client_name().to_owned(),
+    };
+    tx.put(&key, &token);
+    Ok(())
+}
 
-    pub fn revoke_token(&mut self, id: TokenId) -> Result<(), RequestError> {
-        let mut tokens = rows::tokens().all(&self.transaction)?.into_iter();
-        match tokens.find(|(hash, token)| TokenId::of(hash) == id && token.used_by.is_none()) {
-            Some((hash, _)) => {
-                self.transaction.delete(&Key::Token(hash));
-                Ok(())
-            }
-            None => {
-                let message = format!("there is no unused join token {id}");
-                Err(Failure::new(Code::TokenUnknown, message)
-                    .hint("`ratoon node list` shows the tokens")
-                    .into())
-            }
+pub fn revoke_token(tx: &mut Transaction<'_>, id: TokenId) -> Result<(), RequestError> {
+    let mut tokens = rows::tokens().all(tx)?.into_iter();
+    match tokens.find(|(hash, token)| TokenId::of(hash) == id && token.used_by.is_none()) {
+        Some((hash, _)) => {
+            tx.delete(&Key::Token(hash));
+            Ok(())
+        }
+        None => {
+            let message = format!("there is no unused join token {id}");
+            Err(Failure::new(Code::TokenUnknown, message)
+                .hint("`ratoon node list` shows the tokens")
+                .into())
         }
     }
+}
 
-    /// Revokes the unused join tokens that a client has created; None revokes the unused tokens of
-    /// all clients.
-    pub fn revoke_tokens(&mut self, of: Option<&Name>) -> Result<(), StateError> {
-        for (hash, token) in rows::tokens().all(&self.transaction)? {
-            if token.used_by.is_none() && of.is_none_or(|client| client.as_str() == token.client) {
-                self.transaction.delete(&Key::Token(hash));
-            }
+/// Revokes the unused join tokens that a client has created; None revokes the unused tokens of
+/// all clients.
+pub fn revoke_tokens(tx: &mut Transaction<'_>, of: Option<&Name>) -> Result<(), StateError> {
+    for (hash, token) in rows::tokens().all(tx)? {
+        if token.used_by.is_none() && of.is_none_or(|client| client.as_str() == token.client) {
+            tx.delete(&Key::Token(hash));
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Deletes join tokens that expired long ago, and the oldest expired ones if there are still
-    /// too many. There are few tokens, so all of them are read.
-    fn forget_old_tokens(&mut self) -> Result<(), RequestError> {
-        let now = self.time();
-        let mut tokens = rows::tokens().all(&self.transaction)?;
-        let usable =
-            tokens.iter().filter(|(_, token)| token.used_by.is_none() && !has_expired(token, now));
-        if usable.count() >= TOKENS_MAX {
-            return Err(too_many_tokens(TOKENS_MAX).into());
-        }
-        tokens.sort_by_key(|(hash, token)| (token.expires_ms, *hash));
-        let mut left = tokens.len();
-        for (hash, token) in tokens {
-            let expired = token.expires_ms <= now.monotonic_ms;
-            let long_expired =
-                token.expires_ms.saturating_add(TOKEN_TTL_MS_MAX) <= now.monotonic_ms;
-            if long_expired || (expired && left >= TOKENS_REMEMBERED_MAX) {
-                self.transaction.delete(&Key::Token(hash));
-                left -= 1;
-            }
-        }
-        if left >= TOKENS_REMEMBERED_MAX {
-            return Err(too_many_tokens(TOKENS_REMEMBERED_MAX).into());
-        }
-        Ok(())
+/// Deletes join tokens that expired long ago, and the oldest expired ones if there are still
+/// too many. There are few tokens, so all of them are read.
+fn forget_old_tokens(tx: &mut Transaction<'_>) -> Result<(), RequestError> {
+    let now = tx.time();
+    let mut tokens = rows::tokens().all(tx)?;
+    let usable =
+        tokens.iter().filter(|(_, token)| token.used_by.is_none() && !has_expired(token, now));
+    if usable.count() >= TOKENS_MAX {
+        return Err(too_many_tokens(TOKENS_MAX).into());
     }
+    tokens.sort_by_key(|(hash, token)| (token.expires_ms, *hash));
+    let mut left = tokens.len();
+    for (hash, token) in tokens {
+        let expired = token.expires_ms <= now.monotonic_ms;
+        let long_expired = token.expires_ms.saturating_add(TOKEN_TTL_MS_MAX) <= now.monotonic_ms;
+        if long_expired || (expired && left >= TOKENS_REMEMBERED_MAX) {
+            tx.delete(&Key::Token(hash));
+            left -= 1;
+        }
+    }
+    if left >= TOKENS_REMEMBERED_MAX {
+        return Err(too_many_tokens(TOKENS_REMEMBERED_MAX).into());
+    }
+    Ok(())
+}
 
-    pub fn redeem_token(
-        &mut self,
-        secret_hash: &[u8; 32],
-        addresses: &Addresses,
-        keys: &JoinKeys,
-        levels: FeatureLevels,
-    ) -> Result<NodeId, RequestError> {
-        validate_addresses(addresses)?;
-        let joined = check_token(&self.transaction, secret_hash, addresses, &keys.key, self.time());
-        if let Some(node) = joined? {
-            return Ok(node);
-        }
-        levels.require("the new node", "the cluster", self.state.feature_level())?;
-        let key = Key::Token(*secret_hash);
-        let token: Token = rows::required(&self.transaction, &key)?;
-        if self.state.nodes.len() >= NODES_MAX {
-            let message = format!("the cluster has reached its limit of {NODES_MAX} nodes");
-            return Err(Failure::new(Code::LimitReached, message)
-                .hint("remove a node first")
-                .into());
-        }
-        let id = self.add_node_keys(keys)?;
-        self.transaction.put(&key, &Token { used_by: Some(id.0), ..token });
-        self.put_node(Node {
+pub fn redeem_token(
+    tx: &mut Transaction<'_>,
+    secret_hash: &[u8; 32],
+    addresses: &Addresses,
+    keys: &JoinKeys,
+    levels: FeatureLevels,
+) -> Result<NodeId, RequestError> {
+    validate_addresses(addresses)?;
+    let joined = check_token(tx, secret_hash, addresses, &keys.key, tx.time());
+    if let Some(node) = joined? {
+        return Ok(node);
+    }
+    levels.require("the new node", "the cluster", tx.state.feature_level())?;
+    let key = Key::Token(*secret_hash);
+    let token: Token = rows::required(tx, &key)?;
+    if tx.state.nodes.len() >= NODES_MAX {
+        let message = format!("the cluster has reached its limit of {NODES_MAX} nodes");
+        return Err(Failure::new(Code::LimitReached, message).hint("remove a node first").into());
+    }
+    let id = keyring::add_node_keys(tx, keys)?;
+    tx.put(&key, &Token { used_by: Some(id.0), ..token });
+    put_node(
+        tx,
+        Node {
             id,
             addresses: addresses.clone(),
             learner: token.learner,
             lacks_packs: false,
             priority: 0,
-        });
-        Ok(id)
-    }
+        },
+    );
+    Ok(id)
+}
 
-    pub fn set_node_addresses(
-        &mut self,
-        node: NodeId,
-        addresses: &Addresses,
-    ) -> Result<(), RequestError> {
-        validate_addresses(addresses)?;
-        let Some(known) = self.state.nodes.get(&node) else {
-            return Err(super::membership::node_not_found(node).into());
-        };
-        // A delayed request must not replace newer addresses.
-        if addresses.version > known.addresses.version {
-            self.put_node(Node { addresses: addresses.clone(), ..known.clone() });
-        }
-        Ok(())
+pub fn set_node_addresses(
+    tx: &mut Transaction<'_>,
+    node: NodeId,
+    addresses: &Addresses,
+) -> Result<(), RequestError> {
+    validate_addresses(addresses)?;
+    let Some(known) = tx.state.nodes.get(&node) else {
+        return Err(super::membership::node_not_found(node).into());
+    };
+    // A delayed request must not replace newer addresses.
+    if addresses.version > known.addresses.version {
+        put_node(tx, Node { addresses: addresses.clone(), ..known.clone() });
     }
+    Ok(())
+}
 
-    pub fn put_node(&mut self, node: Node) {
-        self.transaction.put(&Key::Node(node.id), &stored::Node::from(&node));
-        self.state.nodes.insert(node.id, node);
-        self.nodes_changed = true;
-    }
+pub fn put_node(tx: &mut Transaction<'_>, node: Node) {
+    tx.put(&Key::Node(node.id), &stored::Node::from(&node));
+    tx.state.nodes.insert(node.id, node);
+    tx.nodes_changed = true;
 }
 
 /// Fails if the join token does not admit a node with these addresses and this key hash at this

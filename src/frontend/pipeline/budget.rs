@@ -242,7 +242,7 @@ impl Budget {
     /// The budget of the only request on a node with the minimum of memory.
     pub fn for_tests() -> Arc<Budget> {
         let shares = super::Shares::new(&ratoon_node::MemoryPlan::new(512 << 20));
-        let client = Name::parse("client", "test").expect("it is a name");
+        let client = ratoon_model::types::Name::parse("client", "test").expect("it is a name");
         Budget::new(&shares.of(&client)).expect("there is no other request")
     }
 }

@@ -19,209 +19,221 @@ use ratoon_model::types::{
     Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission, RunningTime,
 };
 
-use crate::state::apply::Execution;
+use super::put_layer;
+use super::retention::release;
 use crate::state::error::{RequestError, StateError};
-use crate::state::expiries::ExpiryKey;
+use crate::state::expiries::{ExpiryKey, upkeep};
+use crate::state::files::chunks;
 use crate::state::key::{Key, RetainedBy, version_row, versions_of};
-use crate::state::quotas::{type_charge, with_overhead};
+use crate::state::quotas::{self, estimate, type_charge, with_overhead};
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::state::stored::{self, CollectionEntry, Copies, Layer, LayerRef, Record as Row};
+use crate::state::transaction::Transaction;
 use crate::state::visibility::adoption;
 use crate::state::write::earliest;
 use crate::state::{catalog, rows};
 
-impl Execution<'_> {
-    /// Starts or cancels a materialization.
-    pub fn materialize(
-        &mut self,
-        name: &CollectionName,
-        wanted: bool,
-    ) -> Result<v1::MaterializeCollectionResponse, RequestError> {
-        let layer = self.collection(name)?.layer;
-        let under_way = self.want_copies(layer, wanted)?;
-        if wanted && under_way {
-            let bytes = self.estimate_copies(&self.layer(layer)?)?;
-            self.require_quota(&name.namespace, bytes)?;
-        }
-        Ok(v1::MaterializeCollectionResponse { under_way, index: self.index() })
+/// Starts or cancels a materialization.
+pub fn materialize(
+    tx: &mut Transaction<'_>,
+    name: &CollectionName,
+    wanted: bool,
+) -> Result<v1::MaterializeCollectionResponse, RequestError> {
+    let layer = tx.collection(name)?.layer;
+    let under_way = want_copies(tx, layer, wanted)?;
+    if wanted && under_way {
+        let bytes = estimate_copies(tx, &tx.layer(layer)?)?;
+        quotas::require_quota(tx, &name.namespace, bytes)?;
     }
+    Ok(v1::MaterializeCollectionResponse { under_way, index: tx.index() })
+}
 
-    /// The bytes that are left to copy.
-    fn estimate_copies(&self, layer: &Layer) -> Result<u64, RequestError> {
-        let bytes = with_overhead(
-            layer.counts.bytes.saturating_sub(layer.copies.bytes),
-            layer.counts.records.saturating_sub(layer.copies.records),
-        );
-        let Some(next_key) = layer.copies.next_key.clone() else { return Ok(bytes) };
-        let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
-        let mut budget = ScanBudget::of_step(0);
-        Ok(bytes.saturating_add(self.estimate_file_bytes(&below, next_key.into(), &mut budget)?))
-    }
+/// The bytes that are left to copy.
+fn estimate_copies(tx: &Transaction<'_>, layer: &Layer) -> Result<u64, RequestError> {
+    let bytes = with_overhead(
+        layer.counts.bytes.saturating_sub(layer.copies.bytes),
+        layer.counts.records.saturating_sub(layer.copies.records),
+    );
+    let Some(next_key) = layer.copies.next_key.clone() else { return Ok(bytes) };
+    let below = ReadView::below_layer(layer, tx.index(), BEFORE_EXPIRY);
+    let mut budget = ScanBudget::of_step(0);
+    Ok(bytes.saturating_add(estimate::estimate_file_bytes(
+        tx,
+        &below,
+        next_key.into(),
+        &mut budget,
+    )?))
+}
 
-    pub(super) fn want_copies(&mut self, id: LayerId, wanted: bool) -> Result<bool, StateError> {
-        let mut layer = self.layer(id)?;
-        if layer.below.is_empty() || !(wanted || layer.copies.wanted) {
-            return Ok(false);
-        }
-        layer.copies.wanted = wanted;
-        self.transaction.put(&Key::Layer(id), &layer);
-        Ok(true)
+pub(super) fn want_copies(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    wanted: bool,
+) -> Result<bool, StateError> {
+    let mut layer = tx.layer(id)?;
+    if layer.below.is_empty() || !(wanted || layer.copies.wanted) {
+        return Ok(false);
     }
+    layer.copies.wanted = wanted;
+    tx.put(&Key::Layer(id), &layer);
+    Ok(true)
+}
 
-    /// Starts to materialize the direct clones of a source. Clones of these clones need no copies
-    /// of their own: they will read the copies of the direct clones.
-    pub fn materialize_all(
-        &mut self,
-        clones: &BTreeMap<CollectionName, CollectionEntry>,
-    ) -> Result<(), RequestError> {
-        let layers: BTreeSet<LayerId> = clones.values().map(|clone| clone.layer).collect();
-        for (name, clone) in clones {
-            if clone.below.iter().any(|below| layers.contains(&below.layer)) {
-                continue;
-            }
-            // The copies count for the quota of the clone's namespace.
-            if let Some(client) = &self.client {
-                client
-                    .require_indirect(&name.namespace, Permission::Own, "the namespace of a clone")
-                    .map_err(|refusal| refusal.hint("--detach leaves the clones as they are"))?;
-            }
-            self.want_copies(clone.layer, true)?;
+/// Starts to materialize the direct clones of a source. Clones of these clones need no copies
+/// of their own: they will read the copies of the direct clones.
+pub fn materialize_all(
+    tx: &mut Transaction<'_>,
+    clones: &BTreeMap<CollectionName, CollectionEntry>,
+) -> Result<(), RequestError> {
+    let layers: BTreeSet<LayerId> = clones.values().map(|clone| clone.layer).collect();
+    for (name, clone) in clones {
+        if clone.below.iter().any(|below| layers.contains(&below.layer)) {
+            continue;
         }
-        Ok(())
+        // The copies count for the quota of the clone's namespace.
+        if let Some(client) = &tx.client {
+            client
+                .require_indirect(&name.namespace, Permission::Own, "the namespace of a clone")
+                .map_err(|refusal| refusal.hint("--detach leaves the clones as they are"))?;
+        }
+        want_copies(tx, clone.layer, true)?;
     }
+    Ok(())
+}
 
-    /// Copies one range. A step that does not start where the last one ended copies nothing: the
-    /// leader that proposed it had not applied an earlier step yet. A step that exceeds a quota
-    /// cancels the materialization, and the clone keeps reading its source.
-    pub fn copy_below(&mut self, step: &CopyBelow) -> Result<(), RequestError> {
-        if !step.to.is_empty() && step.to <= step.from {
-            let message = "the step ends before it begins";
-            return Err(Failure::new(Code::InvalidArgument, message).into());
-        }
-        let Some(layer) = self.copying_layer(step.layer)? else { return Ok(()) };
-        if layer.copies.next_key.as_deref() != Some(&step.from[..]) {
-            return Ok(());
-        }
-        let copied = self.attempt(|execution| {
-            execution.copy_range(step, layer)?;
-            execution.check_quotas()
-        })?;
-        if copied.is_err() {
-            self.want_copies(step.layer, false)?;
-        }
-        Ok(())
+/// Copies one range. A step that does not start where the last one ended copies nothing: the
+/// leader that proposed it had not applied an earlier step yet. A step that exceeds a quota
+/// cancels the materialization, and the clone keeps reading its source.
+pub fn copy_below(tx: &mut Transaction<'_>, step: &CopyBelow) -> Result<(), RequestError> {
+    if !step.to.is_empty() && step.to <= step.from {
+        let message = "the step ends before it begins";
+        return Err(Failure::new(Code::InvalidArgument, message).into());
     }
+    let Some(layer) = copying_layer(tx, step.layer)? else { return Ok(()) };
+    if layer.copies.next_key.as_deref() != Some(&step.from[..]) {
+        return Ok(());
+    }
+    let copied = tx.attempt(|tx| {
+        copy_range(tx, step, layer)?;
+        quotas::check_quotas(tx)
+    })?;
+    if copied.is_err() {
+        want_copies(tx, step.layer, false)?;
+    }
+    Ok(())
+}
 
-    fn copy_range(&mut self, step: &CopyBelow, mut layer: Layer) -> Result<(), StateError> {
-        let keys = Keys { start: step.from.clone(), end: step.to.clone(), ..Keys::default() };
-        let below = ReadView::below_layer(&layer, self.index(), BEFORE_EXPIRY);
-        let mut originals =
-            MergeIterator::new(&self.transaction, &below, &keys, false, ScanBudget::UNLIMITED)?;
-        let adoption = adoption(&self.transaction, step.layer)?;
-        let mut copies = Vec::new();
-        let mut expiries = Vec::new();
-        let mut bytes = 0;
-        while let Next::Record(original) = originals.next()? {
-            bytes += original.bytes();
-            layer.type_bytes += type_charge(original.content_type.len());
-            let next = &mut layer.stored.next_expiry;
-            *next = earliest(*next, original.expires);
-            layer.stored.has_expiry |= original.expires.is_some();
-            let row = version_row(&versions_of(step.layer, &original.key), original.version);
-            let copy = Row::Value {
-                expires: original.expires,
-                content_type: original.content_type,
-                value: original.value,
-            };
-            let chunks = crate::state::files::references(&copy)?;
-            let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
-            copies.push((row, stored::encode_record(copy, stamp), chunks));
-            if let Some(deadline) = original.expires {
-                expiries.push(ExpiryKey::stored(
-                    step.layer,
-                    &original.key,
-                    original.version,
-                    deadline,
-                ));
-            }
+fn copy_range(
+    tx: &mut Transaction<'_>,
+    step: &CopyBelow,
+    mut layer: Layer,
+) -> Result<(), StateError> {
+    let keys = Keys { start: step.from.clone(), end: step.to.clone(), ..Keys::default() };
+    let below = ReadView::below_layer(&layer, tx.index(), BEFORE_EXPIRY);
+    let mut originals = MergeIterator::new(tx, &below, &keys, false, ScanBudget::UNLIMITED)?;
+    let adoption = adoption(tx, step.layer)?;
+    let mut copies = Vec::new();
+    let mut expiries = Vec::new();
+    let mut bytes = 0;
+    while let Next::Record(original) = originals.next()? {
+        bytes += original.bytes();
+        layer.type_bytes += type_charge(original.content_type.len());
+        let next = &mut layer.stored.next_expiry;
+        *next = earliest(*next, original.expires);
+        layer.stored.has_expiry |= original.expires.is_some();
+        let row = version_row(&versions_of(step.layer, &original.key), original.version);
+        let copy = Row::Value {
+            expires: original.expires,
+            content_type: original.content_type,
+            value: original.value,
+        };
+        let chunks = crate::state::files::references(&copy)?;
+        let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
+        copies.push((row, stored::encode_record(copy, stamp), chunks));
+        if let Some(deadline) = original.expires {
+            expiries.push(ExpiryKey::stored(step.layer, &original.key, original.version, deadline));
         }
-        drop(originals);
-        for row in expiries {
-            self.put_expiry(row);
-        }
-        layer.stored.versions += copies.len() as u64;
-        layer.stored.bytes += bytes;
-        let progress = &mut layer.copies;
-        progress.records += copies.len() as u64;
-        progress.bytes += bytes;
-        progress.last_from = step.from.to_vec();
-        progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
-        let mut file_bytes = 0_u64;
-        for (row, copy, chunks) in copies {
-            let named_bytes = self.count_references(Some(layer.collection_id), &chunks, 1)?;
-            file_bytes = file_bytes.saturating_add(named_bytes);
-            self.transaction.put_bytes(Family::Records, row, copy);
-        }
-        layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
-        self.transaction.put(&Key::Layer(step.layer), &layer);
-        Ok(())
     }
+    drop(originals);
+    for row in expiries {
+        upkeep::put_expiry(tx, row);
+    }
+    layer.stored.versions += copies.len() as u64;
+    layer.stored.bytes += bytes;
+    let progress = &mut layer.copies;
+    progress.records += copies.len() as u64;
+    progress.bytes += bytes;
+    progress.last_from = step.from.to_vec();
+    progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
+    let mut file_bytes = 0_u64;
+    for (row, copy, chunks) in copies {
+        let named_bytes = chunks::count_references(tx, Some(layer.collection_id), &chunks, 1)?;
+        file_bytes = file_bytes.saturating_add(named_bytes);
+        tx.rows.put_bytes(Family::Records, row, copy);
+    }
+    layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
+    tx.put(&Key::Layer(step.layer), &layer);
+    Ok(())
+}
 
-    /// The layer, if records may be copied into it now.
-    fn copying_layer(&self, id: LayerId) -> Result<Option<Layer>, StateError> {
-        let layer = self.find::<Layer>(&Key::Layer(id))?;
-        Ok(layer.filter(|layer| layer.is_copying() && layer.pass.is_none()))
-    }
+/// The layer, if records may be copied into it now.
+fn copying_layer(tx: &Transaction<'_>, id: LayerId) -> Result<Option<Layer>, StateError> {
+    let layer = tx.find::<Layer>(&Key::Layer(id))?;
+    Ok(layer.filter(|layer| layer.is_copying() && layer.pass.is_none()))
+}
 
-    /// Ends a materialization. If `proved`, the leader found all copies equal to their originals.
-    /// Otherwise it found a copy that differs, and the materialization is cancelled.
-    pub fn end_copy(&mut self, id: LayerId, proved: bool) -> Result<(), RequestError> {
-        let Some(mut layer) = self.copying_layer(id)? else { return Ok(()) };
-        if !proved {
-            layer.copies.wanted = false;
-            self.transaction.put(&Key::Layer(id), &layer);
-            return Ok(());
-        }
-        if layer.copies.next_key.is_some() {
-            return Ok(());
-        }
-        self.shorten_clones(id)?;
-        let below = std::mem::take(&mut layer.below);
-        self.release_all(id, &below)?;
-        let stored = &mut layer.stored;
-        let copies = std::mem::take(&mut layer.copies);
-        stored.first_write = below.first().map_or(stored.first_write, |below| below.max_version);
-        // The clone's own writes may have superseded copies.
-        stored.superseded += stored.versions.saturating_sub(copies.records);
-        layer.copies.complete = true;
-        self.put_layer(id, &layer)?;
-        Ok(())
+/// Ends a materialization. If `proved`, the leader found all copies equal to their originals.
+/// Otherwise it found a copy that differs, and the materialization is cancelled.
+pub fn end_copy(tx: &mut Transaction<'_>, id: LayerId, proved: bool) -> Result<(), RequestError> {
+    let Some(mut layer) = copying_layer(tx, id)? else { return Ok(()) };
+    if !proved {
+        layer.copies.wanted = false;
+        tx.put(&Key::Layer(id), &layer);
+        return Ok(());
     }
+    if layer.copies.next_key.is_some() {
+        return Ok(());
+    }
+    shorten_clones(tx, id)?;
+    let below = std::mem::take(&mut layer.below);
+    release_all(tx, id, &below)?;
+    let stored = &mut layer.stored;
+    let copies = std::mem::take(&mut layer.copies);
+    stored.first_write = below.first().map_or(stored.first_write, |below| below.max_version);
+    // The clone's own writes may have superseded copies.
+    stored.superseded += stored.versions.saturating_sub(copies.records);
+    layer.copies.complete = true;
+    put_layer(tx, id, &layer)?;
+    Ok(())
+}
 
-    /// Removes the layers below a materialized layer from the clones of that layer, which read its
-    /// copies instead. The entry that does this must also complete the materialization. Otherwise a
-    /// pass of garbage collection could remove copies that a clone already reads.
-    fn shorten_clones(&mut self, id: LayerId) -> Result<(), StateError> {
-        for ((_, owner), _) in rows::retentions(id).all(&self.transaction)? {
-            let RetainedBy::Layer(clone) = owner else { continue };
-            let mut row = self.layer(clone)?;
-            let position = row.below.iter().position(|below| below.layer == id);
-            let deeper = row.below.split_off(position.map_or(row.below.len(), |at| at + 1));
-            if !deeper.is_empty() {
-                self.release_all(clone, &deeper)?;
-                self.put_layer(clone, &row)?;
-            }
+/// Removes the layers below a materialized layer from the clones of that layer, which read its
+/// copies instead. The entry that does this must also complete the materialization. Otherwise a
+/// pass of garbage collection could remove copies that a clone already reads.
+fn shorten_clones(tx: &mut Transaction<'_>, id: LayerId) -> Result<(), StateError> {
+    for ((_, owner), _) in rows::retentions(id).all(tx)? {
+        let RetainedBy::Layer(clone) = owner else { continue };
+        let mut row = tx.layer(clone)?;
+        let position = row.below.iter().position(|below| below.layer == id);
+        let deeper = row.below.split_off(position.map_or(row.below.len(), |at| at + 1));
+        if !deeper.is_empty() {
+            release_all(tx, clone, &deeper)?;
+            put_layer(tx, clone, &row)?;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Releases the retention references that a clone's layer has on the layers below it.
-    pub fn release_all(&mut self, id: LayerId, below: &[LayerRef]) -> Result<(), StateError> {
-        below.iter().try_for_each(|below| {
-            self.release(below.layer, below.max_version, RetainedBy::Layer(id))
-        })
-    }
+/// Releases the retention references that a clone's layer has on the layers below it.
+pub fn release_all(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    below: &[LayerRef],
+) -> Result<(), StateError> {
+    below
+        .iter()
+        .try_for_each(|below| release(tx, below.layer, below.max_version, RetainedBy::Layer(id)))
 }
 
 /// The next step of a materialization: a range of keys that takes about `budget` to read, or the

@@ -14,8 +14,10 @@ use ratoon_model::types::{
 
 use super::{Planned, Rules};
 use crate::state::audit::{Audit, shown_range};
+use crate::state::merge::{cancel, load, undo};
 use crate::state::read::Restore;
 use crate::state::read::branch::Direction;
+use crate::state::{merge, slots};
 
 pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
     let internal::SetSlot { watch, lag_ms_max, published_ms, is_mirror } = message;
@@ -30,9 +32,9 @@ pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
     if drop {
         let name = scope.with_name(name);
         let audit = Audit::data("drop watch", &name);
-        return Ok(rules.audit(audit).call(move |execution| {
-            execution.drop_slot(name)?;
-            Ok(v1::SetWatchResponse { watch_index: 0, index: execution.index() })
+        return Ok(rules.audit(audit).call(move |tx| {
+            slots::drop_slot(tx, name)?;
+            Ok(v1::SetWatchResponse { watch_index: 0, index: tx.index() })
         }));
     }
 
@@ -46,9 +48,9 @@ pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
         published_ms,
         is_mirror,
     };
-    Ok(rules.call(move |execution| {
-        let watch_index = execution.set_slot(&slot)?;
-        Ok(v1::SetWatchResponse { watch_index, index: execution.index() })
+    Ok(rules.call(move |tx| {
+        let watch_index = slots::set_slot(tx, &slot)?;
+        Ok(v1::SetWatchResponse { watch_index, index: tx.index() })
     }))
 }
 
@@ -66,9 +68,9 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Planned<v1::BeginLoadRespons
         .stores_data()
         .metered()
         .audit(Audit::data("begin load", &collection))
-        .call(move |execution| {
-            execution.begin_load(&collection, note, replace, idle_ms, step_rows)?;
-            Ok(v1::BeginLoadResponse { index: execution.index() })
+        .call(move |tx| {
+            load::begin_load(tx, &collection, note, replace, idle_ms, step_rows)?;
+            Ok(v1::BeginLoadResponse { index: tx.index() })
         }))
 }
 
@@ -79,9 +81,9 @@ pub fn load(request: v1::LoadRequest) -> Planned<v1::LoadResponse> {
     let run = loaded_from(request)?;
     validate_content_type(&content_type)?;
     Ok(Rules::needs(Permission::Write, &namespace).stores_data_if(!run.is_empty()).metered().call(
-        move |execution| {
-            execution.load(&namespace, began_index, &run, &content_type)?;
-            Ok(v1::LoadResponse { index: execution.index() })
+        move |tx| {
+            load::load(tx, &namespace, began_index, &run, &content_type)?;
+            Ok(v1::LoadResponse { index: tx.index() })
         },
     ))
 }
@@ -89,13 +91,13 @@ pub fn load(request: v1::LoadRequest) -> Planned<v1::LoadResponse> {
 pub fn end_load(request: v1::EndLoadRequest) -> Planned<v1::EndLoadResponse> {
     let v1::EndLoadRequest { namespace, began_index, records, cancel, session: _ } = request;
     let namespace = namespace_from(&namespace)?;
-    Ok(Rules::needs(Permission::Write, &namespace).call(move |execution| {
+    Ok(Rules::needs(Permission::Write, &namespace).call(move |tx| {
         if cancel {
-            execution.cancel_load(&namespace, began_index)?;
+            load::cancel_load(tx, &namespace, began_index)?;
         } else {
-            execution.publish_load(&namespace, began_index, records)?;
+            load::publish_load(tx, &namespace, began_index, records)?;
         }
-        Ok(v1::EndLoadResponse { index: execution.index() })
+        Ok(v1::EndLoadResponse { index: tx.index() })
     }))
 }
 
@@ -112,9 +114,9 @@ pub fn cancel_merge(request: v1::CancelMergeRequest) -> Planned<v1::CancelMergeR
         .despite_protection()
         .metered()
         .audit(Audit::data("cancel merge", subject))
-        .call(move |execution| {
-            let cancelled = execution.cancel_merge(&namespace, &which)?;
-            Ok(v1::CancelMergeResponse { cancelled, index: execution.index() })
+        .call(move |tx| {
+            let cancelled = cancel::cancel_merge(tx, &namespace, &which)?;
+            Ok(v1::CancelMergeResponse { cancelled, index: tx.index() })
         }))
 }
 
@@ -141,7 +143,7 @@ pub fn merge(request: v1::MergeRequest) -> Planned<v1::MergeResponse> {
         .stores_data()
         .metered()
         .audit(audit)
-        .call(move |execution| execution.merge(&clone, options, request.step_rows)))
+        .call(move |tx| merge::merge(tx, &clone, options, request.step_rows)))
 }
 
 pub fn revert(request: v1::RevertRequest) -> Planned<v1::MergeResponse> {
@@ -154,7 +156,7 @@ pub fn revert(request: v1::RevertRequest) -> Planned<v1::MergeResponse> {
         .stores_data()
         .metered()
         .audit(Audit::data("revert", format!("{scope}@{index}")).within(&scope.namespace))
-        .call(move |execution| execution.revert(&scope, index, rules, note, step_rows)))
+        .call(move |tx| undo::revert(tx, &scope, index, rules, note, step_rows)))
 }
 
 pub fn restore(request: v1::RestoreRequest) -> Planned<v1::MergeResponse> {
@@ -177,5 +179,5 @@ pub fn restore(request: v1::RestoreRequest) -> Planned<v1::MergeResponse> {
         .stores_data()
         .metered()
         .audit(Audit::data("restore", object).within(&scope.namespace))
-        .call(move |execution| execution.restore(restore, note, step_rows)))
+        .call(move |tx| undo::restore(tx, restore, note, step_rows)))
 }

@@ -7,6 +7,7 @@ use ratoon_model::types::{Grants, RegisteredClient, ShownDuration, TokenId};
 
 use super::{Planned, Rules, hash_from};
 use crate::state::audit::Audit;
+use crate::state::{access_tokens, clients};
 
 pub fn create_client(message: CreateClient) -> Planned<()> {
     let client = RegisteredClient::new(
@@ -16,7 +17,7 @@ pub fn create_client(message: CreateClient) -> Planned<()> {
     );
     Ok(Rules::admin()
         .audit(Audit::access("create client", format!("{} with {}", client.name, client.grants)))
-        .call(move |execution| execution.create_client(client)))
+        .call(move |tx| clients::create_client(tx, client)))
 }
 
 pub fn update_client(message: UpdateClient) -> Planned<()> {
@@ -37,14 +38,14 @@ pub fn update_client(message: UpdateClient) -> Planned<()> {
     };
     Ok(Rules::admin()
         .audit(Audit::access("update client", format!("{name}{new_grants}{new_key}{new_state}")))
-        .call(move |execution| execution.update_client(&name, key, grants, disabled)))
+        .call(move |tx| clients::update_client(tx, &name, key, grants, disabled)))
 }
 
 pub fn drop_client(request: v1::DropClientRequest) -> Planned<v1::DropClientResponse> {
     let name = client_from(&request.name)?;
-    Ok(Rules::admin().audit(Audit::access("drop client", &name)).call(move |execution| {
-        execution.drop_client(&name)?;
-        Ok(v1::DropClientResponse { index: execution.index() })
+    Ok(Rules::admin().audit(Audit::access("drop client", &name)).call(move |tx| {
+        clients::drop_client(tx, &name)?;
+        Ok(v1::DropClientResponse { index: tx.index() })
     }))
 }
 
@@ -67,7 +68,7 @@ pub fn create_access_token(message: CreateAccessToken) -> Planned<v1::CreateAcce
     let object = format!("{} of {client}{remark}", TokenId::of(&hash));
     Ok(Rules::self_or_admin(&client)
         .audit(token_audit("create access token", object))
-        .call(move |execution| execution.create_access_token(&client, hash, ttl_ms, restriction)))
+        .call(move |tx| access_tokens::create_access_token(tx, &client, hash, ttl_ms, restriction)))
 }
 
 pub fn revoke_access_token(
@@ -80,9 +81,9 @@ pub fn revoke_access_token(
     };
     Ok(Rules::token_or_owner(&client, id)
         .audit(token_audit("revoke access token", format!("{id} of {client}")))
-        .call(move |execution| {
-            execution.revoke_access_token(&client, id)?;
-            Ok(v1::RevokeAccessTokenResponse { index: execution.index() })
+        .call(move |tx| {
+            access_tokens::revoke_access_token(tx, &client, id)?;
+            Ok(v1::RevokeAccessTokenResponse { index: tx.index() })
         }))
 }
 

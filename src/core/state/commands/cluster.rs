@@ -11,6 +11,7 @@ use ratoon_model::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 use super::{Effect, Planned, Rules, hash_from, known};
 use crate::state::audit::Audit;
 use crate::state::key::AuditPart;
+use crate::state::{audit, feature_level, keyring, membership, rivals, scrub, tokens};
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
 pub fn create_token(message: internal::CreateToken) -> Planned<()> {
@@ -21,7 +22,7 @@ pub fn create_token(message: internal::CreateToken) -> Planned<()> {
     }
     Ok(Rules::admin()
         .audit(Audit::access("create token", TokenId::of(&secret_hash)))
-        .call(move |execution| execution.create_token(&secret_hash, ttl_ms, learner, &host)))
+        .call(move |tx| tokens::create_token(tx, &secret_hash, ttl_ms, learner, &host)))
 }
 
 pub fn revoke_token(message: internal::RevokeToken) -> Planned<()> {
@@ -30,7 +31,7 @@ pub fn revoke_token(message: internal::RevokeToken) -> Planned<()> {
     };
     Ok(Rules::admin()
         .audit(Audit::access("revoke token", id))
-        .call(move |execution| execution.revoke_token(id)))
+        .call(move |tx| tokens::revoke_token(tx, id)))
 }
 
 /// Enrolls a new node, and marks its join token as used.
@@ -43,17 +44,17 @@ pub fn redeem_token(message: internal::RedeemToken) -> Planned<internal::RedeemT
     let secret_hash = hash_from("secret hash", &message.secret_hash)?;
     let addresses = addresses_from(message.addresses)?;
     let levels = message.levels.unwrap_or_default();
-    Ok(Rules::admin().call(move |execution| {
-        let node = execution.redeem_token(&secret_hash, &addresses, &keys, levels)?;
+    Ok(Rules::admin().call(move |tx| {
+        let node = tokens::redeem_token(tx, &secret_hash, &addresses, &keys, levels)?;
         let token = TokenId::of(&secret_hash);
-        execution.audit(Audit::access("join node", format!("{node} with token {token}")))?;
+        audit::audit(tx, Audit::access("join node", format!("{node} with token {token}")))?;
         Ok(internal::RedeemTokenResponse { node: node.0 })
     }))
 }
 
 pub fn raise_feature_level(message: internal::RaiseFeatureLevel) -> Planned<()> {
     let internal::RaiseFeatureLevel { level, confirmed } = message;
-    Ok(Rules::admin().call(move |execution| execution.raise_feature_level(level, &confirmed)))
+    Ok(Rules::admin().call(move |tx| feature_level::raise_feature_level(tx, level, &confirmed)))
 }
 
 /// Replaces the certificate authority and the cluster secret with those of an encoded keyring.
@@ -61,11 +62,11 @@ pub fn rotate_authority(encoded: Bytes) -> Planned<()> {
     let keyring = decode_keyring(&encoded)?;
     Ok(Rules::admin()
         .audit(Audit::access("rotate ca", Digest::of(&keyring.ca_certificate)))
-        .call(move |execution| execution.rotate_authority(&keyring)))
+        .call(move |tx| keyring::rotate_authority(tx, &keyring)))
 }
 
 pub fn record_rival(message: internal::RecordRival) -> Planned<()> {
-    Ok(Rules::admin().call(move |execution| execution.record_rival(message.epoch)))
+    Ok(Rules::admin().call(move |tx| rivals::record_rival(tx, message.epoch)))
 }
 
 pub fn update_node(message: internal::UpdateNode) -> Planned<()> {
@@ -81,12 +82,12 @@ pub fn update_node(message: internal::UpdateNode) -> Planned<()> {
     // Nodes update their addresses by themselves, which is not worth a line.
     let audit = priority
         .map(|priority| Audit::access("set priority", format!("{priority} of node {node}")));
-    Ok(Rules::admin().audit(audit).call(move |execution| {
+    Ok(Rules::admin().audit(audit).call(move |tx| {
         if let Some(addresses) = addresses {
-            execution.set_node_addresses(node, &addresses)?;
+            tokens::set_node_addresses(tx, node, &addresses)?;
         }
         if let Some(priority) = priority {
-            execution.set_priority(node, priority)?;
+            membership::set_priority(tx, node, priority)?;
         }
         Ok(())
     }))
@@ -114,13 +115,13 @@ pub fn set_pin(message: internal::SetPin) -> Planned<()> {
             Some((ratoon_snapshot::Digest(hash_from("snapshot id", id)?), node_id(source)?))
         }
     };
-    Ok(Rules::admin().call(move |execution| execution.set_pin(receiver, index, snapshot)))
+    Ok(Rules::admin().call(move |tx| membership::set_pin(tx, receiver, index, snapshot)))
 }
 
 pub fn release_pin(message: internal::ReleasePin) -> Planned<()> {
     let receiver = node_id(message.receiver)?;
-    Ok(Rules::admin().call(move |execution| {
-        execution.release_pin(receiver);
+    Ok(Rules::admin().call(move |tx| {
+        membership::release_pin(tx, receiver);
         Ok(())
     }))
 }
@@ -128,29 +129,29 @@ pub fn release_pin(message: internal::ReleasePin) -> Planned<()> {
 /// Steps the time of day. Only a leader proposes steps; an operator may confirm earlier ones.
 pub fn step_clock(step: internal::StepClock) -> Planned<v1::ConfirmClockResponse> {
     let audit = step.is_confirmed.then(|| Audit::access("confirm clock", "").routine_for_nodes());
-    Ok(Rules::admin().audit(audit).call(move |execution| {
+    Ok(Rules::admin().audit(audit).call(move |tx| {
         // Before the first collection, there is nothing that could expire.
-        let is_confirmed = step.is_confirmed || execution.state.counters.next_layer == 1;
-        let confirmed_ms = execution.state.applied.step(step.by_ms, is_confirmed);
-        Ok(v1::ConfirmClockResponse { confirmed_ms, index: execution.index() })
+        let is_confirmed = step.is_confirmed || tx.state.counters.next_layer == 1;
+        let confirmed_ms = tx.state.applied.step(step.by_ms, is_confirmed);
+        Ok(v1::ConfirmClockResponse { confirmed_ms, index: tx.index() })
     }))
 }
 
 /// Changes nothing, but fixes the index at which replicas compute a content digest.
 pub fn compute_digest(_: internal::ComputeDigest) -> Planned<()> {
-    Ok(Rules::operator().call(|execution| {
-        execution.digest_due = true;
+    Ok(Rules::operator().call(|tx| {
+        tx.digest_due = true;
         Ok(())
     }))
 }
 
 pub fn scrub(message: internal::ScrubCommand) -> Planned<()> {
     let command = known(message.kind)?;
-    Ok(Rules::operator().call(move |execution| {
-        let is_event = execution.scrub_command(&command)?;
+    Ok(Rules::operator().call(move |tx| {
+        let is_event = scrub::scrub_command(tx, &command)?;
         if is_event && let Some((action, object)) = describe_scrub(&command) {
             // An operator must not be able to displace changes of access.
-            execution.audit(Audit { part: AuditPart::Data, ..Audit::access(action, object) })?;
+            audit::audit(tx, Audit { part: AuditPart::Data, ..Audit::access(action, object) })?;
         }
         Ok(())
     }))

@@ -13,8 +13,9 @@ use ratoon_model::types::{
 
 use super::{Planned, Rules, enumerated};
 use crate::state::audit::Audit;
-use crate::state::catalog;
-use crate::state::collections::Disposal;
+use crate::state::collections::{self, Disposal, clones, disposal, materialize};
+use crate::state::quotas::accounts;
+use crate::state::{catalog, files, guests, protection};
 
 pub fn create_namespace(
     request: v1::CreateNamespaceRequest,
@@ -24,9 +25,9 @@ pub fn create_namespace(
         .stores_data()
         .despite_protection()
         .audit(Audit::data("create namespace", &name))
-        .call(move |execution| {
-            execution.create_namespace(&name)?;
-            Ok(v1::CreateNamespaceResponse { index: execution.index() })
+        .call(move |tx| {
+            collections::create_namespace(tx, &name)?;
+            Ok(v1::CreateNamespaceResponse { index: tx.index() })
         }))
 }
 
@@ -42,12 +43,12 @@ pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Planned<v1::DropName
     let rules = Rules::needs(Permission::Own, &name)
         .overdraws_quota()
         .audit(Audit::data(action, &name).within(&name));
-    Ok(rules.call(move |execution| {
+    Ok(rules.call(move |tx| {
         match disposal {
-            None => execution.drop_namespace(&name)?,
-            Some(disposal) => execution.drop_namespace_recursively(&name, disposal)?,
+            None => collections::drop_namespace(tx, &name)?,
+            Some(disposal) => disposal::drop_namespace_recursively(tx, &name, disposal)?,
         }
-        Ok(v1::DropNamespaceResponse { index: execution.index() })
+        Ok(v1::DropNamespaceResponse { index: tx.index() })
     }))
 }
 
@@ -79,24 +80,24 @@ pub fn configure_namespace(
         _ => Rules::admin().audit(Audit::access("configure namespace", object)),
     };
 
-    Ok(rules.call(move |execution| {
-        let response = v1::ConfigureNamespaceResponse { index: execution.index() };
+    Ok(rules.call(move |tx| {
+        let response = v1::ConfigureNamespaceResponse { index: tx.index() };
         if let Some(bytes_max) = quota_bytes {
-            execution.set_quota(&pattern, bytes_max)?;
+            accounts::set_quota(tx, &pattern, bytes_max)?;
         }
         let Some(name) = name else { return Ok(response) };
 
-        catalog::require_namespace(&execution.transaction, &name)?;
+        catalog::require_namespace(tx, &name)?;
         if let Some(url) = file_store {
-            execution.set_file_store(&name, &url)?;
+            files::set_file_store(tx, &name, &url)?;
         }
         if let Some(is_protected) = is_protected {
-            execution.set_protection(&name, is_protected)?;
+            protection::set_protection(tx, &name, is_protected)?;
         }
         if let Some(ttl_ms) = ttl_ms {
             // The protection may have changed just now.
-            execution.require_unprotected(&name)?;
-            execution.set_ttl(&(&name).into(), ttl_ms)?;
+            protection::require_unprotected(tx, &name)?;
+            disposal::set_ttl(tx, &(&name).into(), ttl_ms)?;
         }
         Ok(response)
     }))
@@ -159,9 +160,9 @@ pub fn create_collection(
         .stores_data()
         .despite_protection()
         .audit(Audit::data("create collection", &name).within(&name.namespace))
-        .call(move |execution| {
-            let collection = Some(execution.create_collection(&name, &settings)?);
-            Ok(v1::CreateCollectionResponse { collection, index: execution.index() })
+        .call(move |tx| {
+            let collection = Some(collections::create_collection(tx, &name, &settings)?);
+            Ok(v1::CreateCollectionResponse { collection, index: tx.index() })
         }))
 }
 
@@ -179,14 +180,14 @@ pub fn configure_collection(
         None => return Err(no_settings().into()),
     };
 
-    Ok(Rules::needs(Permission::Own, &name.namespace).audit(audit).call(move |execution| {
+    Ok(Rules::needs(Permission::Own, &name.namespace).audit(audit).call(move |tx| {
         if has_settings {
-            execution.configure_collection(&name, &settings)?;
+            collections::configure_collection(tx, &name, &settings)?;
         }
         if let Some(ttl_ms) = ttl_ms {
-            execution.set_ttl(&(&name).into(), ttl_ms)?;
+            disposal::set_ttl(tx, &(&name).into(), ttl_ms)?;
         }
-        Ok(v1::ConfigureCollectionResponse { index: execution.index() })
+        Ok(v1::ConfigureCollectionResponse { index: tx.index() })
     }))
 }
 
@@ -198,9 +199,9 @@ pub fn rename_collection(
     Ok(Rules::needs(Permission::Own, &from.namespace)
         .and_needs(Permission::Own, &to.namespace)
         .audit(Audit::data("rename collection", format!("{from} to {to}")))
-        .call(move |execution| {
-            execution.rename_collection(&from, &to)?;
-            Ok(v1::RenameCollectionResponse { index: execution.index() })
+        .call(move |tx| {
+            collections::rename_collection(tx, &from, &to)?;
+            Ok(v1::RenameCollectionResponse { index: tx.index() })
         }))
 }
 
@@ -215,7 +216,7 @@ pub fn drop_collection(request: v1::DropCollectionRequest) -> Planned<v1::DropCo
         .stores_data_if(dependants == Dependants::Materialize)
         .overdraws_quota()
         .audit(Audit::data(action, &name).within(&name))
-        .call(move |execution| execution.drop_collection(&name, dependants, disposal)))
+        .call(move |tx| clones::drop_collection(tx, &name, dependants, disposal)))
 }
 
 pub fn create_clone(request: v1::CreateCloneRequest) -> Planned<v1::CreateCloneResponse> {
@@ -240,17 +241,17 @@ pub fn create_clone(request: v1::CreateCloneRequest) -> Planned<v1::CreateCloneR
         .and_needs(Permission::Own, &target.namespace)
         .stores_data()
         .audit(audit);
-    Ok(rules.call(move |execution| {
+    Ok(rules.call(move |tx| {
         let response = if let Some((source, target)) = source.collection().zip(target.collection())
         {
-            execution.clone_collection(&CloneCollection { source, revision, target, settings })?
+            clones::clone_collection(tx, &CloneCollection { source, revision, target, settings })?
         } else {
             let response =
-                execution.clone_namespace(&source.namespace, &target.namespace, &revision)?;
-            execution.invite(&target.namespace, &guests)?;
+                clones::clone_namespace(tx, &source.namespace, &target.namespace, &revision)?;
+            guests::invite(tx, &target.namespace, &guests)?;
             response
         };
-        execution.set_ttl(&target, ttl_ms)?;
+        disposal::set_ttl(tx, &target, ttl_ms)?;
         Ok(response)
     }))
 }
@@ -264,5 +265,5 @@ pub fn materialize_collection(
         .stores_data_if(wanted)
         .despite_protection()
         .audit(Audit::data("materialize collection", &name).within(&name.namespace))
-        .call(move |execution| execution.materialize(&name, wanted)))
+        .call(move |tx| materialize::materialize(tx, &name, wanted)))
 }

@@ -5,6 +5,7 @@ use ratoon_model::types::{BackupCommand, FileCommand, Permission, Purged};
 
 use super::{Planned, Rules, known};
 use crate::state::audit::Audit;
+use crate::state::{backups, files};
 
 /// The response is empty, except for a sweep.
 pub fn file(message: internal::FileCommand) -> Planned<Purged> {
@@ -32,9 +33,9 @@ pub fn file(message: internal::FileCommand) -> Planned<Purged> {
         }
         FileCommand::Hold(_) | FileCommand::Sweep(_) => Rules::admin(),
     };
-    Ok(rules.metered().call(move |execution| {
-        execution.file_command(&command)?;
-        Ok(execution.purged)
+    Ok(rules.metered().call(move |tx| {
+        files::file_command(tx, &command)?;
+        Ok(tx.purged)
     }))
 }
 
@@ -46,5 +47,5 @@ pub fn backup(message: internal::BackupCommand) -> Planned<()> {
         }
         BackupCommand::Start(_) | BackupCommand::Report(_) => None,
     };
-    Ok(Rules::admin().audit(audit).call(move |execution| execution.backup_command(&command)))
+    Ok(Rules::admin().audit(audit).call(move |tx| backups::backup_command(tx, &command)))
 }

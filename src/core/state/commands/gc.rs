@@ -6,28 +6,32 @@ use ratoon_model::proto::internal::v1::{
 use ratoon_model::types::Purged;
 
 use super::{Plan, Planned, Rules};
-use crate::state::apply::Execution;
+use crate::state::collections::materialize;
 use crate::state::error::RequestError;
+use crate::state::merge::steps;
+use crate::state::transaction::Transaction;
+use crate::state::visibility::watermarks;
+use crate::state::{deadlines, gc};
 
 pub fn purge(step: Purge) -> Planned<Purged> {
-    Ok(deletion(move |execution| execution.purge(&step)))
+    Ok(deletion(move |tx| gc::purge(tx, &step)))
 }
 
 pub fn trim_changes(step: TrimChanges) -> Planned<Purged> {
-    Ok(deletion(move |execution| execution.trim_changes(step.layer, step.to)))
+    Ok(deletion(move |tx| gc::trim_changes(tx, step.layer, step.to)))
 }
 
 pub fn trim_times(step: TrimTimes) -> Planned<Purged> {
-    Ok(deletion(move |execution| execution.trim_times(step.to_ms)))
+    Ok(deletion(move |tx| gc::trim_times(tx, step.to_ms)))
 }
 
 /// Plans a step that deletes garbage, which every node counts in its metrics.
 fn deletion(
-    step: impl FnOnce(&mut Execution<'_>) -> Result<Purged, RequestError> + Send + 'static,
+    step: impl FnOnce(&mut Transaction<'_>) -> Result<Purged, RequestError> + Send + 'static,
 ) -> Plan<Purged> {
-    Rules::admin().call(|execution| {
-        execution.purged = step(execution)?;
-        Ok(execution.purged)
+    Rules::admin().call(|tx| {
+        tx.purged = step(tx)?;
+        Ok(tx.purged)
     })
 }
 
@@ -35,24 +39,24 @@ pub fn copy_below(step: CopyBelow) -> Planned<()> {
     Ok(Rules::admin()
         .stores_data()
         .overdraws_quota()
-        .call(move |execution| execution.copy_below(&step)))
+        .call(move |tx| materialize::copy_below(tx, &step)))
 }
 
 pub fn end_copy(step: EndCopy) -> Planned<()> {
-    Ok(Rules::admin().call(move |execution| execution.end_copy(step.layer, step.proved)))
+    Ok(Rules::admin().call(move |tx| materialize::end_copy(tx, step.layer, step.proved)))
 }
 
 pub fn advance_layer(step: AdvanceLayer) -> Planned<()> {
-    Ok(Rules::admin().overdraws_quota().call(move |execution| execution.advance_layer(&step)))
+    Ok(Rules::admin().overdraws_quota().call(move |tx| watermarks::advance_layer(tx, &step)))
 }
 
 pub fn advance_merge(step: AdvanceMerge) -> Planned<()> {
     Ok(Rules::admin()
         .stores_data_if(!step.is_disk_full)
         .overdraws_quota()
-        .call(move |execution| Ok(execution.advance_merge(&step)?)))
+        .call(move |tx| Ok(steps::advance_merge(tx, &step)?)))
 }
 
 pub fn expire(step: Expire) -> Planned<()> {
-    Ok(Rules::admin().call(move |execution| execution.expire(step.lacks_space)))
+    Ok(Rules::admin().call(move |tx| deadlines::expire(tx, step.lacks_space)))
 }

@@ -5,6 +5,7 @@ use ratoon_model::types::{LockName, LockTtl, Permission};
 
 use super::{Planned, Rules};
 use crate::state::audit::{Audit, shortened};
+use crate::state::locks;
 
 const HOLDER_BYTES_MAX: usize = 128;
 
@@ -13,9 +14,9 @@ pub fn acquire_lock(request: v1::AcquireLockRequest) -> Planned<v1::AcquireLockR
     let rules = rules(Permission::Write, &name);
     if request.fence != 0 {
         // Neither a full disk nor a rate limit refuses a renewal, so neither can cost a holder its lock.
-        return Ok(rules.call(move |execution| {
-            execution.renew_lock(&name, request.fence)?;
-            Ok(v1::AcquireLockResponse { fence: request.fence, index: execution.index() })
+        return Ok(rules.call(move |tx| {
+            locks::renew_lock(tx, &name, request.fence)?;
+            Ok(v1::AcquireLockResponse { fence: request.fence, index: tx.index() })
         }));
     }
 
@@ -26,9 +27,9 @@ pub fn acquire_lock(request: v1::AcquireLockRequest) -> Planned<v1::AcquireLockR
             format!("a holder has at most {HOLDER_BYTES_MAX} bytes, and no control characters");
         return Err(DecodeError::refused(problem));
     }
-    Ok(rules.stores_data().metered().call(move |execution| {
-        let fence = execution.acquire_lock(&name, ttl, holder)?;
-        Ok(v1::AcquireLockResponse { fence, index: execution.index() })
+    Ok(rules.stores_data().metered().call(move |tx| {
+        let fence = locks::acquire_lock(tx, &name, ttl, holder)?;
+        Ok(v1::AcquireLockResponse { fence, index: tx.index() })
     }))
 }
 
@@ -44,15 +45,15 @@ pub fn release_lock(request: v1::ReleaseLockRequest) -> Planned<v1::ReleaseLockR
         let key = shortened(&name.key);
         let audit = Audit::data("break lock", format!("{} {key:?}", name.collection));
         let rules = rules(Permission::Own, &name).audit(audit);
-        return Ok(rules.call(move |execution| {
-            execution.break_lock(&name)?;
-            Ok(v1::ReleaseLockResponse { index: execution.index() })
+        return Ok(rules.call(move |tx| {
+            locks::break_lock(tx, &name)?;
+            Ok(v1::ReleaseLockResponse { index: tx.index() })
         }));
     }
     let rules = rules(Permission::Write, &name);
-    Ok(rules.call(move |execution| {
-        execution.release_lock(&name, request.fence)?;
-        Ok(v1::ReleaseLockResponse { index: execution.index() })
+    Ok(rules.call(move |tx| {
+        locks::release_lock(tx, &name, request.fence)?;
+        Ok(v1::ReleaseLockResponse { index: tx.index() })
     }))
 }
 

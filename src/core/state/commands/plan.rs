@@ -11,9 +11,9 @@ use ratoon_model::types::{
     TokenId, WriteBatch,
 };
 
-use crate::state::apply::Execution;
 use crate::state::audit::Audit;
 use crate::state::error::RequestError;
+use crate::state::transaction::Transaction;
 
 /// The result of the function of a command, whose response is `R`.
 pub type Planned<R = EncodedResponse> = Result<Plan<R>, DecodeError>;
@@ -48,7 +48,7 @@ pub(in crate::state) enum Effect {
     Call(Call),
 }
 
-type Call = Box<dyn FnOnce(&mut Execution<'_>) -> Result<EncodedResponse, RequestError> + Send>;
+type Call = Box<dyn FnOnce(&mut Transaction<'_>) -> Result<EncodedResponse, RequestError> + Send>;
 
 enum Need {
     Admin,
@@ -210,9 +210,9 @@ impl Rules {
 
     pub fn call<R: Message>(
         self,
-        call: impl FnOnce(&mut Execution<'_>) -> Result<R, RequestError> + Send + 'static,
+        call: impl FnOnce(&mut Transaction<'_>) -> Result<R, RequestError> + Send + 'static,
     ) -> Plan<R> {
-        self.effect(Effect::Call(Box::new(|execution| Ok(EncodedResponse::of(&call(execution)?)))))
+        self.effect(Effect::Call(Box::new(|tx| Ok(EncodedResponse::of(&call(tx)?)))))
     }
 
     pub fn effect<R>(self, effect: Effect) -> Plan<R> {

@@ -5,6 +5,7 @@ use ratoon_model::types::{DeleteRange, Permission};
 
 use super::{Effect, Planned, Rules};
 use crate::state::audit::{Audit, shown_range};
+use crate::state::{collections, sessions};
 
 pub fn batch(request: v1::BatchRequest) -> Planned<v1::BatchResponse> {
     let rules = Rules::any_client().stores_data_if(stores_values(&request)).metered();
@@ -25,12 +26,12 @@ pub fn delete_range(request: v1::DeleteRangeRequest) -> Planned<v1::DeleteRangeR
     Ok(Rules::needs(Permission::Own, &range.collection.namespace)
         .metered()
         .audit(Audit::data("delete range", object).within(&range.collection.namespace))
-        .call(move |execution| {
-            execution.delete_range(&range)?;
-            Ok(v1::DeleteRangeResponse { index: execution.index(), was_empty: false })
+        .call(move |tx| {
+            collections::delete_range(tx, &range)?;
+            Ok(v1::DeleteRangeResponse { index: tx.index(), was_empty: false })
         }))
 }
 
 pub fn open_session(_: v1::OpenSessionRequest) -> Planned<v1::OpenSessionResponse> {
-    Ok(Rules::any_client().call(|execution| Ok(execution.open_session())))
+    Ok(Rules::any_client().call(|tx| Ok(sessions::open_session(tx))))
 }

@@ -15,7 +15,7 @@ use ratoon_model::types::{ClusterId, Name, Permission, ReplicationAction, Revisi
 
 use super::{Planned, Rules, enumerated};
 use crate::state::audit::Audit;
-use crate::state::replication::PushTarget;
+use crate::state::replication::{self, PushTarget, failover, pushes, start, upload};
 
 /// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
 /// cluster call a remote again.
@@ -35,13 +35,13 @@ pub fn set_remote(request: v1::SetRemoteRequest) -> Planned<v1::SetRemoteRespons
         (false, true) => "drop remote",
         (false, false) => "set remote",
     };
-    Ok(Rules::admin().audit(Audit::access(action, &name)).call(move |execution| {
+    Ok(Rules::admin().audit(Audit::access(action, &name)).call(move |tx| {
         if request.resume {
-            execution.resume_remote(&name)?;
+            replication::resume_remote(tx, &name)?;
         } else {
-            execution.set_remote(&name, &remote, request.replace)?;
+            replication::set_remote(tx, &name, &remote, request.replace)?;
         }
-        Ok(v1::SetRemoteResponse { index: execution.index() })
+        Ok(v1::SetRemoteResponse { index: tx.index() })
     }))
 }
 
@@ -61,10 +61,10 @@ pub fn start_replication(
         // A remote has permissions in another cluster, which the owner of a namespace may lack.
         Rules::admin().metered().audit(Audit::data(action, object))
     };
-    Ok(rules.call(move |execution| {
-        execution.start_replication(&scope, &options)?;
-        execution.starts_work = true;
-        Ok(v1::StartReplicationResponse { index: execution.index() })
+    Ok(rules.call(move |tx| {
+        start::start_replication(tx, &scope, &options)?;
+        tx.starts_work = true;
+        Ok(v1::StartReplicationResponse { index: tx.index() })
     }))
 }
 
@@ -83,13 +83,13 @@ pub fn change_replication(
         ReplicationAction::Fence => owner_of(&scope).overdraws_quota().audit(audit("fence")),
         _ => owner_of(&scope),
     };
-    Ok(rules.despite_protection().call(move |execution| {
+    Ok(rules.despite_protection().call(move |tx| {
         match action {
-            ReplicationAction::Fence => execution.fence(&scope, None)?,
-            other => execution.change_replication(&scope, other)?,
+            ReplicationAction::Fence => failover::fence(tx, &scope, None)?,
+            other => failover::change_replication(tx, &scope, other)?,
         }
-        execution.starts_work = true;
-        Ok(v1::ChangeReplicationResponse { index: execution.index() })
+        tx.starts_work = true;
+        Ok(v1::ChangeReplicationResponse { index: tx.index() })
     }))
 }
 
@@ -97,13 +97,13 @@ pub fn receive_page(message: internal::ReceivePage) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     Ok(owner_of(&scope)
         .stores_data()
-        .call(move |execution| execution.receive_page(&scope, &message)))
+        .call(move |tx| replication::receive_page(tx, &scope, &message)))
 }
 
 pub fn replication_progress(message: internal::ReplicationProgress) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     Ok(owner_of(&scope)
-        .call(move |execution| execution.note_replication_progress(&scope, &message)))
+        .call(move |tx| replication::note_replication_progress(tx, &scope, &message)))
 }
 
 pub fn report_replication_failure(message: internal::ReportReplicationFailure) -> Planned<()> {
@@ -112,7 +112,7 @@ pub fn report_replication_failure(message: internal::ReportReplicationFailure) -
     let failure = failure_from_proto(message.failure.unwrap_or_default());
     Ok(Rules::admin()
         .metered()
-        .call(move |execution| execution.note_replication_failure(&scope, step, &failure)))
+        .call(move |tx| replication::note_replication_failure(tx, &scope, step, &failure)))
 }
 
 pub fn start_push(request: v1::StartPushRequest) -> Planned<v1::StartPushResponse> {
@@ -123,25 +123,25 @@ pub fn start_push(request: v1::StartPushRequest) -> Planned<v1::StartPushRespons
     let target = PushTarget::parse(&request.remote, &options.scope)?;
     let action = if options.mirror { "create mirror" } else { "push" };
     let audit = Audit::data(action, format!("{} to {target}", options.source));
-    Ok(sender().audit(audit).call(move |execution| {
-        execution.start_push(&target, options, request.accept_loss)?;
-        execution.starts_work = true;
-        Ok(v1::StartPushResponse { index: execution.index() })
+    Ok(sender().audit(audit).call(move |tx| {
+        pushes::start_push(tx, &target, options, request.accept_loss)?;
+        tx.starts_work = true;
+        Ok(v1::StartPushResponse { index: tx.index() })
     }))
 }
 
 pub fn drop_push(request: v1::DropPushRequest) -> Planned<v1::DropPushResponse> {
     let target = PushTarget::parse(&request.remote, &request.scope)?;
-    Ok(sender().audit(Audit::data("drop replication", &target)).call(move |execution| {
-        execution.drop_push(&target)?;
-        execution.starts_work = true;
-        Ok(v1::DropPushResponse { index: execution.index() })
+    Ok(sender().audit(Audit::data("drop replication", &target)).call(move |tx| {
+        pushes::drop_push(tx, &target)?;
+        tx.starts_work = true;
+        Ok(v1::DropPushResponse { index: tx.index() })
     }))
 }
 
 pub fn report_push(report: internal::ReportPush) -> Planned<()> {
     let target = PushTarget::parse(&report.remote, &report.scope)?;
-    Ok(sender().call(move |execution| execution.report_push(&target, report)))
+    Ok(sender().call(move |tx| pushes::report_push(tx, &target, report)))
 }
 
 /// Ends an epoch in favour of the mirror with this slot.
@@ -150,9 +150,9 @@ pub fn fence(message: internal::Fence) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     let epoch = message.epoch.unwrap_or_default();
     let rules = owner_of(&scope).overdraws_quota().audit(Audit::data("fence", &scope));
-    Ok(rules.despite_protection().call(move |execution| {
-        execution.fence(&scope, Some((&epoch, &slot)))?;
-        execution.starts_work = true;
+    Ok(rules.despite_protection().call(move |tx| {
+        failover::fence(tx, &scope, Some((&epoch, &slot)))?;
+        tx.starts_work = true;
         Ok(())
     }))
 }
@@ -162,12 +162,12 @@ pub fn upload(message: internal::Upload) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
     let end_step = message.end_step;
     let audit = end_step.is_none().then(|| Audit::data("receive push", &scope));
-    Ok(owner_of(&scope).audit(audit).call(move |execution| {
+    Ok(owner_of(&scope).audit(audit).call(move |tx| {
         match end_step {
-            None => execution.start_upload(&scope)?,
-            Some(step) => execution.end_upload(&scope, Some(step))?,
+            None => upload::start_upload(tx, &scope)?,
+            Some(step) => upload::end_upload(tx, &scope, Some(step))?,
         }
-        execution.starts_work = true;
+        tx.starts_work = true;
         Ok(())
     }))
 }

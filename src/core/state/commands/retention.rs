@@ -6,6 +6,7 @@ use ratoon_model::types::{Failure, Name, Note, Permission, Scope};
 
 use super::{Planned, Rules};
 use crate::state::audit::Audit;
+use crate::state::collections::retention;
 
 pub fn create_tag(request: v1::CreateTagRequest) -> Planned<v1::CreateTagResponse> {
     let scope = scope_from(request.collection, &request.namespace)?;
@@ -21,18 +22,18 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Planned<v1::CreateTagRespons
         .stores_data_if(!note.message.is_empty())
         .metered()
         .despite_protection()
-        .call(move |execution| {
-            let tag = execution.create_tag(&scope, &tag, &revision, note, ttl_ms)?;
-            Ok(v1::CreateTagResponse { tag: Some(tag), index: execution.index() })
+        .call(move |tx| {
+            let tag = retention::create_tag(tx, &scope, &tag, &revision, note, ttl_ms)?;
+            Ok(v1::CreateTagResponse { tag: Some(tag), index: tx.index() })
         }))
 }
 
 pub fn drop_tag(request: v1::DropTagRequest) -> Planned<v1::DropTagResponse> {
     let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
-    Ok(rules("drop tag", &scope, &tag).call(move |execution| {
-        execution.drop_tag(&scope, &tag)?;
-        Ok(v1::DropTagResponse { index: execution.index() })
+    Ok(rules("drop tag", &scope, &tag).call(move |tx| {
+        retention::drop_tag(tx, &scope, &tag)?;
+        Ok(v1::DropTagResponse { index: tx.index() })
     }))
 }
 

@@ -17,10 +17,10 @@
 //! order. But those with the same distance between the clocks pass in order. They form a *series*.
 //! Only a step of the time of day begins a new one.
 
-mod ahead;
+pub mod ahead;
 mod layer_clock;
-mod set_back;
-mod upkeep;
+pub mod set_back;
+pub mod upkeep;
 
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};

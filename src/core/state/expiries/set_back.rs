@@ -8,12 +8,13 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, Index, LayerId};
 
-use crate::state::apply::Execution;
+use super::ahead::expired_ahead;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::read_view::ReadView;
 use crate::state::rows;
 use crate::state::stored::{AtIndex, Commit, Layer};
+use crate::state::transaction::Transaction;
 use crate::state::visibility::watermark_at;
 
 /// The last index at which expired records may have returned in a layer, or were about to; 0 if there
@@ -38,19 +39,17 @@ pub fn for_all_readers(
     Ok(Commit { time: watermark.time.not_after(horizon.time), ..watermark })
 }
 
-impl Execution<'_> {
-    /// Remembers this entry if a watermark with this time would return records. Call it before the
-    /// watermark.
-    pub fn note_set_back(
-        &mut self,
-        id: LayerId,
-        layer: &Layer,
-        time: CommitTime,
-    ) -> Result<(), StateError> {
-        let last = ReadView::published(id, layer, self.index(), time);
-        if !self.expired_ahead(time, &last, &[], 1)?.is_empty() {
-            self.transaction.put(&Key::TimeSetBack(id), &AtIndex { index: self.index() });
-        }
-        Ok(())
+/// Remembers this entry if a watermark with this time would return records. Call it before the
+/// watermark.
+pub fn note_set_back(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &Layer,
+    time: CommitTime,
+) -> Result<(), StateError> {
+    let last = ReadView::published(id, layer, tx.index(), time);
+    if !expired_ahead(tx, time, &last, &[], 1)?.is_empty() {
+        tx.put(&Key::TimeSetBack(id), &AtIndex { index: tx.index() });
     }
+    Ok(())
 }

@@ -5,7 +5,6 @@ use ratoon_model::limits::GARBAGE_STEP_ROWS_MAX;
 use ratoon_model::types::{Index, LayerId, RunningTime};
 
 use super::{ExpiryKey, ExpiryTable, LayerClock, decode_key, set_back_at, trimmed_to};
-use crate::state::apply::Execution;
 use crate::state::change_log::change_bytes;
 use crate::state::error::StateError;
 use crate::state::gc::rules::{GcDecision, KeyVersions};
@@ -13,6 +12,7 @@ use crate::state::key::Key;
 use crate::state::read::range_deletions::RangeDeletion;
 use crate::state::rows;
 use crate::state::stored::{AtIndex, Commit, Layer, Record};
+use crate::state::transaction::Transaction;
 use crate::state::visibility::{oldest_readable, published_at, window_at};
 
 /// The lowest index up to which `trim_expiries` would delete a row.
@@ -28,111 +28,124 @@ pub fn first_to_trim(
 }
 
 /// The methods that get a layer's row change it in memory, and the caller stores it.
-impl Execution<'_> {
-    /// Adds a version to the expiry index if it has an expiry. Call it for each version that is
-    /// stored.
-    pub fn index_expiry(&mut self, id: LayerId, key: &[u8], version: Index, record: &Record<'_>) {
-        if let Record::Value { expires: Some(deadline), .. } = record {
-            self.put_expiry(ExpiryKey::stored(id, key, version, *deadline));
-        }
+/// Adds a version to the expiry index if it has an expiry. Call it for each version that is
+/// stored.
+pub fn index_expiry(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    key: &[u8],
+    version: Index,
+    record: &Record<'_>,
+) {
+    if let Record::Value { expires: Some(deadline), .. } = record {
+        put_expiry(tx, ExpiryKey::stored(id, key, version, *deadline));
     }
+}
 
-    /// Removes a version from the expiry index. Call it for a version that is deleted before any
-    /// reader has seen it.
-    pub fn unindex_expiry(&mut self, id: LayerId, key: &[u8], version: Index, record: &Record<'_>) {
-        if let Record::Value { expires: Some(deadline), .. } = record {
-            self.transaction.delete(&Key::Expiry(ExpiryKey::stored(id, key, version, *deadline)));
-        }
+/// Removes a version from the expiry index. Call it for a version that is deleted before any
+/// reader has seen it.
+pub fn unindex_expiry(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    key: &[u8],
+    version: Index,
+    record: &Record<'_>,
+) {
+    if let Record::Value { expires: Some(deadline), .. } = record {
+        tx.delete(&Key::Expiry(ExpiryKey::stored(id, key, version, *deadline)));
     }
+}
 
-    pub fn put_expiry(&mut self, row: ExpiryKey) {
-        self.transaction.put(&Key::Expiry(row), &AtIndex { index: 0 });
+pub fn put_expiry(tx: &mut Transaction<'_>, row: ExpiryKey) {
+    tx.put(&Key::Expiry(row), &AtIndex { index: 0 });
+}
+
+/// Updates the expiry index according to the decisions of one step of garbage collection.
+pub fn collect_expiries(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    keys: &[KeyVersions],
+    decisions: &[Vec<GcDecision>],
+    deletions: &[RangeDeletion],
+) -> Result<(), StateError> {
+    if !layer.stored.has_expiry {
+        return Ok(());
     }
-
-    /// Updates the expiry index according to the decisions of one step of garbage collection.
-    pub fn collect_expiries(
-        &mut self,
-        id: LayerId,
-        layer: &mut Layer,
-        keys: &[KeyVersions],
-        decisions: &[Vec<GcDecision>],
-        deletions: &[RangeDeletion],
-    ) -> Result<(), StateError> {
-        if !layer.stored.has_expiry {
-            return Ok(());
-        }
-        let horizon = oldest_readable(&self.transaction, id, layer)?;
-        for (key, decisions) in keys.iter().zip(decisions) {
-            for (position, version) in key.versions.iter().enumerate() {
-                let Some(deadline) = version.expires else { continue };
-                let row = ExpiryKey::stored(id, &key.key, version.index, deadline);
-                let clock = LayerClock { view: &self.transaction, id, layer };
-                let replaced = || replaced_at(clock, key, position, deletions);
-                if decisions[position] != GcDecision::Delete {
-                    let outlives_successor = decisions[position] == GcDecision::Pinned
-                        && decisions[..position]
-                            .last()
-                            .map_or(key.newer.is_some(), |newer| *newer == GcDecision::Delete);
-                    if outlives_successor && row.value(clock.view)?.is_none() {
-                        let index = replaced()?.unwrap_or(0);
-                        self.transaction.put(&Key::Expiry(row), &AtIndex { index });
-                    }
-                    continue;
+    let horizon = oldest_readable(tx, id, layer)?;
+    for (key, decisions) in keys.iter().zip(decisions) {
+        for (position, version) in key.versions.iter().enumerate() {
+            let Some(deadline) = version.expires else { continue };
+            let row = ExpiryKey::stored(id, &key.key, version.index, deadline);
+            let clock = LayerClock { view: tx, id, layer };
+            let replaced = || replaced_at(clock, key, position, deletions);
+            if decisions[position] != GcDecision::Delete {
+                let outlives_successor = decisions[position] == GcDecision::Pinned
+                    && decisions[..position]
+                        .last()
+                        .map_or(key.newer.is_some(), |newer| *newer == GcDecision::Delete);
+                if outlives_successor && row.value(clock.view)?.is_none() {
+                    let index = replaced()?.unwrap_or(0);
+                    tx.put(&Key::Expiry(row), &AtIndex { index });
                 }
-                let has_feed = version.index > layer.copies_to() && !layer.is_out_of_history();
-                let expired =
-                    if has_feed { expired_by(clock, &row, horizon, replaced)? } else { None };
-                self.transaction.delete(&Key::Expiry(row.clone()));
-                if let Some(index) = expired {
-                    layer.changes.bytes += change_bytes(&key.key);
-                    let row = ExpiryKey { table: ExpiryTable::Collected, ..row };
-                    self.transaction.put(&Key::Expiry(row), &AtIndex { index });
-                }
+                continue;
+            }
+            let has_feed = version.index > layer.copies_to() && !layer.is_out_of_history();
+            let expired = if has_feed { expired_by(clock, &row, horizon, replaced)? } else { None };
+            tx.delete(&Key::Expiry(row.clone()));
+            if let Some(index) = expired {
+                layer.changes.bytes += change_bytes(&key.key);
+                let row = ExpiryKey { table: ExpiryTable::Collected, ..row };
+                tx.put(&Key::Expiry(row), &AtIndex { index });
             }
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Deletes the first collected expiries that happened up to an index. Returns the new
-    /// `trimmed_to`, unless there were none.
-    pub fn trim_expiries(
-        &mut self,
-        id: LayerId,
-        layer: &mut Layer,
-        to: Index,
-    ) -> Result<Option<Index>, StateError> {
-        let mut obsolete = Vec::new();
-        let mut index = trimmed_to(&self.transaction, id)?;
-        for row in collected(&self.transaction, id).take(GARBAGE_STEP_ROWS_MAX) {
-            let (row, expired) = row?;
-            if expired > to {
-                break;
-            }
-            index = index.max(expired);
-            obsolete.push(row);
+/// Deletes the first collected expiries that happened up to an index. Returns the new
+/// `trimmed_to`, unless there were none.
+pub fn trim_expiries(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    to: Index,
+) -> Result<Option<Index>, StateError> {
+    let mut obsolete = Vec::new();
+    let mut index = trimmed_to(tx, id)?;
+    for row in collected(tx, id).take(GARBAGE_STEP_ROWS_MAX) {
+        let (row, expired) = row?;
+        if expired > to {
+            break;
         }
-        if obsolete.is_empty() {
-            return Ok(None);
-        }
-        for row in obsolete {
-            layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&row.key));
-            self.transaction.delete(&Key::Expiry(row));
-        }
-        self.transaction.put(&Key::TrimmedExpiries(id), &AtIndex { index });
-        Ok(Some(index))
+        index = index.max(expired);
+        obsolete.push(row);
     }
+    if obsolete.is_empty() {
+        return Ok(None);
+    }
+    for row in obsolete {
+        layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&row.key));
+        tx.delete(&Key::Expiry(row));
+    }
+    tx.put(&Key::TrimmedExpiries(id), &AtIndex { index });
+    Ok(Some(index))
+}
 
-    /// Deletes the bookkeeping rows of a layer's expiry index. Call it when the layer is removed;
-    /// both tables are empty by then.
-    pub fn remove_expiry_index(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-        if layer.stored.has_expiry {
-            self.transaction.delete(&Key::TrimmedExpiries(id));
-        }
-        if set_back_at(&self.transaction, id)? > 0 {
-            self.transaction.delete(&Key::TimeSetBack(id));
-        }
-        Ok(())
+/// Deletes the bookkeeping rows of a layer's expiry index. Call it when the layer is removed;
+/// both tables are empty by then.
+pub fn remove_expiry_index(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &Layer,
+) -> Result<(), StateError> {
+    if layer.stored.has_expiry {
+        tx.delete(&Key::TrimmedExpiries(id));
     }
+    if set_back_at(tx, id)? > 0 {
+        tx.delete(&Key::TimeSetBack(id));
+    }
+    Ok(())
 }
 
 /// An index by which a version that is being collected had expired. None: it was replaced in time.

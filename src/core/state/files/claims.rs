@@ -24,11 +24,12 @@ use ratoon_model::limits::CHUNK_NAMESPACES_MAX;
 use ratoon_model::proto::internal::v1::SweepChunks;
 use ratoon_model::types::{CollectionId, CommitTime, Name};
 
+use super::chunks::{put_chunk, take_chunk};
 use super::messages::{ChunkClaim, ChunkRow, ChunkUse};
 use super::miscounted;
-use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
+use crate::state::transaction::Transaction;
 use crate::state::{quotas, rows};
 
 /// The maximum number of collections that a claim remembers: the first ones that hold it, and the
@@ -125,124 +126,122 @@ impl ChunkRow {
     }
 }
 
-impl Execution<'_> {
-    /// Makes a namespace the most recent namespace of a chunk. That may evict the least recent
-    /// namespace.
-    pub(super) fn note_namespace(&self, row: &mut ChunkRow, namespace: &str) {
-        row.remove_namespace(namespace);
-        row.namespaces.insert(0, namespace.to_owned());
-        row.namespace_indexes.insert(0, self.index());
-        if let Some(evicted) = row.namespaces.get(CHUNK_NAMESPACES_MAX) {
-            match row.claims.get_mut(evicted) {
-                // An open claim stays until a sweep releases the children, which is too much work
-                // for this entry.
-                Some(claim) if claim.is_open => claim.release(self.time()),
-                _ => drop(row.claims.remove(evicted)),
-            }
+/// Makes a namespace the most recent namespace of a chunk. That may evict the least recent
+/// namespace.
+pub(super) fn note_namespace(tx: &Transaction<'_>, row: &mut ChunkRow, namespace: &str) {
+    row.remove_namespace(namespace);
+    row.namespaces.insert(0, namespace.to_owned());
+    row.namespace_indexes.insert(0, tx.index());
+    if let Some(evicted) = row.namespaces.get(CHUNK_NAMESPACES_MAX) {
+        match row.claims.get_mut(evicted) {
+            // An open claim stays until a sweep releases the children, which is too much work
+            // for this entry.
+            Some(claim) if claim.is_open => claim.release(tx.time()),
+            _ => drop(row.claims.remove(evicted)),
         }
-        row.namespaces.truncate(CHUNK_NAMESPACES_MAX);
-        row.namespace_indexes.truncate(CHUNK_NAMESPACES_MAX);
     }
+    row.namespaces.truncate(CHUNK_NAMESPACES_MAX);
+    row.namespace_indexes.truncate(CHUNK_NAMESPACES_MAX);
+}
 
-    /// Returns the claim of a namespace, after adding one if the namespace does not have the chunk.
-    pub(super) fn claim<'row>(
-        &self,
-        row: &'row mut ChunkRow,
-        namespace: &str,
-    ) -> Result<&'row mut ChunkClaim, StateError> {
-        if !row.is_in(&self.transaction, namespace)? {
-            self.note_namespace(row, namespace);
-            // Reset the claim: what held it for an earlier namespace with this name must not hold
-            // it now.
-            row.claims.entry(namespace.to_owned()).or_default().release(self.time());
-        }
-        row.claims.get_mut(namespace).ok_or_else(miscounted)
+/// Returns the claim of a namespace, after adding one if the namespace does not have the chunk.
+pub(super) fn claim_of<'row>(
+    tx: &Transaction<'_>,
+    row: &'row mut ChunkRow,
+    namespace: &str,
+) -> Result<&'row mut ChunkClaim, StateError> {
+    if !row.is_in(tx, namespace)? {
+        note_namespace(tx, row, namespace);
+        // Reset the claim: what held it for an earlier namespace with this name must not hold
+        // it now.
+        row.claims.entry(namespace.to_owned()).or_default().release(tx.time());
     }
+    row.claims.get_mut(namespace).ok_or_else(miscounted)
+}
 
-    /// Records that a collection has gained (`by` is 1) or lost (`by` is -1) a version that
-    /// references a chunk. `row` comes from `take_chunk`.
-    pub(super) fn count_use(
-        &mut self,
-        digest: &Bytes,
-        row: &mut ChunkRow,
-        id: CollectionId,
-        by: i64,
-    ) -> Result<(), StateError> {
-        let key = Key::ChunkUse(digest.clone(), id);
-        let unused = ChunkUse { versions: 0, since_index: self.index() };
-        let mut used = rows::message(&self.transaction, &key)?.unwrap_or(unused);
-        used.versions = used.versions.saturating_add_signed(by);
-        if used.versions == 0 {
-            self.transaction.delete(&key);
-            for claim in row.claims.values_mut().filter(|claim| claim.collections.contains(&id)) {
-                claim.collections.retain(|other| *other != id);
-                claim.restart_grace_time(self.time());
-            }
-            return Ok(());
+/// Records that a collection has gained (`by` is 1) or lost (`by` is -1) a version that
+/// references a chunk. `row` comes from `take_chunk`.
+pub(super) fn count_use(
+    tx: &mut Transaction<'_>,
+    digest: &Bytes,
+    row: &mut ChunkRow,
+    id: CollectionId,
+    by: i64,
+) -> Result<(), StateError> {
+    let key = Key::ChunkUse(digest.clone(), id);
+    let unused = ChunkUse { versions: 0, since_index: tx.index() };
+    let mut used = rows::message(tx, &key)?.unwrap_or(unused);
+    used.versions = used.versions.saturating_add_signed(by);
+    if used.versions == 0 {
+        tx.delete(&key);
+        for claim in row.claims.values_mut().filter(|claim| claim.collections.contains(&id)) {
+            claim.collections.retain(|other| *other != id);
+            claim.restart_grace_time(tx.time());
         }
-        self.transaction.put_message(&key, &used);
-        if by > 0
-            && let Some(owner) = quotas::owner(&self.transaction, id)?
-        {
-            self.claim(row, owner.namespace.as_str())?.hold_by(id);
-        }
-        Ok(())
+        return Ok(());
     }
+    tx.put_message(&key, &used);
+    if by > 0
+        && let Some(owner) = quotas::owner(tx, id)?
+    {
+        claim_of(tx, row, owner.namespace.as_str())?.hold_by(id);
+    }
+    Ok(())
+}
 
-    /// Gives a namespace a list, and also the list's children for as long as the namespace has the
-    /// list. `list` comes from `take_chunk`.
-    pub(super) fn open_list(
-        &mut self,
-        list: &mut ChunkRow,
-        children: &[ChunkRef],
-        namespace: &str,
-    ) -> Result<(), StateError> {
-        let claim = self.claim(list, namespace)?;
-        let was_open = std::mem::replace(&mut claim.is_open, true);
-        for ChunkRef { digest, .. } in children {
-            let mut child = self.take_chunk(digest)?.ok_or_else(miscounted)?;
-            let claim = self.claim(&mut child, namespace)?;
-            // An open list is counted already, unless the child has evicted the namespace since.
-            if !was_open || claim.lists == 0 {
-                claim.lists += 1;
-            }
-            self.put_chunk(digest, &child);
+/// Gives a namespace a list, and also the list's children for as long as the namespace has the
+/// list. `list` comes from `take_chunk`.
+pub(super) fn open_list(
+    tx: &mut Transaction<'_>,
+    list: &mut ChunkRow,
+    children: &[ChunkRef],
+    namespace: &str,
+) -> Result<(), StateError> {
+    let claim = claim_of(tx, list, namespace)?;
+    let was_open = std::mem::replace(&mut claim.is_open, true);
+    for ChunkRef { digest, .. } in children {
+        let mut child = take_chunk(tx, digest)?.ok_or_else(miscounted)?;
+        let claim = claim_of(tx, &mut child, namespace)?;
+        // An open list is counted already, unless the child has evicted the namespace since.
+        if !was_open || claim.lists == 0 {
+            claim.lists += 1;
         }
-        Ok(())
+        put_chunk(tx, digest, &child);
     }
+    Ok(())
+}
 
-    /// Removes the namespaces whose claims have expired from a chunk. `row` comes from
-    /// `take_chunk`.
-    pub(super) fn end_claims(
-        &mut self,
-        row: &mut ChunkRow,
-        children: &[ChunkRef],
-        sweep: SweepChunks,
-    ) -> Result<(), StateError> {
-        let mut closed = Vec::new();
-        for (namespace, claim) in std::mem::take(&mut row.claims) {
-            if claim.wait().is_some_and(|wait| wait.is_over(sweep, self.time())) {
-                row.remove_namespace(&namespace);
-                if claim.is_open {
-                    closed.push(namespace);
-                }
-            } else {
-                row.claims.insert(namespace, claim);
+/// Removes the namespaces whose claims have expired from a chunk. `row` comes from
+/// `take_chunk`.
+pub(super) fn end_claims(
+    tx: &mut Transaction<'_>,
+    row: &mut ChunkRow,
+    children: &[ChunkRef],
+    sweep: SweepChunks,
+) -> Result<(), StateError> {
+    let mut closed = Vec::new();
+    for (namespace, claim) in std::mem::take(&mut row.claims) {
+        if claim.wait().is_some_and(|wait| wait.is_over(sweep, tx.time())) {
+            row.remove_namespace(&namespace);
+            if claim.is_open {
+                closed.push(namespace);
             }
+        } else {
+            row.claims.insert(namespace, claim);
         }
-        if closed.is_empty() {
-            return Ok(());
-        }
-        for ChunkRef { digest, .. } in children {
-            let mut child = self.take_chunk(digest)?.ok_or_else(miscounted)?;
-            for (namespace, claim) in &mut child.claims {
-                if claim.lists > 0 && closed.contains(namespace) {
-                    claim.lists -= 1;
-                    claim.restart_grace_time(self.time());
-                }
-            }
-            self.put_chunk(digest, &child);
-        }
-        Ok(())
     }
+    if closed.is_empty() {
+        return Ok(());
+    }
+    for ChunkRef { digest, .. } in children {
+        let mut child = take_chunk(tx, digest)?.ok_or_else(miscounted)?;
+        for (namespace, claim) in &mut child.claims {
+            if claim.lists > 0 && closed.contains(namespace) {
+                claim.lists -= 1;
+                claim.restart_grace_time(tx.time());
+            }
+        }
+        put_chunk(tx, digest, &child);
+    }
+    Ok(())
 }

@@ -15,22 +15,20 @@ use ratoon_model::proto::v1::FileStorage;
 
 use super::messages::PackRow;
 use super::storage;
-use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
 use crate::state::stored::Encoded;
+use crate::state::transaction::Transaction;
 
-impl Execution<'_> {
-    /// Appends a pack to the journal. The caller stores `totals`.
-    pub(super) fn note_pack_change(&mut self, id: PackId, totals: &mut FileStorage) {
-        let number = totals.pack_changes;
-        self.transaction.put(&Key::PackChange(number), &Encoded(id.to_bytes().into()));
-        if let Some(displaced) = number.checked_sub(PACK_JOURNAL_ROWS) {
-            self.transaction.delete(&Key::PackChange(displaced));
-        }
-        totals.pack_changes += 1;
+/// Appends a pack to the journal. The caller stores `totals`.
+pub(super) fn note_pack_change(tx: &mut Transaction<'_>, id: PackId, totals: &mut FileStorage) {
+    let number = totals.pack_changes;
+    tx.put(&Key::PackChange(number), &Encoded(id.to_bytes().into()));
+    if let Some(displaced) = number.checked_sub(PACK_JOURNAL_ROWS) {
+        tx.delete(&Key::PackChange(displaced));
     }
+    totals.pack_changes += 1;
 }
 
 /// The packs that were added, changed or deleted since `FileStorage::pack_changes` was `seen`. None: the

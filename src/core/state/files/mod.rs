@@ -10,7 +10,7 @@
 //! changed. `uploads.rs` charges chunks that no record references yet, and `claims.rs` hides from a
 //! namespace that others have the same chunk. `sharing.rs` gives claims to readers.
 
-mod chunks;
+pub mod chunks;
 mod claims;
 mod journal;
 mod losses;
@@ -18,7 +18,7 @@ pub mod messages;
 mod packs;
 mod read;
 mod sharing;
-mod uploads;
+pub mod uploads;
 
 use ratoon_api::files::{ChunkRef, chunks_of};
 use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
@@ -27,13 +27,15 @@ use ratoon_model::types::{
     Code, CollectionName, Dependants, Failure, FileCommand, Name, Scope, validate_store_url,
 };
 
+use self::chunks::{add_chunks, sweep_chunks};
 use self::messages::ChunkRow;
-use super::apply::Execution;
-use super::collections::{Disposal, limit_reached};
+use self::packs::hold_packs;
+use super::collections::{self, Disposal, clones, limit_reached};
 use super::error::{RequestError, StateError};
 use super::key::Key;
-use super::rows;
 use super::stored::Record;
+use super::transaction::Transaction;
+use super::{prefixes, replication, rows, s3_keys};
 
 pub use super::s3_keys::s3_client;
 pub use claims::Wait;
@@ -74,75 +76,75 @@ impl ChunkRow {
     }
 }
 
-impl Execution<'_> {
-    pub fn file_command(&mut self, command: &FileCommand) -> Result<(), RequestError> {
-        match command {
-            FileCommand::Add(add) => self.add_chunks(add)?,
-            FileCommand::Hold(hold) => self.hold_packs(hold)?,
-            FileCommand::Sweep(sweep) => return self.sweep_chunks(*sweep),
-            FileCommand::DropBucket(bucket) => self.drop_bucket(bucket)?,
-            FileCommand::PlacePrefix(place) => {
-                self.place_prefix(&CollectionName::parse(&place.namespace, &place.prefix)?)?;
-            }
-            FileCommand::SetS3Key(key) => self.set_s3_key(key)?,
+pub fn file_command(tx: &mut Transaction<'_>, command: &FileCommand) -> Result<(), RequestError> {
+    match command {
+        FileCommand::Add(add) => add_chunks(tx, add)?,
+        FileCommand::Hold(hold) => hold_packs(tx, hold)?,
+        FileCommand::Sweep(sweep) => return sweep_chunks(tx, *sweep),
+        FileCommand::DropBucket(bucket) => drop_bucket(tx, bucket)?,
+        FileCommand::PlacePrefix(place) => {
+            prefixes::place_prefix(tx, &CollectionName::parse(&place.namespace, &place.prefix)?)?;
         }
-        Ok(())
+        FileCommand::SetS3Key(key) => s3_keys::set_s3_key(tx, key)?,
     }
+    Ok(())
+}
 
-    /// Drops a namespace, or some of its collections, unless they have changed since they were found empty.
-    fn drop_bucket(&mut self, bucket: &DropBucket) -> Result<(), RequestError> {
-        let namespace = Name::parse("namespace", &bucket.namespace)?;
-        let is_whole = bucket.collections.is_empty();
-        let names: Vec<CollectionName> = if is_whole {
-            let all = rows::collections(Some(&namespace)).rows(&self.transaction);
-            all.take(CLONES_PER_COMMAND_MAX + 1)
-                .map(|row| row.map(|(name, _)| name))
-                .collect::<Result<_, _>>()?
-        } else {
-            let parse = |name: &String| CollectionName::parse(&bucket.namespace, name);
-            bucket.collections.iter().map(parse).collect::<Result<_, _>>()?
-        };
-        if names.len() > CLONES_PER_COMMAND_MAX {
-            return Err(
-                limit_reached("collections in one drop", CLONES_PER_COMMAND_MAX as u64).into()
-            );
-        }
-        let scopes = match is_whole {
-            true => vec![Scope::from(&namespace)],
-            false => names.iter().map(Scope::from).collect(),
-        };
-        for scope in scopes {
-            if self.has_changed(&scope, bucket.empty_at)? {
-                let message = format!("{scope} has just been changed");
-                return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
-            }
-        }
-        for name in names {
-            self.drop_collection(&name, Dependants::Refuse, Disposal::Keep)?;
-        }
-        if is_whole {
-            self.drop_namespace(&namespace)?;
-        }
-        Ok(())
+/// Drops a namespace, or some of its collections, unless they have changed since they were found empty.
+fn drop_bucket(tx: &mut Transaction<'_>, bucket: &DropBucket) -> Result<(), RequestError> {
+    let namespace = Name::parse("namespace", &bucket.namespace)?;
+    let is_whole = bucket.collections.is_empty();
+    let names: Vec<CollectionName> = if is_whole {
+        let all = rows::collections(Some(&namespace)).rows(tx);
+        all.take(CLONES_PER_COMMAND_MAX + 1)
+            .map(|row| row.map(|(name, _)| name))
+            .collect::<Result<_, _>>()?
+    } else {
+        let parse = |name: &String| CollectionName::parse(&bucket.namespace, name);
+        bucket.collections.iter().map(parse).collect::<Result<_, _>>()?
+    };
+    if names.len() > CLONES_PER_COMMAND_MAX {
+        return Err(limit_reached("collections in one drop", CLONES_PER_COMMAND_MAX as u64).into());
     }
+    let scopes = match is_whole {
+        true => vec![Scope::from(&namespace)],
+        false => names.iter().map(Scope::from).collect(),
+    };
+    for scope in scopes {
+        if replication::has_changed(tx, &scope, bucket.empty_at)? {
+            let message = format!("{scope} has just been changed");
+            return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
+        }
+    }
+    for name in names {
+        clones::drop_collection(tx, &name, Dependants::Refuse, Disposal::Keep)?;
+    }
+    if is_whole {
+        collections::drop_namespace(tx, &namespace)?;
+    }
+    Ok(())
+}
 
-    /// Sets the object store for new packs of a namespace. An empty URL means the nodes.
-    pub fn set_file_store(&mut self, namespace: &Name, url: &str) -> Result<(), RequestError> {
-        let mut stores = stores(&self.transaction)?;
-        let had_store = stores.current.remove(namespace.as_str()).is_some();
-        if !had_store && url.is_empty() {
-            return Ok(());
-        }
-        if !url.is_empty() {
-            validate_store_url(url)?;
-            stores.current.insert(namespace.to_string(), url.to_owned());
-            stores.used.retain(|used| used != url);
-            stores.used.push(url.to_owned());
-        }
-        if stores.used.len().max(stores.current.len()) > FILE_STORES_MAX {
-            return Err(limit_reached("object stores", FILE_STORES_MAX as u64).into());
-        }
-        self.transaction.put_message(&Key::FileStores, &stores);
-        Ok(())
+/// Sets the object store for new packs of a namespace. An empty URL means the nodes.
+pub fn set_file_store(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    url: &str,
+) -> Result<(), RequestError> {
+    let mut stores = stores(tx)?;
+    let had_store = stores.current.remove(namespace.as_str()).is_some();
+    if !had_store && url.is_empty() {
+        return Ok(());
     }
+    if !url.is_empty() {
+        validate_store_url(url)?;
+        stores.current.insert(namespace.to_string(), url.to_owned());
+        stores.used.retain(|used| used != url);
+        stores.used.push(url.to_owned());
+    }
+    if stores.used.len().max(stores.current.len()) > FILE_STORES_MAX {
+        return Err(limit_reached("object stores", FILE_STORES_MAX as u64).into());
+    }
+    tx.put_message(&Key::FileStores, &stores);
+    Ok(())
 }

@@ -15,12 +15,14 @@ use ratoon_model::limits::REFERENCE_COST_BYTES;
 use ratoon_model::proto::internal::v1::{AddChunks, SharedChunk};
 use ratoon_model::types::{CollectionId, Index, Name, RegisteredClient};
 
+use super::chunks::{put_chunk, take_known_chunk};
+use super::claims::{self, open_list};
 use super::messages::{ChunkRow, ChunkUse};
 use super::{chunk, just_deleted, list};
-use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::stored::Layer;
+use crate::state::transaction::Transaction;
 use crate::state::{catalog, rows};
 
 /// The collections that a namespace reads through, each with the last index that it sees there.
@@ -131,38 +133,40 @@ fn find_use(
     Ok(best.map(|(_, id)| id))
 }
 
-impl Execution<'_> {
-    pub(super) fn share_chunks(&mut self, add: &AddChunks) -> Result<(), RequestError> {
-        for shared in &add.shared {
-            self.share_chunk(shared, &add.namespace)?;
-        }
-        for digest in &add.opened {
-            let mut row = self.take_known_chunk(digest)?;
-            if !row.is_in(&self.transaction, &add.namespace)? {
-                return Err(just_deleted());
-            }
-            let reference = ChunkRef { digest: digest.clone(), size: row.size, level: row.level };
-            let children = list(&self.transaction, &reference)?.children();
-            self.work_bytes.update(|bytes| bytes + children.len() * REFERENCE_COST_BYTES);
-            self.open_list(&mut row, &children, &add.namespace)?;
-            self.put_chunk(digest, &row);
-        }
-        Ok(())
+pub(super) fn share_chunks(tx: &mut Transaction<'_>, add: &AddChunks) -> Result<(), RequestError> {
+    for shared in &add.shared {
+        share_chunk(tx, shared, &add.namespace)?;
     }
+    for digest in &add.opened {
+        let mut row = take_known_chunk(tx, digest)?;
+        if !row.is_in(tx, &add.namespace)? {
+            return Err(just_deleted());
+        }
+        let reference = ChunkRef { digest: digest.clone(), size: row.size, level: row.level };
+        let children = list(tx, &reference)?.children();
+        tx.work_bytes.add(children.len() * REFERENCE_COST_BYTES);
+        open_list(tx, &mut row, &children, &add.namespace)?;
+        put_chunk(tx, digest, &row);
+    }
+    Ok(())
+}
 
-    /// Gives a namespace a claim on a chunk that it has found in a record. If that version of the
-    /// record has been removed since it was read, a new claim lasts only for the grace period.
-    fn share_chunk(&mut self, shared: &SharedChunk, namespace: &str) -> Result<(), RequestError> {
-        let SharedChunk { digest, collection_id } = shared;
-        let mut row = self.take_known_chunk(digest)?;
-        let claim = self.claim(&mut row, namespace)?;
-        if let Some(id) = *collection_id {
-            let key = Key::ChunkUse(digest.clone(), id);
-            if rows::message::<ChunkUse>(&self.transaction, &key)?.is_some() {
-                claim.hold_by(id);
-            }
+/// Gives a namespace a claim on a chunk that it has found in a record. If that version of the
+/// record has been removed since it was read, a new claim lasts only for the grace period.
+fn share_chunk(
+    tx: &mut Transaction<'_>,
+    shared: &SharedChunk,
+    namespace: &str,
+) -> Result<(), RequestError> {
+    let SharedChunk { digest, collection_id } = shared;
+    let mut row = take_known_chunk(tx, digest)?;
+    let claim = claims::claim_of(tx, &mut row, namespace)?;
+    if let Some(id) = *collection_id {
+        let key = Key::ChunkUse(digest.clone(), id);
+        if rows::message::<ChunkUse>(tx, &key)?.is_some() {
+            claim.hold_by(id);
         }
-        self.put_chunk(digest, &row);
-        Ok(())
     }
+    put_chunk(tx, digest, &row);
+    Ok(())
 }

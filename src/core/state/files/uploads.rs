@@ -16,11 +16,12 @@ use ratoon_model::limits::{SWEEP_ROWS_MAX, UPLOAD_IDLE_MS};
 use ratoon_model::proto::internal::v1::{SweepChunks, UploadedChunk};
 use ratoon_model::types::{CollectionId, CommitTime, Name, NamespacePattern};
 
+use super::chunks::{put_chunk, take_chunk};
 use super::messages::ChunkRow;
-use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::stored::Upload;
+use crate::state::transaction::Transaction;
 use crate::state::{quotas, rows};
 
 /// The namespaces and digests of the oldest uploads that were not renewed in time.
@@ -64,78 +65,80 @@ fn is_idle(since_ms: u64, now: CommitTime) -> bool {
     since_ms.saturating_add(UPLOAD_IDLE_MS) <= now.monotonic_ms
 }
 
-impl Execution<'_> {
-    /// Adds or renews the upload row of a chunk.
-    pub(super) fn charge_upload(
-        &mut self,
-        namespace: &Name,
-        digest: &Bytes,
-        chunk: &ChunkRow,
-    ) -> Result<(), StateError> {
-        self.refund_upload(namespace, digest)?;
-        let since_ms = self.time().monotonic_ms;
-        let bytes = quotas::chunk_bytes(chunk);
-        let upload = Upload { bytes, since_ms };
-        self.transaction.put(&Key::Upload(namespace.clone(), digest.clone()), &upload);
-        let order = Key::UploadOrder(since_ms, namespace.clone(), digest.clone());
-        self.transaction.put_message(&order, &());
-        Ok(())
-    }
+/// Adds or renews the upload row of a chunk.
+pub(super) fn charge_upload(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    digest: &Bytes,
+    chunk: &ChunkRow,
+) -> Result<(), StateError> {
+    refund_upload(tx, namespace, digest)?;
+    let since_ms = tx.time().monotonic_ms;
+    let bytes = quotas::chunk_bytes(chunk);
+    let upload = Upload { bytes, since_ms };
+    tx.put(&Key::Upload(namespace.clone(), digest.clone()), &upload);
+    let order = Key::UploadOrder(since_ms, namespace.clone(), digest.clone());
+    tx.put_message(&order, &());
+    Ok(())
+}
 
-    /// Deletes the upload row of a chunk, if the namespace has one.
-    pub(super) fn refund_upload(
-        &mut self,
-        namespace: &Name,
-        digest: &Bytes,
-    ) -> Result<(), StateError> {
-        let key = Key::Upload(namespace.clone(), digest.clone());
-        if let Some(Upload { since_ms, .. }) = self.find(&key)? {
-            self.transaction.delete(&key);
-            self.transaction.delete(&Key::UploadOrder(since_ms, namespace.clone(), digest.clone()));
-        }
-        Ok(())
+/// Deletes the upload row of a chunk, if the namespace has one.
+pub(super) fn refund_upload(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    digest: &Bytes,
+) -> Result<(), StateError> {
+    let key = Key::Upload(namespace.clone(), digest.clone());
+    if let Some(Upload { since_ms, .. }) = tx.find(&key)? {
+        tx.delete(&key);
+        tx.delete(&Key::UploadOrder(since_ms, namespace.clone(), digest.clone()));
     }
+    Ok(())
+}
 
-    pub(super) fn discard_uploads(
-        &mut self,
-        uploads: &[UploadedChunk],
-    ) -> Result<(), RequestError> {
-        for UploadedChunk { namespace, digest } in uploads {
-            let namespace = Name::parse("namespace", namespace)?;
-            let upload = self.find::<Upload>(&Key::Upload(namespace.clone(), digest.clone()))?;
-            if upload.is_some_and(|upload| is_idle(upload.since_ms, self.time())) {
-                self.refund_upload(&namespace, digest)?;
-                self.abandon_chunk(&namespace, digest)?;
-            }
+pub(super) fn discard_uploads(
+    tx: &mut Transaction<'_>,
+    uploads: &[UploadedChunk],
+) -> Result<(), RequestError> {
+    for UploadedChunk { namespace, digest } in uploads {
+        let namespace = Name::parse("namespace", namespace)?;
+        let upload = tx.find::<Upload>(&Key::Upload(namespace.clone(), digest.clone()))?;
+        if upload.is_some_and(|upload| is_idle(upload.since_ms, tx.time())) {
+            refund_upload(tx, &namespace, digest)?;
+            abandon_chunk(tx, &namespace, digest)?;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Stops treating a chunk as an upload of this namespace. A chunk that nobody is charged for is
-    /// kept only for the grace period, like the content of a deleted file.
-    fn abandon_chunk(&mut self, namespace: &Name, digest: &Bytes) -> Result<(), StateError> {
-        let Some(mut row) = self.take_chunk(digest)? else { return Ok(()) };
-        if let Some(claim) = row.claims.get_mut(namespace.as_str()) {
-            claim.is_uploaded = false;
-        }
-        if rows::uploads_of(digest).first(&self.transaction)?.is_none() {
-            row.is_uploaded = false;
-        }
-        self.put_chunk(digest, &row);
-        Ok(())
+/// Stops treating a chunk as an upload of this namespace. A chunk that nobody is charged for is
+/// kept only for the grace period, like the content of a deleted file.
+fn abandon_chunk(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    digest: &Bytes,
+) -> Result<(), StateError> {
+    let Some(mut row) = take_chunk(tx, digest)? else { return Ok(()) };
+    if let Some(claim) = row.claims.get_mut(namespace.as_str()) {
+        claim.is_uploaded = false;
     }
+    if rows::uploads_of(digest).first(tx)?.is_none() {
+        row.is_uploaded = false;
+    }
+    put_chunk(tx, digest, &row);
+    Ok(())
+}
 
-    /// Refunds the uploads of these chunks, because a new version in the collection now references
-    /// them.
-    pub fn complete_uploads(
-        &mut self,
-        id: CollectionId,
-        chunks: &[ChunkRef],
-    ) -> Result<(), StateError> {
-        if chunks.is_empty() {
-            return Ok(());
-        }
-        let Some(owner) = quotas::owner(&self.transaction, id)? else { return Ok(()) };
-        chunks.iter().try_for_each(|chunk| self.refund_upload(&owner.namespace, &chunk.digest))
+/// Refunds the uploads of these chunks, because a new version in the collection now references
+/// them.
+pub fn complete_uploads(
+    tx: &mut Transaction<'_>,
+    id: CollectionId,
+    chunks: &[ChunkRef],
+) -> Result<(), StateError> {
+    if chunks.is_empty() {
+        return Ok(());
     }
+    let Some(owner) = quotas::owner(tx, id)? else { return Ok(()) };
+    chunks.iter().try_for_each(|chunk| refund_upload(tx, &owner.namespace, &chunk.digest))
 }

@@ -16,23 +16,30 @@ use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOV
 use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime};
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
-use super::apply::Execution;
 use super::catalog::{descriptor_at, is_restorable, name_in};
 use super::change_log::{self, GroupSummary, change_bytes};
+use super::collections::{self, log, materialize};
 use super::commits::{last_commit, last_of_age};
+use super::deadlines;
 use super::error::{RequestError, StateError};
-use super::expiries::{self, for_all_readers};
+use super::expiries::{self, for_all_readers, upkeep};
+use super::files::chunks;
 use super::key::{Expiring, Key, RetainedBy, version_row, versions_of};
+use super::merge::publish;
 use super::quotas::type_charge;
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
-use super::replication::Holds;
+use super::replication::{Holds, quota};
 use super::rows::{self, KeyRange};
-use super::slots::Slots;
+use super::slots::{self, Slots};
 use super::stored::{Commit, Copies, Frozen, Horizons, Layer, Pass};
-use super::visibility::{self, DeletedRows, next_watermark, oldest_readable, published_at};
+use super::transaction::Transaction;
+use super::visibility::{
+    self, DeletedRows, next_watermark, oldest_readable, publications, published_at, watermarks,
+    windows,
+};
 use super::write::earliest;
 
 pub use planner::{Planner, Step, StepSizes};
@@ -41,425 +48,418 @@ pub use planner::{Planner, Step, StepSizes};
 /// step's last batch.
 const TRIMMED_CHANGES_MAX: usize = GARBAGE_STEP_ROWS_MAX + BATCH_WRITES_MAX;
 
-impl Execution<'_> {
-    /// Applies one step of a pass. A step that does not start where the last step ended deletes
-    /// nothing: the leader that proposed it had not applied an earlier step yet.
-    pub fn purge(&mut self, purge: &Purge) -> Result<Purged, RequestError> {
-        let nothing = Purged { rows: 0, bytes: 0, done: false };
-        if !purge.to.is_empty() && purge.to < purge.from {
-            let message = "the step ends before it begins";
-            return Err(Failure::new(Code::InvalidArgument, message).into());
+/// Applies one step of a pass. A step that does not start where the last step ended deletes
+/// nothing: the leader that proposed it had not applied an earlier step yet.
+pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestError> {
+    let nothing = Purged { rows: 0, bytes: 0, done: false };
+    if !purge.to.is_empty() && purge.to < purge.from {
+        let message = "the step ends before it begins";
+        return Err(Failure::new(Code::InvalidArgument, message).into());
+    }
+    let Some(mut layer) = tx.find::<Layer>(&Key::Layer(purge.layer))? else {
+        return Ok(nothing);
+    };
+    let mut pass = match layer.pass.take() {
+        Some(pass) if pass.next_key == purge.from[..] => pass,
+        None if purge.from.is_empty() => begin_pass(tx, purge.layer, &mut layer)?,
+        Some(_) | None => return Ok(nothing),
+    };
+    pass.met_staging |= layer.staging.is_some();
+    let deletions = RangeDeletion::all(tx, purge.layer)?;
+    // The newest version of a key may be deleted before older ones, so the number of records is
+    // no longer known.
+    layer.counts.inexact |= layer.is_out_of_history();
+    let keys = keys_of(tx, purge, pass.next_above)?;
+    let decisions = match pass.everything {
+        true => keys.iter().map(|key| vec![GcDecision::Delete; key.versions.len()]).collect(),
+        false => decide(tx, &keys, purge.layer, &layer, &deletions)?,
+    };
+    let mut removed = Removed::default();
+    let horizon = for_all_readers(tx, purge.layer, &layer, layer.gc_horizon)?;
+    let oldest = (purge.layer, horizon.time);
+    for (key, decisions) in keys.iter().zip(&decisions) {
+        collect_key(tx, oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
+    }
+    delete_pending(tx, &mut removed);
+    publications::leave_publications(tx, purge.layer, &removed.of_publications)?;
+    upkeep::collect_expiries(tx, purge.layer, &mut layer, &keys, &decisions, &deletions)?;
+    if pass.everything
+        && layer.stored.has_expiry
+        && let Some(lost_to) = upkeep::trim_expiries(tx, purge.layer, &mut layer, Index::MAX)?
+    {
+        let slots = Slots::load(tx)?;
+        slots::mark_lost_slots(tx, &slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
+    }
+    let has_ended = purge.to.is_empty()
+        && !(pass.everything && first_to_trim(tx, purge.layer, &layer)?.is_some());
+    if !has_ended {
+        pass.next_above = next_above(purge, keys.last(), pass.next_above);
+        pass.next_key = purge.to.to_vec();
+        layer.pass = Some(pass);
+        tx.put(&Key::Layer(purge.layer), &layer);
+    } else if pass.everything {
+        remove_layer(tx, purge.layer, &layer, &deletions)?;
+    } else {
+        end_pass(tx, purge.layer, layer, &pass, &deletions)?;
+    }
+    Ok(removed.purged(has_ended))
+}
+
+/// Runs all steps for a layer in this entry, if the layer is dead (can no longer be read) and
+/// the steps fit the budget.
+pub fn remove_if_small(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &Layer,
+    budget: &mut ScanBudget,
+) -> Result<(), RequestError> {
+    let changes = layer.changes.bytes / change_bytes(b"");
+    let rows = (1 + layer.stored.versions + changes) as usize;
+    let cost = ScanBudget { rows, bytes: layer.stored.bytes };
+    let fits = cost.rows <= budget.rows && cost.bytes <= budget.bytes;
+    if fits && is_dead(tx, id, layer)? {
+        *budget = budget.minus(cost);
+        trim_changes(tx, id, Index::MAX)?;
+        purge(tx, &Purge { layer: id, ..Purge::default() })?;
+    }
+    Ok(())
+}
+
+fn decide(
+    tx: &Transaction<'_>,
+    keys: &[KeyVersions],
+    id: LayerId,
+    layer: &Layer,
+    deletions: &[RangeDeletion],
+) -> Result<Vec<Vec<GcDecision>>, StateError> {
+    let rules = GcRules {
+        horizon: for_all_readers(tx, id, layer, layer.gc_horizon)?,
+        retained: retained_commits(tx, id)?,
+        // A restore stages rows in the layer of a dropped collection.
+        closed_at: if layer.staging.is_some() { None } else { layer.closed_at },
+        copies_to: layer.copies_to(),
+        windows: visibility::windows(tx, id, layer)?,
+    };
+    let below = ReadView::below_layer(layer, tx.index(), BEFORE_EXPIRY);
+    let mut lookup = Lookup::new(tx);
+    let decisions = keys.iter().map(|key| {
+        let over_key = deletions.iter().filter(|deletion| deletion.covers(&key.key));
+        let over_key: Vec<Index> = over_key.map(|deletion| deletion.index).collect();
+        let hides_value = || Ok(lookup.find(&below, &key.key, |_, _| ())?.is_some());
+        rules.decide(key, &over_key, hides_value)
+    });
+    decisions.collect()
+}
+
+fn begin_pass(tx: &Transaction<'_>, id: LayerId, layer: &mut Layer) -> Result<Pass, StateError> {
+    advance_horizon(tx, layer)?;
+    let retained = retained_commits(tx, id)?;
+    let everything = is_dead(tx, id, layer)?;
+    layer.passed_ms = tx.time().monotonic_ms;
+    let Copies { wanted, complete, .. } = layer.copies;
+    layer.copies = Copies { wanted, complete, ..Copies::default() };
+    let stored = &mut layer.stored;
+    // Writes during the pass are counted from here on.
+    stored.superseded = 0;
+    stored.retained = 0;
+    stored.next_expiry = None;
+    Ok(Pass {
+        lowest_retained: retained.first().map_or(Index::MAX, |lowest| lowest.index),
+        next_key: Vec::new(),
+        next_above: 0,
+        everything,
+        met_staging: false,
+        next_expiry: None,
+        deferred: 0,
+        retained: 0,
+    })
+}
+
+/// Moves the GC horizon to the start of the collection's history; never back, and not while a
+/// merge stages rows.
+fn advance_horizon(tx: &Transaction<'_>, layer: &mut Layer) -> Result<(), StateError> {
+    if layer.staging.is_some() {
+        return Ok(());
+    }
+    let horizon = horizon(tx, layer.settings.history_ms)?.unwrap_or_default();
+    let horizon = Holds::load(tx)?.limit(layer, horizon);
+    layer.gc_horizon = layer.gc_horizon.max(horizon);
+    Ok(())
+}
+
+fn horizon(tx: &Transaction<'_>, history_ms: u64) -> Result<Option<Commit>, StateError> {
+    last_of_age(tx, tx.time(), history_ms)
+}
+
+/// Deletes the obsolete versions of a key, and counts the others.
+fn collect_key(
+    tx: &mut Transaction<'_>,
+    (id, oldest): (LayerId, CommitTime),
+    key: &KeyVersions,
+    decisions: &[GcDecision],
+    layer: &mut Layer,
+    pass: &mut Pass,
+    removed: &mut Removed,
+) -> Result<(), StateError> {
+    let versions_prefix = versions_of(id, &key.key);
+    let copies_to = layer.copies_to();
+    let removed_before = removed.rows;
+    for (position, (version, decision)) in key.versions.iter().zip(decisions).enumerate() {
+        match decision {
+            // The tombstone is deleted later, together with the versions that it hides. They
+            // are retained, were deleted above the GC horizon, or belong to another step.
+            GcDecision::Keep if layer.below.is_empty() && version.is_tombstone => {
+                pass.retained += 1;
+            }
+            GcDecision::Keep => {}
+            GcDecision::Defer => pass.deferred += 1,
+            GcDecision::Pinned => pass.retained += 1,
+            GcDecision::Delete => {
+                removed.pending.push(version_row(&versions_prefix, version.index));
+                if !version.chunks.is_empty() || !key.is_complete() {
+                    delete_pending(tx, removed);
+                }
+                let file_bytes =
+                    chunks::count_references(tx, Some(layer.collection_id), &version.chunks, -1)?;
+                removed.add(version.bytes);
+                removed.of_publications.add(version.index, version.stamp);
+                layer.type_bytes = layer.type_bytes.saturating_sub(type_charge(version.type_bytes));
+                let stored = &mut layer.stored;
+                subtract(&mut stored.versions, 1)?;
+                subtract(&mut stored.bytes, version.bytes)?;
+                stored.file_bytes = stored.file_bytes.saturating_sub(file_bytes);
+                if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
+                    counts.inexact |= version.expires.is_some();
+                }
+                // The staged row above this version may still be rolled back, or the pass may
+                // have seen a staged row that was rolled back since.
+                let may_be_below_staged =
+                    layer.staging.is_some() || (key.newer.is_some() && pass.met_staging);
+                layer.counts.inexact |= may_be_below_staged && version.expires.is_some();
+                // An expired value counts as a record until it is deleted. A pass that deletes
+                // a whole layer does not update the counts: it may read the newest version of a
+                // key twice.
+                let counts = &mut layer.counts;
+                let is_newest = position == 0 && key.newer.is_none();
+                let is_counted = !pass.everything && !counts.inexact && version.index > copies_to;
+                if is_newest && !version.is_tombstone && is_counted {
+                    subtract(&mut counts.records, 1)?;
+                    subtract(&mut counts.bytes, version.bytes)?;
+                }
+                continue;
+            }
         }
-        let Some(mut layer) = self.find::<Layer>(&Key::Layer(purge.layer))? else {
-            return Ok(nothing);
-        };
-        let mut pass = match layer.pass.take() {
-            Some(pass) if pass.next_key == purge.from[..] => pass,
-            None if purge.from.is_empty() => self.begin_pass(purge.layer, &mut layer)?,
-            Some(_) | None => return Ok(nothing),
-        };
-        pass.met_staging |= layer.staging.is_some();
-        let deletions = RangeDeletion::all(&self.transaction, purge.layer)?;
-        // The newest version of a key may be deleted before older ones, so the number of records is
-        // no longer known.
-        layer.counts.inexact |= layer.is_out_of_history();
-        let keys = keys_of(&self.transaction, purge, pass.next_above)?;
-        let decisions = match pass.everything {
-            true => keys.iter().map(|key| vec![GcDecision::Delete; key.versions.len()]).collect(),
-            false => self.decide(&keys, purge.layer, &layer, &deletions)?,
-        };
-        let mut removed = Removed::default();
-        let horizon = for_all_readers(&self.transaction, purge.layer, &layer, layer.gc_horizon)?;
-        let oldest = (purge.layer, horizon.time);
-        for (key, decisions) in keys.iter().zip(&decisions) {
-            self.collect_key(oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
-        }
-        self.delete_pending(&mut removed);
-        self.leave_publications(purge.layer, &removed.of_publications)?;
-        self.collect_expiries(purge.layer, &mut layer, &keys, &decisions, &deletions)?;
-        if pass.everything
-            && layer.stored.has_expiry
-            && let Some(lost_to) = self.trim_expiries(purge.layer, &mut layer, Index::MAX)?
+        // A kept value that expired below the horizon is retained, or hides a value in a layer
+        // below: it cannot be deleted merely because time passes.
+        if let Some(deadline) = version.expires
+            && !deadline.has_passed(oldest)
         {
-            let slots = Slots::load(&self.transaction)?;
-            self.mark_lost_slots(&slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
+            pass.next_expiry = earliest(pass.next_expiry, Some(deadline));
         }
-        let has_ended = purge.to.is_empty()
-            && !(pass.everything
-                && first_to_trim(&self.transaction, purge.layer, &layer)?.is_some());
-        if !has_ended {
-            pass.next_above = next_above(purge, keys.last(), pass.next_above);
-            pass.next_key = purge.to.to_vec();
-            layer.pass = Some(pass);
-            self.transaction.put(&Key::Layer(purge.layer), &layer);
-        } else if pass.everything {
-            self.remove_layer(purge.layer, &layer, &deletions)?;
-        } else {
-            self.end_pass(purge.layer, layer, &pass, &deletions)?;
-        }
-        Ok(removed.purged(has_ended))
     }
-
-    /// Runs all steps for a layer in this entry, if the layer is dead (can no longer be read) and
-    /// the steps fit the budget.
-    pub fn remove_if_small(
-        &mut self,
-        id: LayerId,
-        layer: &Layer,
-        budget: &mut ScanBudget,
-    ) -> Result<(), RequestError> {
-        let changes = layer.changes.bytes / change_bytes(b"");
-        let rows = (1 + layer.stored.versions + changes) as usize;
-        let cost = ScanBudget { rows, bytes: layer.stored.bytes };
-        let fits = cost.rows <= budget.rows && cost.bytes <= budget.bytes;
-        if fits && is_dead(&self.transaction, id, layer)? {
-            *budget = budget.minus(cost);
-            self.trim_changes(id, Index::MAX)?;
-            self.purge(&Purge { layer: id, ..Purge::default() })?;
-        }
-        Ok(())
+    if removed.rows > removed_before
+        && !key.is_complete()
+        && is_newest_invisible(tx, versions_prefix, oldest)?
+    {
+        // A pass that reads all remaining versions of the key in one step may be able to delete
+        // the newest version, too. So another pass is due immediately.
+        pass.next_expiry = Some(RunningTime::default());
     }
+    Ok(())
+}
 
-    fn decide(
-        &self,
-        keys: &[KeyVersions],
-        id: LayerId,
-        layer: &Layer,
-        deletions: &[RangeDeletion],
-    ) -> Result<Vec<Vec<GcDecision>>, StateError> {
-        let rules = GcRules {
-            horizon: for_all_readers(&self.transaction, id, layer, layer.gc_horizon)?,
-            retained: retained_commits(&self.transaction, id)?,
-            // A restore stages rows in the layer of a dropped collection.
-            closed_at: if layer.staging.is_some() { None } else { layer.closed_at },
-            copies_to: layer.copies_to(),
-            windows: visibility::windows(&self.transaction, id, layer)?,
+/// Deletes the rows in `removed.pending`. Call it before versions are read again, and before
+/// any other write: the hash chain depends on the order of the writes.
+fn delete_pending(tx: &mut Transaction<'_>, removed: &mut Removed) {
+    tx.rows.single_delete_all(Family::Records, &mut removed.pending);
+}
+
+/// Whether the newest version of a key is a tombstone, or has expired by a time.
+fn is_newest_invisible(
+    tx: &Transaction<'_>,
+    versions_prefix: Vec<u8>,
+    time: CommitTime,
+) -> Result<bool, StateError> {
+    let range = KeyRange::of_prefix(Family::Records, versions_prefix);
+    let newest = versions(tx, &range).next().transpose()?;
+    Ok(newest.is_some_and(|VersionRow { version, .. }| {
+        version.is_tombstone || version.expires.is_some_and(|deadline| deadline.has_passed(time))
+    }))
+}
+
+/// Finishes a pass that has processed all keys: deletes the range deletions that no longer hide
+/// anything.
+fn end_pass(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    mut layer: Layer,
+    pass: &Pass,
+    deletions: &[RangeDeletion],
+) -> Result<(), StateError> {
+    if layer.below.is_empty() {
+        // No lower index can have been retained since the pass began.
+        let passed = oldest_readable(tx, id, &layer)?.index.min(pass.lowest_retained);
+        for deletion in deletions.iter().filter(|deletion| deletion.index <= passed) {
+            remove_range_deletion(tx, id, deletion);
+            subtract(&mut layer.stored.ranges, 1)?;
+        }
+    }
+    let stored = &mut layer.stored;
+    stored.superseded += pass.deferred;
+    stored.retained += pass.retained;
+    stored.next_expiry = earliest(stored.next_expiry, pass.next_expiry);
+    collections::put_layer(tx, id, &layer)
+}
+
+fn remove_range_deletion(tx: &mut Transaction<'_>, layer: LayerId, deletion: &RangeDeletion) {
+    let key = Key::Range { layer, start: deletion.start.clone(), index: deletion.index };
+    tx.rows.single_delete(Family::Ranges, key.encode());
+}
+
+/// Deletes the remaining rows of a layer without records.
+fn remove_layer(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &Layer,
+    deletions: &[RangeDeletion],
+) -> Result<(), StateError> {
+    deletions.iter().for_each(|deletion| remove_range_deletion(tx, id, deletion));
+    upkeep::remove_expiry_index(tx, id, layer)?;
+    materialize::release_all(tx, id, &layer.below)?;
+    let collection_id = layer.collection_id;
+    // Only references that are deleted with the collection are left.
+    for ((index, owner), _) in rows::retentions(id).all(tx)? {
+        // The base of a clone stays, and tells later merges that its source was dropped.
+        if let RetainedBy::Tag { collection_id, name } = owner.clone() {
+            deadlines::set_deadline(tx, Expiring::Tag(collection_id, name.clone()), None)?;
+            tx.delete(&Key::Tag { collection_id, name });
+        }
+        tx.delete(&Key::Retention { layer: id, index, owner });
+    }
+    tx.delete(&Key::Layer(id));
+    visibility::remove_visibility(tx, id, layer)?;
+
+    // The newest descriptor of a dropped collection records the drop, and stays until its last
+    // layer is removed.
+    let descriptors = rows::descriptors(collection_id).all(tx)?;
+    let mut is_last = true;
+    for (_, descriptor) in &descriptors {
+        is_last &= tx.find::<Layer>(&Key::Layer(descriptor.layer))?.is_none();
+    }
+    if is_last {
+        quota::unregister_incoming(tx, collection_id)?;
+        log::clear_log(tx, collection_id)?;
+        publish::set_merge_base(tx, collection_id, None)?;
+    }
+    for (age, (index, descriptor)) in descriptors.into_iter().enumerate() {
+        if age == 0 && descriptor.layer == id {
+            // The last layer is removed, so the collection cannot be restored.
+            let name = name_in(&descriptor)?;
+            tx.delete(&Key::Dropped { name, collection_id });
+        }
+        if is_last || (age > 0 && descriptor.layer == id) {
+            tx.delete(&Key::Descriptor { collection_id, index });
+        }
+    }
+    Ok(())
+}
+
+pub fn trim_changes(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    to: Index,
+) -> Result<Purged, RequestError> {
+    let mut removed = Removed::default();
+    let Some(mut layer) = tx.find::<Layer>(&Key::Layer(id))? else {
+        return Ok(removed.purged(true));
+    };
+    let slots = Slots::load(tx)?;
+    let to = match is_dead(tx, id, &layer)? {
+        true => to,
+        false => {
+            // The GC horizon does not move during a pass.
+            if layer.pass.is_none() {
+                advance_horizon(tx, &mut layer)?;
+            }
+            let horizon = layer.gc_horizon.index;
+            to.min(slots.trim_limit(tx, (id, &layer), horizon, tx.time())?)
+        }
+    };
+    // All changes of a large merge have one version.
+    let versions = change_log::version_floor(&layer)..=to;
+    let groups = change_log::oldest_groups(tx, id, versions, TRIMMED_CHANGES_MAX)?;
+    if let Some(&GroupSummary { version: index, .. }) = groups.last() {
+        let published = published_at(tx, id, &layer, index)?;
+        let window = visibility::window_at(tx, id, &layer, index)?;
+        layer.changes.trimmed_to = window.map_or(published.unwrap_or(index), |window| window.end);
+        slots::mark_lost_slots(tx, &slots, &layer, layer.changes.trimmed_to)?;
+    }
+    if let Some(lost_to) = upkeep::trim_expiries(tx, id, &mut layer, to)? {
+        slots::mark_lost_slots(tx, &slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
+    }
+    for group in groups {
+        removed.add(group.row_bytes);
+        change_log::remove_group(tx, &mut layer, group);
+    }
+    watermarks::trim_watermarks(tx, id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
+    windows::trim_windows(tx, id, &layer)?;
+    tx.put(&Key::Layer(id), &layer);
+    Ok(removed.purged(true))
+}
+
+/// Deletes the commit times up to `to_ms` that are below the GC horizons of all layers. Keeps the
+/// newest of these times, because it tells the last index committed by the lowest horizon.
+pub fn trim_times(tx: &mut Transaction<'_>, to_ms: u64) -> Result<Purged, RequestError> {
+    let horizons = tx.state.counters.horizons;
+    if horizons.floor_ms < to_ms || horizons.pass.is_some() {
+        tx.state.counters.horizons = move_horizons(tx, horizons)?;
+    }
+    let Horizons { floor_ms, pass } = tx.state.counters.horizons;
+    let to = to_ms.min(floor_ms);
+    let done = pass.is_none();
+    let mut removed = Removed::default();
+    let Some(newest) = last_commit(tx, to)? else {
+        return Ok(removed.purged(done));
+    };
+    let end = Key::Time(newest.time.monotonic_ms).encode();
+    let older = KeyRange { end, ..rows::times().range };
+    let rows: Result<Vec<_>, _> = older.rows(tx).collect();
+    for (key, row) in rows? {
+        removed.add((key.len() + row.len()) as u64);
+        tx.delete(&Key::decode(Family::Times, &key)?);
+    }
+    Ok(removed.purged(done))
+}
+
+/// Continues the search for the lowest GC horizon with one page of layers. It moves their horizons,
+/// because layers without writes have no passes that would do this.
+///
+/// The result stays true: a horizon never moves back, and a new layer has a higher id than all others.
+fn move_horizons(tx: &mut Transaction<'_>, horizons: Horizons) -> Result<Horizons, StateError> {
+    let (from, mut lowest_ms) = horizons.pass.unwrap_or((0, tx.time().monotonic_ms));
+    let page = rows::layers().starting_at(&Key::Layer(from)).rows(tx);
+    let mut page: Vec<_> = page.take(HORIZONS_MOVED_MAX + 1).collect::<Result<_, _>>()?;
+    let next = page.drain(page.len().min(HORIZONS_MOVED_MAX)..).next();
+    // Most layers have a history of the same length.
+    let mut by_history = BTreeMap::new();
+    let holds = Holds::load(tx)?;
+    for (id, mut layer) in page {
+        let history_ms = layer.settings.history_ms;
+        let horizon = match by_history.entry(history_ms) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => *unknown.insert(horizon(tx, history_ms)?.unwrap_or_default()),
         };
-        let below = ReadView::below_layer(layer, self.index(), BEFORE_EXPIRY);
-        let mut lookup = Lookup::new(&self.transaction);
-        let decisions = keys.iter().map(|key| {
-            let over_key = deletions.iter().filter(|deletion| deletion.covers(&key.key));
-            let over_key: Vec<Index> = over_key.map(|deletion| deletion.index).collect();
-            let hides_value = || Ok(lookup.find(&below, &key.key, |_, _| ())?.is_some());
-            rules.decide(key, &over_key, hides_value)
-        });
-        decisions.collect()
+        let horizon = holds.limit(&layer, horizon);
+        if layer.pass.is_none() && layer.staging.is_none() && layer.gc_horizon < horizon {
+            layer.gc_horizon = horizon;
+            tx.put(&Key::Layer(id), &layer);
+        }
+        lowest_ms = lowest_ms.min(layer.gc_horizon.time.monotonic_ms);
     }
-
-    fn begin_pass(&self, id: LayerId, layer: &mut Layer) -> Result<Pass, StateError> {
-        self.advance_horizon(layer)?;
-        let retained = retained_commits(&self.transaction, id)?;
-        let everything = is_dead(&self.transaction, id, layer)?;
-        layer.passed_ms = self.time().monotonic_ms;
-        let Copies { wanted, complete, .. } = layer.copies;
-        layer.copies = Copies { wanted, complete, ..Copies::default() };
-        let stored = &mut layer.stored;
-        // Writes during the pass are counted from here on.
-        stored.superseded = 0;
-        stored.retained = 0;
-        stored.next_expiry = None;
-        Ok(Pass {
-            lowest_retained: retained.first().map_or(Index::MAX, |lowest| lowest.index),
-            next_key: Vec::new(),
-            next_above: 0,
-            everything,
-            met_staging: false,
-            next_expiry: None,
-            deferred: 0,
-            retained: 0,
-        })
-    }
-
-    /// Moves the GC horizon to the start of the collection's history; never back, and not while a
-    /// merge stages rows.
-    fn advance_horizon(&self, layer: &mut Layer) -> Result<(), StateError> {
-        if layer.staging.is_some() {
-            return Ok(());
-        }
-        let horizon = self.horizon(layer.settings.history_ms)?.unwrap_or_default();
-        let horizon = Holds::load(&self.transaction)?.limit(layer, horizon);
-        layer.gc_horizon = layer.gc_horizon.max(horizon);
-        Ok(())
-    }
-
-    fn horizon(&self, history_ms: u64) -> Result<Option<Commit>, StateError> {
-        last_of_age(&self.transaction, self.time(), history_ms)
-    }
-
-    /// Deletes the obsolete versions of a key, and counts the others.
-    fn collect_key(
-        &mut self,
-        (id, oldest): (LayerId, CommitTime),
-        key: &KeyVersions,
-        decisions: &[GcDecision],
-        layer: &mut Layer,
-        pass: &mut Pass,
-        removed: &mut Removed,
-    ) -> Result<(), StateError> {
-        let versions_prefix = versions_of(id, &key.key);
-        let copies_to = layer.copies_to();
-        let removed_before = removed.rows;
-        for (position, (version, decision)) in key.versions.iter().zip(decisions).enumerate() {
-            match decision {
-                // The tombstone is deleted later, together with the versions that it hides. They
-                // are retained, were deleted above the GC horizon, or belong to another step.
-                GcDecision::Keep if layer.below.is_empty() && version.is_tombstone => {
-                    pass.retained += 1;
-                }
-                GcDecision::Keep => {}
-                GcDecision::Defer => pass.deferred += 1,
-                GcDecision::Pinned => pass.retained += 1,
-                GcDecision::Delete => {
-                    removed.pending.push(version_row(&versions_prefix, version.index));
-                    if !version.chunks.is_empty() || !key.is_complete() {
-                        self.delete_pending(removed);
-                    }
-                    let file_bytes =
-                        self.count_references(Some(layer.collection_id), &version.chunks, -1)?;
-                    removed.add(version.bytes);
-                    removed.of_publications.add(version.index, version.stamp);
-                    layer.type_bytes =
-                        layer.type_bytes.saturating_sub(type_charge(version.type_bytes));
-                    let stored = &mut layer.stored;
-                    subtract(&mut stored.versions, 1)?;
-                    subtract(&mut stored.bytes, version.bytes)?;
-                    stored.file_bytes = stored.file_bytes.saturating_sub(file_bytes);
-                    if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
-                        counts.inexact |= version.expires.is_some();
-                    }
-                    // The staged row above this version may still be rolled back, or the pass may
-                    // have seen a staged row that was rolled back since.
-                    let may_be_below_staged =
-                        layer.staging.is_some() || (key.newer.is_some() && pass.met_staging);
-                    layer.counts.inexact |= may_be_below_staged && version.expires.is_some();
-                    // An expired value counts as a record until it is deleted. A pass that deletes
-                    // a whole layer does not update the counts: it may read the newest version of a
-                    // key twice.
-                    let counts = &mut layer.counts;
-                    let is_newest = position == 0 && key.newer.is_none();
-                    let is_counted =
-                        !pass.everything && !counts.inexact && version.index > copies_to;
-                    if is_newest && !version.is_tombstone && is_counted {
-                        subtract(&mut counts.records, 1)?;
-                        subtract(&mut counts.bytes, version.bytes)?;
-                    }
-                    continue;
-                }
-            }
-            // A kept value that expired below the horizon is retained, or hides a value in a layer
-            // below: it cannot be deleted merely because time passes.
-            if let Some(deadline) = version.expires
-                && !deadline.has_passed(oldest)
-            {
-                pass.next_expiry = earliest(pass.next_expiry, Some(deadline));
-            }
-        }
-        if removed.rows > removed_before
-            && !key.is_complete()
-            && self.is_newest_invisible(versions_prefix, oldest)?
-        {
-            // A pass that reads all remaining versions of the key in one step may be able to delete
-            // the newest version, too. So another pass is due immediately.
-            pass.next_expiry = Some(RunningTime::default());
-        }
-        Ok(())
-    }
-
-    /// Deletes the rows in `removed.pending`. Call it before versions are read again, and before
-    /// any other write: the hash chain depends on the order of the writes.
-    fn delete_pending(&mut self, removed: &mut Removed) {
-        self.transaction.single_delete_all(Family::Records, &mut removed.pending);
-    }
-
-    /// Whether the newest version of a key is a tombstone, or has expired by a time.
-    fn is_newest_invisible(
-        &self,
-        versions_prefix: Vec<u8>,
-        time: CommitTime,
-    ) -> Result<bool, StateError> {
-        let range = KeyRange::of_prefix(Family::Records, versions_prefix);
-        let newest = versions(&self.transaction, &range).next().transpose()?;
-        Ok(newest.is_some_and(|VersionRow { version, .. }| {
-            version.is_tombstone
-                || version.expires.is_some_and(|deadline| deadline.has_passed(time))
-        }))
-    }
-
-    /// Finishes a pass that has processed all keys: deletes the range deletions that no longer hide
-    /// anything.
-    fn end_pass(
-        &mut self,
-        id: LayerId,
-        mut layer: Layer,
-        pass: &Pass,
-        deletions: &[RangeDeletion],
-    ) -> Result<(), StateError> {
-        if layer.below.is_empty() {
-            // No lower index can have been retained since the pass began.
-            let passed =
-                oldest_readable(&self.transaction, id, &layer)?.index.min(pass.lowest_retained);
-            for deletion in deletions.iter().filter(|deletion| deletion.index <= passed) {
-                self.remove_range_deletion(id, deletion);
-                subtract(&mut layer.stored.ranges, 1)?;
-            }
-        }
-        let stored = &mut layer.stored;
-        stored.superseded += pass.deferred;
-        stored.retained += pass.retained;
-        stored.next_expiry = earliest(stored.next_expiry, pass.next_expiry);
-        self.put_layer(id, &layer)
-    }
-
-    fn remove_range_deletion(&mut self, layer: LayerId, deletion: &RangeDeletion) {
-        let key = Key::Range { layer, start: deletion.start.clone(), index: deletion.index };
-        self.transaction.single_delete(Family::Ranges, key.encode());
-    }
-
-    /// Deletes the remaining rows of a layer without records.
-    fn remove_layer(
-        &mut self,
-        id: LayerId,
-        layer: &Layer,
-        deletions: &[RangeDeletion],
-    ) -> Result<(), StateError> {
-        deletions.iter().for_each(|deletion| self.remove_range_deletion(id, deletion));
-        self.remove_expiry_index(id, layer)?;
-        self.release_all(id, &layer.below)?;
-        let collection_id = layer.collection_id;
-        // Only references that are deleted with the collection are left.
-        for ((index, owner), _) in rows::retentions(id).all(&self.transaction)? {
-            // The base of a clone stays, and tells later merges that its source was dropped.
-            if let RetainedBy::Tag { collection_id, name } = owner.clone() {
-                self.set_deadline(Expiring::Tag(collection_id, name.clone()), None)?;
-                self.transaction.delete(&Key::Tag { collection_id, name });
-            }
-            self.transaction.delete(&Key::Retention { layer: id, index, owner });
-        }
-        self.transaction.delete(&Key::Layer(id));
-        self.remove_visibility(id, layer)?;
-
-        // The newest descriptor of a dropped collection records the drop, and stays until its last
-        // layer is removed.
-        let descriptors = rows::descriptors(collection_id).all(&self.transaction)?;
-        let mut is_last = true;
-        for (_, descriptor) in &descriptors {
-            is_last &= self.find::<Layer>(&Key::Layer(descriptor.layer))?.is_none();
-        }
-        if is_last {
-            self.unregister_incoming(collection_id)?;
-            self.clear_log(collection_id)?;
-            self.set_merge_base(collection_id, None)?;
-        }
-        for (age, (index, descriptor)) in descriptors.into_iter().enumerate() {
-            if age == 0 && descriptor.layer == id {
-                // The last layer is removed, so the collection cannot be restored.
-                let name = name_in(&descriptor)?;
-                self.transaction.delete(&Key::Dropped { name, collection_id });
-            }
-            if is_last || (age > 0 && descriptor.layer == id) {
-                self.transaction.delete(&Key::Descriptor { collection_id, index });
-            }
-        }
-        Ok(())
-    }
-
-    pub fn trim_changes(&mut self, id: LayerId, to: Index) -> Result<Purged, RequestError> {
-        let mut removed = Removed::default();
-        let Some(mut layer) = self.find::<Layer>(&Key::Layer(id))? else {
-            return Ok(removed.purged(true));
-        };
-        let slots = Slots::load(&self.transaction)?;
-        let to = match is_dead(&self.transaction, id, &layer)? {
-            true => to,
-            false => {
-                // The GC horizon does not move during a pass.
-                if layer.pass.is_none() {
-                    self.advance_horizon(&mut layer)?;
-                }
-                let horizon = layer.gc_horizon.index;
-                to.min(slots.trim_limit(&self.transaction, (id, &layer), horizon, self.time())?)
-            }
-        };
-        // All changes of a large merge have one version.
-        let versions = change_log::version_floor(&layer)..=to;
-        let groups =
-            change_log::oldest_groups(&self.transaction, id, versions, TRIMMED_CHANGES_MAX)?;
-        if let Some(&GroupSummary { version: index, .. }) = groups.last() {
-            let published = published_at(&self.transaction, id, &layer, index)?;
-            let window = visibility::window_at(&self.transaction, id, &layer, index)?;
-            layer.changes.trimmed_to =
-                window.map_or(published.unwrap_or(index), |window| window.end);
-            self.mark_lost_slots(&slots, &layer, layer.changes.trimmed_to)?;
-        }
-        if let Some(lost_to) = self.trim_expiries(id, &mut layer, to)? {
-            self.mark_lost_slots(&slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
-        }
-        for group in groups {
-            removed.add(group.row_bytes);
-            self.remove_group(&mut layer, group);
-        }
-        self.trim_watermarks(id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
-        self.trim_windows(id, &layer)?;
-        self.transaction.put(&Key::Layer(id), &layer);
-        Ok(removed.purged(true))
-    }
-
-    /// Deletes the commit times up to `to_ms` that are below the GC horizons of all layers. Keeps the
-    /// newest of these times, because it tells the last index committed by the lowest horizon.
-    pub fn trim_times(&mut self, to_ms: u64) -> Result<Purged, RequestError> {
-        let horizons = self.state.counters.horizons;
-        if horizons.floor_ms < to_ms || horizons.pass.is_some() {
-            self.state.counters.horizons = self.move_horizons(horizons)?;
-        }
-        let Horizons { floor_ms, pass } = self.state.counters.horizons;
-        let to = to_ms.min(floor_ms);
-        let done = pass.is_none();
-        let mut removed = Removed::default();
-        let Some(newest) = last_commit(&self.transaction, to)? else {
-            return Ok(removed.purged(done));
-        };
-        let end = Key::Time(newest.time.monotonic_ms).encode();
-        let older = KeyRange { end, ..rows::times().range };
-        let rows: Result<Vec<_>, _> = older.rows(&self.transaction).collect();
-        for (key, row) in rows? {
-            removed.add((key.len() + row.len()) as u64);
-            self.transaction.delete(&Key::decode(Family::Times, &key)?);
-        }
-        Ok(removed.purged(done))
-    }
-
-    /// Continues the search for the lowest GC horizon with one page of layers. It moves their horizons,
-    /// because layers without writes have no passes that would do this.
-    ///
-    /// The result stays true: a horizon never moves back, and a new layer has a higher id than all others.
-    fn move_horizons(&mut self, horizons: Horizons) -> Result<Horizons, StateError> {
-        let (from, mut lowest_ms) = horizons.pass.unwrap_or((0, self.time().monotonic_ms));
-        let page = rows::layers().starting_at(&Key::Layer(from)).rows(&self.transaction);
-        let mut page: Vec<_> = page.take(HORIZONS_MOVED_MAX + 1).collect::<Result<_, _>>()?;
-        let next = page.drain(page.len().min(HORIZONS_MOVED_MAX)..).next();
-        // Most layers have a history of the same length.
-        let mut by_history = BTreeMap::new();
-        let holds = Holds::load(&self.transaction)?;
-        for (id, mut layer) in page {
-            let history_ms = layer.settings.history_ms;
-            let horizon = match by_history.entry(history_ms) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(unknown) => {
-                    *unknown.insert(self.horizon(history_ms)?.unwrap_or_default())
-                }
-            };
-            let horizon = holds.limit(&layer, horizon);
-            if layer.pass.is_none() && layer.staging.is_none() && layer.gc_horizon < horizon {
-                layer.gc_horizon = horizon;
-                self.transaction.put(&Key::Layer(id), &layer);
-            }
-            lowest_ms = lowest_ms.min(layer.gc_horizon.time.monotonic_ms);
-        }
-        Ok(match next {
-            Some((id, _)) => Horizons { pass: Some((id, lowest_ms)), ..horizons },
-            None => Horizons { floor_ms: lowest_ms.max(horizons.floor_ms), pass: None },
-        })
-    }
+    Ok(match next {
+        Some((id, _)) => Horizons { pass: Some((id, lowest_ms)), ..horizons },
+        None => Horizons { floor_ms: lowest_ms.max(horizons.floor_ms), pass: None },
+    })
 }
 
 #[derive(Default)]

@@ -16,9 +16,10 @@
 use ratoon_model::types::{Code, Failure};
 
 use super::messages::{Merge, MergePart};
-use crate::state::apply::Execution;
 use crate::state::error::RequestError;
 use crate::state::stored::Layer;
+use crate::state::transaction::Transaction;
+use crate::state::visibility::windows;
 use crate::state::write::SortedRecords;
 
 fn written_during_load(part: &MergePart, key: &[u8]) -> RequestError {
@@ -27,31 +28,28 @@ fn written_during_load(part: &MergePart, key: &[u8]) -> RequestError {
     Failure::new(Code::MergeConflict, message).hint(hint).into()
 }
 
-impl Execution<'_> {
-    /// Fails if a client has written a key of this run since the load began.
-    pub(super) fn refuse_written_keys(
-        &self,
-        part: &MergePart,
-        layer: &Layer,
-        run: &SortedRecords<'_>,
-    ) -> Result<(), RequestError> {
-        match self.written_in_window(part.target_layer, layer, run)?.first() {
-            Some(key) => Err(written_during_load(part, key)),
-            None => Ok(()),
-        }
+/// Fails if a client has written a key of this run since the load began.
+pub(super) fn refuse_written_keys(
+    tx: &Transaction<'_>,
+    part: &MergePart,
+    layer: &Layer,
+    run: &SortedRecords<'_>,
+) -> Result<(), RequestError> {
+    match windows::written_in_window(tx, part.target_layer, layer, run)?.first() {
+        Some(key) => Err(written_during_load(part, key)),
+        None => Ok(()),
     }
+}
 
-    /// Fails if the merge is a load. Call it for a key that has a staged row, and that a client has
-    /// written.
-    pub(super) fn refuse_loaded_key(
-        &self,
-        merge: &Merge,
-        part: &MergePart,
-        key: &[u8],
-    ) -> Result<(), RequestError> {
-        if merge.is_load() {
-            return Err(written_during_load(part, key));
-        }
-        Ok(())
+/// Fails if the merge is a load. Call it for a key that has a staged row, and that a client has
+/// written.
+pub(super) fn refuse_loaded_key(
+    merge: &Merge,
+    part: &MergePart,
+    key: &[u8],
+) -> Result<(), RequestError> {
+    if merge.is_load() {
+        return Err(written_during_load(part, key));
     }
+    Ok(())
 }

@@ -18,11 +18,11 @@ use ratoon_model::limits::KIB;
 use ratoon_model::proto::v1::PackedBytes;
 use ratoon_model::types::Index;
 
-use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::read::merge_iterator::ScanBudget;
 use crate::state::rows;
+use crate::state::transaction::Transaction;
 
 /// The size limit of a group. It is small, because a run of scattered keys rewrites a group for
 /// each key.
@@ -68,65 +68,61 @@ pub fn is_kept(view: &dyn View, load: Index, key: &[u8]) -> Result<bool, StateEr
     Ok(group.is_some_and(|group| group.keys.iter().any(|kept| kept == key)))
 }
 
-impl Execution<'_> {
-    /// Adds keys to the kept keys of a load. The keys must ascend.
-    pub(super) fn add_kept_keys(
-        &mut self,
-        load: Index,
-        mut keys: &[&[u8]],
-    ) -> Result<(), StateError> {
-        while let Some(first) = keys.first() {
-            let Some(group) = group_for(&self.transaction, load, first)? else { break };
-            self.count_metadata(GROUP_BYTES.max(group.keys.data.len()) as u64);
-            let (within, later) = keys.split_at(keys.partition_point(|key| **key <= *group.last));
-            let mut united = Vec::from_iter(group.keys.iter());
-            united.extend(within);
-            united.sort();
-            united.dedup();
-            // The last of the new groups replaces the row of the old group.
-            self.store_kept_keys(load, &united);
-            keys = later;
-        }
-        self.store_kept_keys(load, keys);
-        Ok(())
+/// Adds keys to the kept keys of a load. The keys must ascend.
+pub(super) fn add_kept_keys(
+    tx: &mut Transaction<'_>,
+    load: Index,
+    mut keys: &[&[u8]],
+) -> Result<(), StateError> {
+    while let Some(first) = keys.first() {
+        let Some(group) = group_for(tx, load, first)? else { break };
+        tx.count_metadata(GROUP_BYTES.max(group.keys.data.len()) as u64);
+        let (within, later) = keys.split_at(keys.partition_point(|key| **key <= *group.last));
+        let mut united = Vec::from_iter(group.keys.iter());
+        united.extend(within);
+        united.sort();
+        united.dedup();
+        // The last of the new groups replaces the row of the old group.
+        store_kept_keys(tx, load, &united);
+        keys = later;
     }
+    store_kept_keys(tx, load, keys);
+    Ok(())
+}
 
-    fn store_kept_keys(&mut self, load: Index, keys: &[&[u8]]) {
-        let Some(last) = keys.last() else { return };
-        let bytes: usize = keys.iter().map(|key| key.len() + size_of::<u32>()).sum();
-        if bytes > GROUP_BYTES && keys.len() > 1 {
-            let (lower, upper) = keys.split_at(keys.len() / 2);
-            self.store_kept_keys(load, lower);
-            self.store_kept_keys(load, upper);
-            return;
-        }
-        let row = Key::KeptKeys(load, Bytes::copy_from_slice(last));
-        self.transaction.put_message(&row, &PackedBytes::from_iter(keys.iter().copied()));
+fn store_kept_keys(tx: &mut Transaction<'_>, load: Index, keys: &[&[u8]]) {
+    let Some(last) = keys.last() else { return };
+    let bytes: usize = keys.iter().map(|key| key.len() + size_of::<u32>()).sum();
+    if bytes > GROUP_BYTES && keys.len() > 1 {
+        let (lower, upper) = keys.split_at(keys.len() / 2);
+        store_kept_keys(tx, load, lower);
+        store_kept_keys(tx, load, upper);
+        return;
     }
+    let row = Key::KeptKeys(load, Bytes::copy_from_slice(last));
+    tx.put_message(&row, &PackedBytes::from_iter(keys.iter().copied()));
+}
 
-    /// Deletes the groups from a key on, as far as the budget reaches. Returns the key at which to continue.
-    pub(super) fn clear_kept_keys(
-        &mut self,
-        load: Index,
-        from: Bytes,
-        mut budget: ScanBudget,
-    ) -> Result<Option<Bytes>, StateError> {
-        let mut cleared = Vec::new();
-        let mut next = None;
-        for group in
-            rows::kept_keys(load).starting_at(&Key::KeptKeys(load, from)).rows(&self.transaction)
-        {
-            let (last, row) = group?;
-            if budget.is_spent() {
-                next = Some(last);
-                break;
-            }
-            budget = budget.minus(ScanBudget { rows: 1, bytes: row.0.len() as u64 });
-            cleared.push(last);
+/// Deletes the groups from a key on, as far as the budget reaches. Returns the key at which to continue.
+pub(super) fn clear_kept_keys(
+    tx: &mut Transaction<'_>,
+    load: Index,
+    from: Bytes,
+    mut budget: ScanBudget,
+) -> Result<Option<Bytes>, StateError> {
+    let mut cleared = Vec::new();
+    let mut next = None;
+    for group in rows::kept_keys(load).starting_at(&Key::KeptKeys(load, from)).rows(tx) {
+        let (last, row) = group?;
+        if budget.is_spent() {
+            next = Some(last);
+            break;
         }
-        for last in cleared {
-            self.transaction.delete(&Key::KeptKeys(load, last));
-        }
-        Ok(next)
+        budget = budget.minus(ScanBudget { rows: 1, bytes: row.0.len() as u64 });
+        cleared.push(last);
     }
+    for last in cleared {
+        tx.delete(&Key::KeptKeys(load, last));
+    }
+    Ok(next)
 }

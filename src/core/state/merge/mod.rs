@@ -26,16 +26,16 @@
 //! | `rearrange.rs` | drops, renames and restores collections in that entry |
 //! | `undo.rs` | begins a restore or a revert |
 
-mod cancel;
+pub mod cancel;
 mod conflicts;
 mod kept_keys;
-mod load;
+pub mod load;
 pub mod messages;
-mod publish;
-mod rearrange;
+pub mod publish;
+pub mod rearrange;
 mod replace;
-mod steps;
-mod undo;
+pub mod steps;
+pub mod undo;
 
 use bytes::Bytes;
 use prost::Message;
@@ -51,19 +51,23 @@ use ratoon_model::types::{
 
 use self::messages::merge::Phase;
 use self::messages::{Merge, MergeAddition, MergePart};
-use super::apply::Execution;
+use self::publish::publish_merge;
+use self::rearrange::{plan_branch, require_same_names};
+use self::steps::begin_attempt;
+use super::collections::{clones, log, retention};
 use super::error::{RequestError, StateError};
 use super::key::{Key, RetainedBy};
-use super::quotas::{FULL_OVERDRAFT, with_overhead};
+use super::quotas::{self, FULL_OVERDRAFT, estimate, with_overhead};
 use super::read::branch::{Branch, Direction, Member, Pair, is_changed_since, members, source_of};
 use super::read::diff::{Choice, Comparison, Difference, Resolver};
 use super::read::lookup::Value;
 use super::read::merge_iterator::ScanBudget;
 use super::read::read_view::{ReadView, require_applied};
 use super::stored::{Commit, Layer};
+use super::transaction::Transaction;
 use super::visibility::require_idle;
 use super::write::{Values, shown_key};
-use super::{epochs, namesakes, rows};
+use super::{epochs, namesakes, rows, slots};
 
 /// The work charged for each row that a merge reads, so that a writer cannot monopolize the
 /// applier.
@@ -246,320 +250,315 @@ fn target_has_changed(target: impl std::fmt::Display) -> Failure {
     .hint("`ratoon diff` shows what a merge would change now")
 }
 
-impl Execution<'_> {
-    /// Merges or updates a clone. `step_rows` limits the rows that one entry compares.
-    pub fn merge(
-        &mut self,
-        clone: &Scope,
-        options: MergeOptions,
-        step_rows: u32,
-    ) -> Result<v1::MergeResponse, RequestError> {
-        let direction = Direction::of(options.update, &options.revision)?;
-        let source = source_of(&self.transaction, clone)?;
-        if let Some(client) = &self.client {
-            let permission =
-                if direction == Direction::Update { Permission::Read } else { Permission::Own };
-            client.require_indirect(
-                &source.namespace,
-                permission,
-                format_args!("the source of {clone}"),
-            )?;
-        }
-        let [target, from] = direction.sides(clone, &source);
-        let unchanged_since = self.check_conditions(target, &options)?;
-        let from_index = self.revision_index(from, &options.revision)?;
-        let kind = match direction {
-            Direction::Update => Kind::Update,
-            Direction::Merge => Kind::Merge,
-        };
-        let mut merge = Merge {
-            rules: Some(options.rules),
-            unchanged_since,
-            step_rows,
-            ..self.new_merge(
-                &clone.namespace,
-                target,
-                from_index,
-                self.log_entry(kind, options.note),
-            )
-        };
-        let Branch { pairs, additions } =
-            self.plan_branch(&mut merge, clone, direction, from_index)?;
-        for pair in &pairs {
-            merge.parts.push(self.new_part(pair, direction, from_index)?);
-        }
-        let mut added_bytes = 0_u64;
-        let mut budget = ScanBudget::of_step(0);
-        for member in &additions {
-            let theirs = self.content_at(member, from_index)?;
-            self.retain_side(&theirs)?;
-            // The additions of an update are clones, which store nothing.
-            if direction == Direction::Merge {
-                let counts = self.layer(theirs.top().layer)?.published_counts();
-                let record_bytes = with_overhead(counts.bytes, counts.records);
-                let file_bytes = self.estimate_file_bytes(&theirs, Bytes::new(), &mut budget)?;
-                added_bytes = added_bytes.saturating_add(record_bytes).saturating_add(file_bytes);
-            }
-            merge.additions.push(MergeAddition {
-                from: Some((&member.name).into()),
-                theirs: Some(theirs.top()),
-            });
-        }
-        if added_bytes > 0 {
-            self.require_quota(&target.namespace, added_bytes)?;
-        }
-        self.begin_merge(merge)
-    }
-
-    fn new_merge(
-        &self,
-        namespace: &Name,
-        target: &Scope,
-        from_index: Index,
-        entry: v1::LogEntry,
-    ) -> Merge {
-        let began_index = self.index();
-        let target = target.to_string();
-        let status = v1::MergeResponse { began_index, target, from_index, ..Default::default() };
-        Merge {
-            namespace: namespace.to_string(),
-            status: Some(status),
-            entry: Some(entry),
-            ..Merge::default()
-        }
-    }
-
-    /// Checks the preconditions of a merge. Returns the index of `if_unchanged_since`, if that
-    /// option is set.
-    fn check_conditions(
-        &self,
-        target: &Scope,
-        options: &MergeOptions,
-    ) -> Result<Option<Index>, RequestError> {
-        if let Some(expected) = options.target.as_ref().filter(|expected| *expected != target) {
-            let message = format!("the target is {target}, not {expected}");
-            let hint = "a clone is merged into what it was cloned from";
-            return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
-        }
-        let Some(revision) = &options.if_unchanged_since else { return Ok(None) };
-        let index = self.past_index(self.revision_index(target, revision)?)?;
-        self.require_unchanged(target, index).map(|()| Some(index))
-    }
-
-    fn require_unchanged(&self, target: &Scope, since: Index) -> Result<(), RequestError> {
-        self.require_same_names(target, since)?;
-        for (member, _) in members(&self.transaction, target, Index::MAX)? {
-            if is_changed_since(&self.transaction, member.id, since)? {
-                return Err(target_has_changed(member.name).into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails unless the index is this entry, or an earlier one of this cluster.
-    fn past_index(&self, index: Index) -> Result<Index, RequestError> {
-        if index > self.index() {
-            return Err(Failure::new(
-                Code::InvalidArgument,
-                format!("index {index} is in the future"),
-            )
-            .into());
-        }
-        epochs::require_kept(&self.transaction, index).map(|()| index)
-    }
-
-    /// The content of a collection at an index. A review can take longer than the history reaches
-    /// back. So if the index is below the GC horizon, and the collection was not written since,
-    /// this returns its current content.
-    fn content_at(&self, member: &Member, index: Index) -> Result<ReadView, RequestError> {
-        if self.past_index(index)? == self.index() {
-            return Ok(self.current_read_view(member.id)?);
-        }
-        match self.own_revision(&member.name, &Revision::Index(index)) {
-            Err(RequestError::Refused(Failure { code: Code::BelowGcHorizon, .. }))
-                if !is_changed_since(&self.transaction, member.id, index)? =>
-            {
-                Ok(self.current_read_view(member.id)?)
-            }
-            found => found.map(|(_, read_view)| read_view),
-        }
-    }
-
-    fn new_part(
-        &mut self,
-        pair: &Pair,
-        direction: Direction,
-        from_index: Index,
-    ) -> Result<MergePart, RequestError> {
-        let [target, from] = direction.sides(&pair.clone, &pair.source);
-        let layer = self.writable_layer(&target.name)?;
-        self.refuse_opposite_merge(from, target)?;
-        let theirs = self.content_at(from, from_index)?;
-        let clone_index = if direction == Direction::Merge { theirs.index } else { self.index() };
-        let base = pair.base(&self.transaction, clone_index)?;
-        for side in [&theirs].into_iter().chain(&base) {
-            self.retain_side(side)?;
-        }
-        let base = base.as_ref().map(ReadView::top);
-        Ok(MergePart { base, ..MergePart::new(&target.name, layer, &from.name, &theirs) })
-    }
-
-    fn writable_layer(&self, name: &CollectionName) -> Result<u64, RequestError> {
-        let id = self.collection(name)?.layer;
-        let layer = self.layer(id)?;
-        require_idle(name, &layer)?;
-        self.require_writable(name, &layer)?;
-        Ok(id)
-    }
-
-    /// Fails if a merge in the opposite direction is running between the two collections. A
-    /// concurrent merge and update of one pair would leave the pair with two bases.
-    fn refuse_opposite_merge(&self, from: &Member, target: &Member) -> Result<(), RequestError> {
-        let layer_id = self.collection(&from.name)?.layer;
-        let layer = self.layer(layer_id)?;
-        if layer.staging.is_none() {
-            return Ok(());
-        }
-        for row in rows::merges().rows(&self.transaction) {
-            let (_, row) = row?;
-            self.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
-            let parts = rows::decode_message::<Merge>(row)?.parts;
-            if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
-                && let Some(theirs) = part.theirs
-                && self.layer(theirs.layer)?.collection_id == target.id
-            {
-                require_idle(&from.name, &layer)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn retain_side(&mut self, side: &ReadView) -> Result<(), StateError> {
-        let LayerAt { layer, index } = side.top();
-        self.retain_readable(
-            layer,
-            Commit { index, time: side.time },
-            RetainedBy::Merge(self.index()),
-        )
-    }
-
-    /// Writes the whole difference if it fits this entry. Otherwise the staging begins.
-    fn begin_merge(&mut self, mut merge: Merge) -> Result<v1::MergeResponse, RequestError> {
-        self.allow_overdraft(merge.overdraft_bytes());
-        let mut budget = merge.budget();
-        let mut all = Vec::new();
-        let mut choices = Vec::new();
-        let mut is_complete = true;
-        for part in &merge.parts {
-            let (values, next_key) =
-                self.compare_page(&merge, part, &Bytes::new(), &mut budget, &mut choices)?;
-            all.push(values);
-            is_complete =
-                next_key.is_none() && (all.len() == merge.parts.len() || !budget.is_spent());
-            if !is_complete {
-                break;
-            }
-        }
-        if is_complete {
-            merge.count(choices);
-            self.publish_merge(&mut merge, all)?;
-            return Ok(v1::MergeResponse { index: self.index(), ..merge.status_mut().clone() });
-        }
-        let first = all
-            .iter()
-            .flatten()
-            .filter_map(|(key, value)| Some(key.len() + value.as_ref()?.bytes.len()));
-        if let bytes @ 1.. = first.sum::<usize>() {
-            let target: Scope = merge.status_mut().target.parse()?;
-            self.require_quota(&target.namespace, bytes as u64)?;
-        }
-        merge.kept_collections = merge.status_mut().kept_conflicts;
-        self.begin_attempt(&mut merge, false)?;
-        self.require_merge_capacity(&merge)?;
-        merge.enlarge_steps();
-        self.transaction.put_message(&Key::Merge(self.index()), &merge);
-        self.starts_work = true;
-        Ok(merge.status_mut().clone())
-    }
-
-    fn require_merge_capacity(&self, new: &Merge) -> Result<(), RequestError> {
-        let mut own_bytes = ROW_COST_BYTES + new.encoded_len();
-        for row in rows::merges().rows(&self.transaction) {
-            let (_, row) = row?;
-            let bytes = ROW_COST_BYTES + row.0.len();
-            self.count_metadata(bytes as u64);
-            if rows::decode_message::<Merge>(row)?.is_of(self.client_name()) {
-                own_bytes += bytes;
-            }
-        }
-        if own_bytes > MERGES_OF_CLIENT_BYTES_MAX {
-            let message = format!(
-                "the running merges of the client would exceed {MERGES_OF_CLIENT_BYTES_MAX} bytes"
-            );
-            let hint = "wait until one has ended, or resolve fewer keys individually";
-            return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
-        }
-        Ok(())
-    }
-
-    /// The sides of a part, with the target as it is now.
-    fn comparison(
-        &self,
-        merge: &Merge,
-        part: &MergePart,
-        target: &Layer,
-    ) -> Result<Comparison, StateError> {
-        // All sides are read at the same time, so that a record expires on all of them alike.
-        let time = self.time();
-        let side = |LayerAt { layer, index }| {
-            ReadView::of_earlier(
-                &self.transaction,
-                layer,
-                &self.layer(layer)?,
-                Commit { index, time },
-            )
-        };
-        let base = match part.base {
-            Some(base) => Some(side(base)?),
-            None if merge.kind() == Kind::Restore => None,
-            None => Some(ReadView { index: 0, time, layers: Vec::new() }),
-        };
-        let name = part.target.as_ref().map_or("", |target| &target.name);
-        Ok(Comparison {
-            ours: ReadView::of_layer(part.target_layer, target, self.index(), time),
-            theirs: side(part.theirs.unwrap_or_default())?,
-            base,
-            resolver: merge
-                .rules
-                .as_ref()
-                .map(|rules| Resolver::new(rules, name))
-                .unwrap_or_default(),
-        })
-    }
-
-    /// The values to write from a key on, and the key at which the next page begins. That key is None
-    /// after the last page. Adds the resolved conflicts to `choices`.
-    fn compare_page(
-        &self,
-        merge: &Merge,
-        part: &MergePart,
-        from: &Bytes,
-        budget: &mut ScanBudget,
-        choices: &mut Vec<Choice>,
-    ) -> Result<(Values, Option<Bytes>), RequestError> {
-        let target = self.layer(part.target_layer)?;
-        let page = self.comparison(merge, part, &target)?.page(
-            &self.transaction,
-            &merge.bounds_from(from),
-            *budget,
+/// Merges or updates a clone. `step_rows` limits the rows that one entry compares.
+pub fn merge(
+    tx: &mut Transaction<'_>,
+    clone: &Scope,
+    options: MergeOptions,
+    step_rows: u32,
+) -> Result<v1::MergeResponse, RequestError> {
+    let direction = Direction::of(options.update, &options.revision)?;
+    let source = source_of(tx, clone)?;
+    if let Some(client) = &tx.client {
+        let permission =
+            if direction == Direction::Update { Permission::Read } else { Permission::Own };
+        client.require_indirect(
+            &source.namespace,
+            permission,
+            format_args!("the source of {clone}"),
         )?;
-        // Even a merge that is refused has read this much.
-        self.work_bytes
-            .update(|bytes| bytes + page.spent.bytes as usize + page.spent.rows * ROW_COST_BYTES);
-        *budget = budget.minus(page.spent).minus_bytes(self.count_metadata(page.range_bytes));
-        choices.extend(page.choices);
-        let values =
-            page.differences.into_iter().map(|difference| part.accept(&target, difference));
-        Ok((values.collect::<Result<_, _>>()?, page.next_key))
     }
+    let [target, from] = direction.sides(clone, &source);
+    let unchanged_since = check_conditions(tx, target, &options)?;
+    let from_index = clones::revision_index(tx, from, &options.revision)?;
+    let kind = match direction {
+        Direction::Update => Kind::Update,
+        Direction::Merge => Kind::Merge,
+    };
+    let mut merge = Merge {
+        rules: Some(options.rules),
+        unchanged_since,
+        step_rows,
+        ..new_merge(
+            tx,
+            &clone.namespace,
+            target,
+            from_index,
+            log::log_entry(tx, kind, options.note),
+        )
+    };
+    let Branch { pairs, additions } = plan_branch(tx, &mut merge, clone, direction, from_index)?;
+    for pair in &pairs {
+        merge.parts.push(new_part(tx, pair, direction, from_index)?);
+    }
+    let mut added_bytes = 0_u64;
+    let mut budget = ScanBudget::of_step(0);
+    for member in &additions {
+        let theirs = content_at(tx, member, from_index)?;
+        retain_side(tx, &theirs)?;
+        // The additions of an update are clones, which store nothing.
+        if direction == Direction::Merge {
+            let counts = tx.layer(theirs.top().layer)?.published_counts();
+            let record_bytes = with_overhead(counts.bytes, counts.records);
+            let file_bytes = estimate::estimate_file_bytes(tx, &theirs, Bytes::new(), &mut budget)?;
+            added_bytes = added_bytes.saturating_add(record_bytes).saturating_add(file_bytes);
+        }
+        merge
+            .additions
+            .push(MergeAddition { from: Some((&member.name).into()), theirs: Some(theirs.top()) });
+    }
+    if added_bytes > 0 {
+        quotas::require_quota(tx, &target.namespace, added_bytes)?;
+    }
+    begin_merge(tx, merge)
+}
+
+fn new_merge(
+    tx: &Transaction<'_>,
+    namespace: &Name,
+    target: &Scope,
+    from_index: Index,
+    entry: v1::LogEntry,
+) -> Merge {
+    let began_index = tx.index();
+    let target = target.to_string();
+    let status = v1::MergeResponse { began_index, target, from_index, ..Default::default() };
+    Merge {
+        namespace: namespace.to_string(),
+        status: Some(status),
+        entry: Some(entry),
+        ..Merge::default()
+    }
+}
+
+/// Checks the preconditions of a merge. Returns the index of `if_unchanged_since`, if that
+/// option is set.
+fn check_conditions(
+    tx: &Transaction<'_>,
+    target: &Scope,
+    options: &MergeOptions,
+) -> Result<Option<Index>, RequestError> {
+    if let Some(expected) = options.target.as_ref().filter(|expected| *expected != target) {
+        let message = format!("the target is {target}, not {expected}");
+        let hint = "a clone is merged into what it was cloned from";
+        return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
+    }
+    let Some(revision) = &options.if_unchanged_since else { return Ok(None) };
+    let index = past_index(tx, clones::revision_index(tx, target, revision)?)?;
+    require_unchanged(tx, target, index).map(|()| Some(index))
+}
+
+fn require_unchanged(
+    tx: &Transaction<'_>,
+    target: &Scope,
+    since: Index,
+) -> Result<(), RequestError> {
+    require_same_names(tx, target, since)?;
+    for (member, _) in members(tx, target, Index::MAX)? {
+        if is_changed_since(tx, member.id, since)? {
+            return Err(target_has_changed(member.name).into());
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless the index is this entry, or an earlier one of this cluster.
+fn past_index(tx: &Transaction<'_>, index: Index) -> Result<Index, RequestError> {
+    if index > tx.index() {
+        return Err(
+            Failure::new(Code::InvalidArgument, format!("index {index} is in the future")).into()
+        );
+    }
+    epochs::require_kept(tx, index).map(|()| index)
+}
+
+/// The content of a collection at an index. A review can take longer than the history reaches
+/// back. So if the index is below the GC horizon, and the collection was not written since,
+/// this returns its current content.
+fn content_at(
+    tx: &Transaction<'_>,
+    member: &Member,
+    index: Index,
+) -> Result<ReadView, RequestError> {
+    if past_index(tx, index)? == tx.index() {
+        return Ok(clones::current_read_view(tx, member.id)?);
+    }
+    match retention::own_revision(tx, &member.name, &Revision::Index(index)) {
+        Err(RequestError::Refused(Failure { code: Code::BelowGcHorizon, .. }))
+            if !is_changed_since(tx, member.id, index)? =>
+        {
+            Ok(clones::current_read_view(tx, member.id)?)
+        }
+        found => found.map(|(_, read_view)| read_view),
+    }
+}
+
+fn new_part(
+    tx: &mut Transaction<'_>,
+    pair: &Pair,
+    direction: Direction,
+    from_index: Index,
+) -> Result<MergePart, RequestError> {
+    let [target, from] = direction.sides(&pair.clone, &pair.source);
+    let layer = writable_layer(tx, &target.name)?;
+    refuse_opposite_merge(tx, from, target)?;
+    let theirs = content_at(tx, from, from_index)?;
+    let clone_index = if direction == Direction::Merge { theirs.index } else { tx.index() };
+    let base = pair.base(tx, clone_index)?;
+    for side in [&theirs].into_iter().chain(&base) {
+        retain_side(tx, side)?;
+    }
+    let base = base.as_ref().map(ReadView::top);
+    Ok(MergePart { base, ..MergePart::new(&target.name, layer, &from.name, &theirs) })
+}
+
+fn writable_layer(tx: &Transaction<'_>, name: &CollectionName) -> Result<u64, RequestError> {
+    let id = tx.collection(name)?.layer;
+    let layer = tx.layer(id)?;
+    require_idle(name, &layer)?;
+    slots::require_writable(tx, name, &layer)?;
+    Ok(id)
+}
+
+/// Fails if a merge in the opposite direction is running between the two collections. A
+/// concurrent merge and update of one pair would leave the pair with two bases.
+fn refuse_opposite_merge(
+    tx: &Transaction<'_>,
+    from: &Member,
+    target: &Member,
+) -> Result<(), RequestError> {
+    let layer_id = tx.collection(&from.name)?.layer;
+    let layer = tx.layer(layer_id)?;
+    if layer.staging.is_none() {
+        return Ok(());
+    }
+    for row in rows::merges().rows(tx) {
+        let (_, row) = row?;
+        tx.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
+        let parts = rows::decode_message::<Merge>(row)?.parts;
+        if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
+            && let Some(theirs) = part.theirs
+            && tx.layer(theirs.layer)?.collection_id == target.id
+        {
+            require_idle(&from.name, &layer)?;
+        }
+    }
+    Ok(())
+}
+
+fn retain_side(tx: &mut Transaction<'_>, side: &ReadView) -> Result<(), StateError> {
+    let LayerAt { layer, index } = side.top();
+    retention::retain_readable(
+        tx,
+        layer,
+        Commit { index, time: side.time },
+        RetainedBy::Merge(tx.index()),
+    )
+}
+
+/// Writes the whole difference if it fits this entry. Otherwise the staging begins.
+fn begin_merge(
+    tx: &mut Transaction<'_>,
+    mut merge: Merge,
+) -> Result<v1::MergeResponse, RequestError> {
+    tx.allow_overdraft(merge.overdraft_bytes());
+    let mut budget = merge.budget();
+    let mut all = Vec::new();
+    let mut choices = Vec::new();
+    let mut is_complete = true;
+    for part in &merge.parts {
+        let (values, next_key) =
+            compare_page(tx, &merge, part, &Bytes::new(), &mut budget, &mut choices)?;
+        all.push(values);
+        is_complete = next_key.is_none() && (all.len() == merge.parts.len() || !budget.is_spent());
+        if !is_complete {
+            break;
+        }
+    }
+    if is_complete {
+        merge.count(choices);
+        publish_merge(tx, &mut merge, all)?;
+        return Ok(v1::MergeResponse { index: tx.index(), ..merge.status_mut().clone() });
+    }
+    let first = all
+        .iter()
+        .flatten()
+        .filter_map(|(key, value)| Some(key.len() + value.as_ref()?.bytes.len()));
+    if let bytes @ 1.. = first.sum::<usize>() {
+        let target: Scope = merge.status_mut().target.parse()?;
+        quotas::require_quota(tx, &target.namespace, bytes as u64)?;
+    }
+    merge.kept_collections = merge.status_mut().kept_conflicts;
+    begin_attempt(tx, &mut merge, false)?;
+    require_merge_capacity(tx, &merge)?;
+    merge.enlarge_steps();
+    tx.put_message(&Key::Merge(tx.index()), &merge);
+    tx.starts_work = true;
+    Ok(merge.status_mut().clone())
+}
+
+fn require_merge_capacity(tx: &Transaction<'_>, new: &Merge) -> Result<(), RequestError> {
+    let mut own_bytes = ROW_COST_BYTES + new.encoded_len();
+    for row in rows::merges().rows(tx) {
+        let (_, row) = row?;
+        let bytes = ROW_COST_BYTES + row.0.len();
+        tx.count_metadata(bytes as u64);
+        if rows::decode_message::<Merge>(row)?.is_of(tx.client_name()) {
+            own_bytes += bytes;
+        }
+    }
+    if own_bytes > MERGES_OF_CLIENT_BYTES_MAX {
+        let message = format!(
+            "the running merges of the client would exceed {MERGES_OF_CLIENT_BYTES_MAX} bytes"
+        );
+        let hint = "wait until one has ended, or resolve fewer keys individually";
+        return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+    }
+    Ok(())
+}
+
+/// The sides of a part, with the target as it is now.
+fn comparison(
+    tx: &Transaction<'_>,
+    merge: &Merge,
+    part: &MergePart,
+    target: &Layer,
+) -> Result<Comparison, StateError> {
+    // All sides are read at the same time, so that a record expires on all of them alike.
+    let time = tx.time();
+    let side = |LayerAt { layer, index }| {
+        ReadView::of_earlier(tx, layer, &tx.layer(layer)?, Commit { index, time })
+    };
+    let base = match part.base {
+        Some(base) => Some(side(base)?),
+        None if merge.kind() == Kind::Restore => None,
+        None => Some(ReadView { index: 0, time, layers: Vec::new() }),
+    };
+    let name = part.target.as_ref().map_or("", |target| &target.name);
+    Ok(Comparison {
+        ours: ReadView::of_layer(part.target_layer, target, tx.index(), time),
+        theirs: side(part.theirs.unwrap_or_default())?,
+        base,
+        resolver: merge.rules.as_ref().map(|rules| Resolver::new(rules, name)).unwrap_or_default(),
+    })
+}
+
+/// The values to write from a key on, and the key at which the next page begins. That key is None
+/// after the last page. Adds the resolved conflicts to `choices`.
+fn compare_page(
+    tx: &Transaction<'_>,
+    merge: &Merge,
+    part: &MergePart,
+    from: &Bytes,
+    budget: &mut ScanBudget,
+    choices: &mut Vec<Choice>,
+) -> Result<(Values, Option<Bytes>), RequestError> {
+    let target = tx.layer(part.target_layer)?;
+    let page = comparison(tx, merge, part, &target)?.page(tx, &merge.bounds_from(from), *budget)?;
+    // Even a merge that is refused has read this much.
+    tx.work_bytes.add(page.spent.bytes as usize + page.spent.rows * ROW_COST_BYTES);
+    *budget = budget.minus(page.spent).minus_bytes(tx.count_metadata(page.range_bytes));
+    choices.extend(page.choices);
+    let values = page.differences.into_iter().map(|difference| part.accept(&target, difference));
+    Ok((values.collect::<Result<_, _>>()?, page.next_key))
 }

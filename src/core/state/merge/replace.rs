@@ -14,11 +14,11 @@ use ratoon_model::types::Failure;
 
 use super::kept_keys::without_kept;
 use super::messages::Merge;
-use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::record_row;
 use crate::state::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::state::read::read_view::ReadView;
+use crate::state::transaction::Transaction;
 use crate::state::write::Values;
 
 impl Merge {
@@ -48,63 +48,58 @@ impl Merge {
     }
 }
 
-impl Execution<'_> {
-    /// Like `compare_page`: the tombstones from a key on, and the key at which the next page begins.
-    pub(super) fn removal_page(
-        &self,
-        load: &mut Merge,
-        from: Bytes,
-        budget: &mut ScanBudget,
-    ) -> Result<(Values, Option<Bytes>), RequestError> {
-        let (Some(replacement), [part]) = (load.replacement(), &load.parts[..]) else {
-            return Err(
-                StateError::corrupt("a load that replaces nothing looks for removals").into()
-            );
-        };
-        replacement.check_input(load.received)?;
-        let id = part.target_layer;
-        let layer = self.layer(id)?;
-        if layer.counts.records == 0 && !layer.counts.inexact {
-            // A scan would find nothing but the staged rows.
-            return Ok((Values::new(), None));
-        }
-        let published = ReadView::of_layer(id, &layer, self.index(), self.time());
-        let range = Keys { prefix: replacement.prefix.clone(), start: from, end: Bytes::new() };
-        let (existing, next_key) = self.page_of_keys(&published, &range, budget)?;
-
-        // A load never restarts, so this is also the version of its staged rows.
-        let began_index = load.began_index();
-        let replacing = load.replacing.get_or_insert_default();
-        replacing.existing += existing.len() as u64;
-        let mut tombstones = Values::new();
-        for key in without_kept(&self.transaction, began_index, existing)? {
-            let staged = self.transaction.get(Family::Records, &record_row(id, &key, began_index));
-            if staged.map_err(StateError::from)?.is_none() {
-                tombstones.insert(key, None);
-            }
-        }
-        replacing.removed += tombstones.len() as u64;
-        Ok((tombstones, next_key))
+/// Like `compare_page`: the tombstones from a key on, and the key at which the next page begins.
+pub(super) fn removal_page(
+    tx: &Transaction<'_>,
+    load: &mut Merge,
+    from: Bytes,
+    budget: &mut ScanBudget,
+) -> Result<(Values, Option<Bytes>), RequestError> {
+    let (Some(replacement), [part]) = (load.replacement(), &load.parts[..]) else {
+        return Err(StateError::corrupt("a load that replaces nothing looks for removals").into());
+    };
+    replacement.check_input(load.received)?;
+    let id = part.target_layer;
+    let layer = tx.layer(id)?;
+    if layer.counts.records == 0 && !layer.counts.inexact {
+        // A scan would find nothing but the staged rows.
+        return Ok((Values::new(), None));
     }
+    let published = ReadView::of_layer(id, &layer, tx.index(), tx.time());
+    let range = Keys { prefix: replacement.prefix.clone(), start: from, end: Bytes::new() };
+    let (existing, next_key) = page_of_keys(tx, &published, &range, budget)?;
 
-    fn page_of_keys(
-        &self,
-        read_view: &ReadView,
-        range: &Keys,
-        budget: &mut ScanBudget,
-    ) -> Result<(Vec<Bytes>, Option<Bytes>), StateError> {
-        let mut records = MergeIterator::new(&self.transaction, read_view, range, false, *budget)?;
-        let mut keys = Vec::new();
-        let next_key = loop {
-            match records.next()? {
-                Next::Record(record) => keys.push(record.key),
-                Next::Paused(key) => break Some(key),
-                Next::End => break None,
-            }
-        };
-        self.work_bytes.update(|bytes| bytes + records.spent.bytes as usize);
-        *budget =
-            budget.minus(records.spent).minus_bytes(self.count_metadata(records.setup_bytes()));
-        Ok((keys, next_key))
+    // A load never restarts, so this is also the version of its staged rows.
+    let began_index = load.began_index();
+    let replacing = load.replacing.get_or_insert_default();
+    replacing.existing += existing.len() as u64;
+    let mut tombstones = Values::new();
+    for key in without_kept(tx, began_index, existing)? {
+        let staged = tx.get(Family::Records, &record_row(id, &key, began_index));
+        if staged.map_err(StateError::from)?.is_none() {
+            tombstones.insert(key, None);
+        }
     }
+    replacing.removed += tombstones.len() as u64;
+    Ok((tombstones, next_key))
+}
+
+fn page_of_keys(
+    tx: &Transaction<'_>,
+    read_view: &ReadView,
+    range: &Keys,
+    budget: &mut ScanBudget,
+) -> Result<(Vec<Bytes>, Option<Bytes>), StateError> {
+    let mut records = MergeIterator::new(tx, read_view, range, false, *budget)?;
+    let mut keys = Vec::new();
+    let next_key = loop {
+        match records.next()? {
+            Next::Record(record) => keys.push(record.key),
+            Next::Paused(key) => break Some(key),
+            Next::End => break None,
+        }
+    };
+    tx.work_bytes.add(records.spent.bytes as usize);
+    *budget = budget.minus(records.spent).minus_bytes(tx.count_metadata(records.setup_bytes()));
+    Ok((keys, next_key))
 }

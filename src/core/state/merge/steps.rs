@@ -22,7 +22,7 @@
 //! | failing | no staged row is left | the merge has failed |
 //! | clearing (a load that has ended) | no kept key is left | its row is deleted |
 
-use std::cell::Cell;
+use crate::state::work::WorkBytes;
 
 use bytes::Bytes;
 use ratoon_model::limits::BATCH_READ_BYTES_MAX;
@@ -30,18 +30,23 @@ use ratoon_model::proto::failure_to_proto;
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::types::{Code, Failure, Index};
 
+use super::conflicts::refuse_loaded_key;
+use super::load::{clear_step, fail_load, refuse_reserved_key};
 use super::messages::merge::Phase;
 use super::messages::{Merge, MergePart};
-use super::{merge_after, target_has_changed};
-use crate::state::apply::Execution;
+use super::publish::{publish_merge, release_sides};
+use super::replace::removal_page;
+use super::{compare_page, merge_after, require_unchanged, target_has_changed};
 use crate::state::change_log::{Changed, changes_from};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::{Expiring, Key};
 use crate::state::read::diff::Choice;
 use crate::state::read::merge_iterator::ScanBudget;
-use crate::state::rows;
 use crate::state::stored::Layer;
+use crate::state::transaction::Transaction;
+use crate::state::visibility::windows;
 use crate::state::write::{Values, records_of};
+use crate::state::{collections, deadlines, quotas, rows};
 
 /// The number of catch-up steps after which writers must wait. Without a limit, a client that
 /// writes faster than the merge reads would starve the merge.
@@ -77,328 +82,321 @@ impl Merge {
     }
 }
 
-impl Execution<'_> {
-    /// Begins to stage all parts, with the index of this entry as their version.
-    pub(super) fn begin_attempt(
-        &mut self,
-        merge: &mut Merge,
-        blocks_writers: bool,
-    ) -> Result<(), StateError> {
-        merge.set_phase(Phase::Staging);
-        merge.catch_up_steps = 0;
-        merge.deferred_bytes = 0;
-        merge.status_mut().kept_conflicts = merge.kept_collections;
-        for part in &mut merge.parts {
-            let mut layer = self.layer(part.target_layer)?;
-            self.begin_staging(&mut layer, blocks_writers);
-            self.put_layer(part.target_layer, &layer)?;
-            *part = MergePart {
-                next_key: Some(Bytes::new()),
-                unseen_index: self.index() + 1,
-                unseen_key: Bytes::new(),
-                deferred: Vec::new(),
-                changed: 0,
-                ..part.clone()
-            };
-        }
-        Ok(())
+/// Begins to stage all parts, with the index of this entry as their version.
+pub(super) fn begin_attempt(
+    tx: &mut Transaction<'_>,
+    merge: &mut Merge,
+    blocks_writers: bool,
+) -> Result<(), StateError> {
+    merge.set_phase(Phase::Staging);
+    merge.catch_up_steps = 0;
+    merge.deferred_bytes = 0;
+    merge.status_mut().kept_conflicts = merge.kept_collections;
+    for part in &mut merge.parts {
+        let mut layer = tx.layer(part.target_layer)?;
+        windows::begin_staging(tx, &mut layer, blocks_writers);
+        collections::put_layer(tx, part.target_layer, &layer)?;
+        *part = MergePart {
+            next_key: Some(Bytes::new()),
+            unseen_index: tx.index() + 1,
+            unseen_key: Bytes::new(),
+            deferred: Vec::new(),
+            changed: 0,
+            ..part.clone()
+        };
     }
+    Ok(())
+}
 
-    /// Applies one step of a merge. Does nothing if the merge has finished.
-    pub fn advance_merge(&mut self, step: &AdvanceMerge) -> Result<(), StateError> {
-        let key = Key::Merge(step.began_index);
-        let Some(mut merge) = rows::message::<Merge>(&self.transaction, &key)? else {
-            return Ok(());
-        };
-        let progress = match merge.phase() {
-            Phase::Receiving => return Ok(()),
-            Phase::Clearing => return self.clear_step(merge),
-            Phase::Staging => self.stage_or_fail(&mut merge, step.is_disk_full)?,
-            Phase::Restarting | Phase::Failing => self.discard_step(&mut merge)?,
-        };
-        if progress == Progress::Continues {
-            self.transaction.put_message(&key, &merge);
-            return Ok(());
-        }
-        merge.status_mut().index = self.index();
-        let outcome =
-            Merge { namespace: merge.namespace, status: merge.status, ..Merge::default() };
-        self.transaction.delete(&key);
-        self.transaction.put_message(&Key::MergeOutcome(step.began_index), &outcome);
-        if merge.kept_bytes > 0 {
-            self.clear_step(Merge { step_rows: merge.step_rows, ..outcome })?;
-        }
-        self.set_deadline(Expiring::MergeOutcome(step.began_index), Some(OUTCOME_KEPT_MS))
+/// Applies one step of a merge. Does nothing if the merge has finished.
+pub fn advance_merge(tx: &mut Transaction<'_>, step: &AdvanceMerge) -> Result<(), StateError> {
+    let key = Key::Merge(step.began_index);
+    let Some(mut merge) = rows::message::<Merge>(tx, &key)? else {
+        return Ok(());
+    };
+    let progress = match merge.phase() {
+        Phase::Receiving => return Ok(()),
+        Phase::Clearing => return clear_step(tx, merge),
+        Phase::Staging => stage_or_fail(tx, &mut merge, step.is_disk_full)?,
+        Phase::Restarting | Phase::Failing => discard_step(tx, &mut merge)?,
+    };
+    if progress == Progress::Continues {
+        tx.put_message(&key, &merge);
+        return Ok(());
     }
+    merge.status_mut().index = tx.index();
+    let outcome = Merge { namespace: merge.namespace, status: merge.status, ..Merge::default() };
+    tx.delete(&key);
+    tx.put_message(&Key::MergeOutcome(step.began_index), &outcome);
+    if merge.kept_bytes > 0 {
+        clear_step(tx, Merge { step_rows: merge.step_rows, ..outcome })?;
+    }
+    deadlines::set_deadline(tx, Expiring::MergeOutcome(step.began_index), Some(OUTCOME_KEPT_MS))
+}
 
-    /// Runs one staging step. If the step is refused, its writes are rolled back, and the merge
-    /// records the failure.
-    fn stage_or_fail(
-        &mut self,
-        merge: &mut Merge,
-        is_disk_full: bool,
-    ) -> Result<Progress, StateError> {
-        let mut next = merge.clone();
-        let staged = match is_disk_full {
-            // The merge fails instead of waiting, because its target cannot free space while it runs.
-            true => Err(Failure::new(Code::DiskFull, "a disk became full during the merge")),
-            false => self.attempt(|execution| execution.stage_step(&mut next))?,
-        };
-        match staged {
-            Ok(progress) => {
-                *merge = next;
-                Ok(progress)
-            }
-            Err(failure) => {
-                merge.fail(&failure);
-                Ok(Progress::Continues)
-            }
+/// Runs one staging step. If the step is refused, its writes are rolled back, and the merge
+/// records the failure.
+fn stage_or_fail(
+    tx: &mut Transaction<'_>,
+    merge: &mut Merge,
+    is_disk_full: bool,
+) -> Result<Progress, StateError> {
+    let mut next = merge.clone();
+    let staged = match is_disk_full {
+        // The merge fails instead of waiting, because its target cannot free space while it runs.
+        true => Err(Failure::new(Code::DiskFull, "a disk became full during the merge")),
+        false => tx.attempt(|tx| stage_step(tx, &mut next))?,
+    };
+    match staged {
+        Ok(progress) => {
+            *merge = next;
+            Ok(progress)
+        }
+        Err(failure) => {
+            merge.fail(&failure);
+            Ok(Progress::Continues)
         }
     }
+}
 
-    fn stage_step(&mut self, merge: &mut Merge) -> Result<Progress, RequestError> {
-        let mut budget = merge.budget();
-        let is_staged = self.stage_parts(merge, &mut budget)?;
-        let has_caught_up = is_staged && self.catch_up(merge, &mut budget)?;
-        let mut progress = Progress::Continues;
-        if merge.defers_too_much() {
+fn stage_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress, RequestError> {
+    let mut budget = merge.budget();
+    let is_staged = stage_parts(tx, merge, &mut budget)?;
+    let has_caught_up = is_staged && catch_up(tx, merge, &mut budget)?;
+    let mut progress = Progress::Continues;
+    if merge.defers_too_much() {
+        merge.begin_discarding(Phase::Restarting);
+    } else if has_caught_up {
+        if let Some(since) = merge.unchanged_since {
+            // The catch-up sees only the collections that the merge writes.
+            require_unchanged(tx, &merge.status_mut().target.parse()?, since)?;
+        }
+        if let Some(deferred) = deferred_values(tx, merge)? {
+            merge.confirm_removals()?;
+            publish_merge(tx, merge, deferred)?;
+            progress = Progress::Ended;
+        } else {
             merge.begin_discarding(Phase::Restarting);
-        } else if has_caught_up {
-            if let Some(since) = merge.unchanged_since {
-                // The catch-up sees only the collections that the merge writes.
-                self.require_unchanged(&merge.status_mut().target.parse()?, since)?;
-            }
-            if let Some(deferred) = self.deferred_values(merge)? {
-                merge.confirm_removals()?;
-                self.publish_merge(merge, deferred)?;
-                progress = Progress::Ended;
-            } else {
-                merge.begin_discarding(Phase::Restarting);
-            }
         }
-        self.allow_overdraft(merge.overdraft_bytes());
-        self.check_quotas()?;
-        Ok(progress)
     }
+    tx.allow_overdraft(merge.overdraft_bytes());
+    quotas::check_quotas(tx)?;
+    Ok(progress)
+}
 
-    /// Stages the next differences. Returns whether all parts are staged.
-    fn stage_parts(
-        &mut self,
-        merge: &mut Merge,
-        budget: &mut ScanBudget,
-    ) -> Result<bool, RequestError> {
-        for number in 0..merge.parts.len() {
-            let part = &merge.parts[number];
-            let Some(from) = &part.next_key else { continue };
-            if budget.is_spent() {
-                return Ok(false);
-            }
-            let mut choices = Vec::new();
-            let (values, next_key) = if merge.is_load() {
-                let from = from.clone();
-                self.removal_page(merge, from, budget)?
-            } else {
-                self.compare_page(merge, part, from, budget, &mut choices)?
-            };
-            merge.count(choices);
-            let part = &mut merge.parts[number];
-            let mut layer = self.layer(part.target_layer)?;
-            part.changed +=
-                self.stage(part.target_layer, &mut layer, records_of(&values), u64::MAX)?;
-            self.put_layer(part.target_layer, &layer)?;
-            part.next_key = next_key;
-            if part.next_key.is_some() {
-                return Ok(false);
-            }
+/// Stages the next differences. Returns whether all parts are staged.
+fn stage_parts(
+    tx: &mut Transaction<'_>,
+    merge: &mut Merge,
+    budget: &mut ScanBudget,
+) -> Result<bool, RequestError> {
+    for number in 0..merge.parts.len() {
+        let part = &merge.parts[number];
+        let Some(from) = &part.next_key else { continue };
+        if budget.is_spent() {
+            return Ok(false);
         }
-        Ok(true)
-    }
-
-    /// Compares the next keys that clients have written. Returns whether the merge has seen all
-    /// writes of clients.
-    fn catch_up(
-        &mut self,
-        merge: &mut Merge,
-        budget: &mut ScanBudget,
-    ) -> Result<bool, RequestError> {
-        merge.catch_up_steps += 1;
-        let mut has_caught_up = true;
-        for number in 0..merge.parts.len() {
-            let mut part = std::mem::take(&mut merge.parts[number]);
-            let mut layer = self.layer(part.target_layer)?;
-            let before = layer.clone();
-            has_caught_up &= self.catch_up_part(merge, &mut part, &mut layer, budget)?;
-            if let Some(staging) = &mut layer.staging {
-                staging.blocks_writers |= merge.catch_up_steps >= CATCH_UP_STEPS_MAX;
-            }
-            if layer != before {
-                self.put_layer(part.target_layer, &layer)?;
-            }
-            merge.parts[number] = part;
+        let mut choices = Vec::new();
+        let (values, next_key) = if merge.is_load() {
+            let from = from.clone();
+            removal_page(tx, merge, from, budget)?
+        } else {
+            compare_page(tx, merge, part, from, budget, &mut choices)?
+        };
+        merge.count(choices);
+        let part = &mut merge.parts[number];
+        let mut layer = tx.layer(part.target_layer)?;
+        part.changed +=
+            windows::stage(tx, part.target_layer, &mut layer, records_of(&values), u64::MAX)?;
+        collections::put_layer(tx, part.target_layer, &layer)?;
+        part.next_key = next_key;
+        if part.next_key.is_some() {
+            return Ok(false);
         }
-        Ok(has_caught_up)
     }
+    Ok(true)
+}
 
-    fn catch_up_part(
-        &mut self,
-        merge: &mut Merge,
-        part: &mut MergePart,
-        layer: &mut Layer,
-        budget: &mut ScanBudget,
-    ) -> Result<bool, RequestError> {
-        let (mut written, is_complete) = self.compare_written(merge, part, layer, budget)?;
-        // In another order, each seek in the change log could step over all rows that this entry
-        // has deleted.
-        written.sort_by(|(one, ..), (other, ..)| one.cmp(other));
-        for (key, read_bytes, choice) in written {
-            if self.unstage(part.target_layer, layer, &key)? {
-                part.changed -= 1;
-                merge.count(choice);
-            }
-            // A key that is written again counts again, because its value may have grown.
-            match (read_bytes, part.deferred.binary_search(&key)) {
-                (None, Err(_)) => {}
-                (None, Ok(position)) => drop(part.deferred.remove(position)),
-                (Some(bytes), found) => {
-                    merge.deferred_bytes += (DEFERRED_KEY_WEIGHT * key.len() + bytes) as u64;
-                    if let Err(position) = found {
-                        part.deferred.insert(position, key);
-                    }
+/// Compares the next keys that clients have written. Returns whether the merge has seen all
+/// writes of clients.
+fn catch_up(
+    tx: &mut Transaction<'_>,
+    merge: &mut Merge,
+    budget: &mut ScanBudget,
+) -> Result<bool, RequestError> {
+    merge.catch_up_steps += 1;
+    let mut has_caught_up = true;
+    for number in 0..merge.parts.len() {
+        let mut part = std::mem::take(&mut merge.parts[number]);
+        let mut layer = tx.layer(part.target_layer)?;
+        let before = layer.clone();
+        has_caught_up &= catch_up_part(tx, merge, &mut part, &mut layer, budget)?;
+        if let Some(staging) = &mut layer.staging {
+            staging.blocks_writers |= merge.catch_up_steps >= CATCH_UP_STEPS_MAX;
+        }
+        if layer != before {
+            collections::put_layer(tx, part.target_layer, &layer)?;
+        }
+        merge.parts[number] = part;
+    }
+    Ok(has_caught_up)
+}
+
+fn catch_up_part(
+    tx: &mut Transaction<'_>,
+    merge: &mut Merge,
+    part: &mut MergePart,
+    layer: &mut Layer,
+    budget: &mut ScanBudget,
+) -> Result<bool, RequestError> {
+    let (mut written, is_complete) = compare_written(tx, merge, part, layer, budget)?;
+    // In another order, each seek in the change log could step over all rows that this entry
+    // has deleted.
+    written.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+    for (key, read_bytes, choice) in written {
+        if windows::unstage(tx, part.target_layer, layer, &key)? {
+            part.changed -= 1;
+            merge.count(choice);
+        }
+        // A key that is written again counts again, because its value may have grown.
+        match (read_bytes, part.deferred.binary_search(&key)) {
+            (None, Err(_)) => {}
+            (None, Ok(position)) => drop(part.deferred.remove(position)),
+            (Some(bytes), found) => {
+                merge.deferred_bytes += (DEFERRED_KEY_WEIGHT * key.len() + bytes) as u64;
+                if let Err(position) = found {
+                    part.deferred.insert(position, key);
                 }
             }
         }
-        Ok(is_complete)
     }
+    Ok(is_complete)
+}
 
-    /// The next keys that clients have written, and whether they are the last.
-    fn compare_written(
-        &self,
-        merge: &Merge,
-        part: &mut MergePart,
-        layer: &Layer,
-        budget: &mut ScanBudget,
-    ) -> Result<(Vec<Written>, bool), RequestError> {
-        // A load fails instead of comparing a key again.
-        let compares = !merge.is_load();
-        let comparison = compares.then(|| self.comparison(merge, part, layer)).transpose()?;
-        let bounds = merge.bounds_from(&Bytes::new());
-        let mut comparing = comparison
-            .as_ref()
-            .map(|comparison| (comparison, comparison.lookup(&self.transaction)));
-        let mut written = Vec::new();
-        let from = part.unseen_index;
-        let from_key = part.unseen_key.clone();
-        for row in changes_from(&self.transaction, part.target_layer, from, from_key) {
-            let Changed { version: index, key, .. } = row?;
-            self.refuse_reserved_key(merge, part, &key)?;
-            if merge.unchanged_since.is_some() {
-                return Err(target_has_changed(part.shown(&key)).into());
-            }
-            if budget.is_spent() {
-                part.unseen_index = index;
-                part.unseen_key = key;
-                return Ok((written, false));
-            }
-            let work_bytes = Cell::new(0);
-            let (difference, choice) = match &mut comparing {
-                Some((comparison, lookup)) if bounds.contains(&key) => {
-                    comparison.at(lookup, &key, &work_bytes)?
-                }
-                _ => (None, None),
-            };
-            let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
-            let staged = self.staged_row(part.target_layer, layer, &key)?;
-            if staged.is_some() {
-                self.refuse_loaded_key(merge, part, &key)?;
-            }
-            let bytes = work_bytes.get().max(staged.map_or(0, |row| row.read_bytes()));
-            *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
-            written.push((key, value.map(|_| work_bytes.get()), choice));
+/// The next keys that clients have written, and whether they are the last.
+fn compare_written(
+    tx: &Transaction<'_>,
+    merge: &Merge,
+    part: &mut MergePart,
+    layer: &Layer,
+    budget: &mut ScanBudget,
+) -> Result<(Vec<Written>, bool), RequestError> {
+    // A load fails instead of comparing a key again.
+    let compares = !merge.is_load();
+    let comparison = compares.then(|| super::comparison(tx, merge, part, layer)).transpose()?;
+    let bounds = merge.bounds_from(&Bytes::new());
+    let mut comparing = comparison.as_ref().map(|comparison| (comparison, comparison.lookup(tx)));
+    let mut written = Vec::new();
+    let from = part.unseen_index;
+    let from_key = part.unseen_key.clone();
+    for row in changes_from(tx, part.target_layer, from, from_key) {
+        let Changed { version: index, key, .. } = row?;
+        refuse_reserved_key(tx, merge, part, &key)?;
+        if merge.unchanged_since.is_some() {
+            return Err(target_has_changed(part.shown(&key)).into());
         }
-        if let Some((_, lookup)) = &comparing {
-            *budget = budget.minus_bytes(self.count_metadata(lookup.range_bytes));
+        if budget.is_spent() {
+            part.unseen_index = index;
+            part.unseen_key = key;
+            return Ok((written, false));
         }
-        part.unseen_index = self.index();
-        part.unseen_key = Bytes::new();
-        Ok((written, true))
+        let work_bytes = WorkBytes::default();
+        let (difference, choice) = match &mut comparing {
+            Some((comparison, lookup)) if bounds.contains(&key) => {
+                comparison.at(lookup, &key, &work_bytes)?
+            }
+            _ => (None, None),
+        };
+        let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
+        let staged = windows::staged_row(tx, part.target_layer, layer, &key)?;
+        if staged.is_some() {
+            refuse_loaded_key(merge, part, &key)?;
+        }
+        let bytes = work_bytes.get().max(staged.map_or(0, |row| row.read_bytes()));
+        *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
+        written.push((key, value.map(|_| work_bytes.get()), choice));
     }
+    if let Some((_, lookup)) = &comparing {
+        *budget = budget.minus_bytes(tx.count_metadata(lookup.range_bytes));
+    }
+    part.unseen_index = tx.index();
+    part.unseen_key = Bytes::new();
+    Ok((written, true))
+}
 
-    /// The values to write for the deferred keys of each part. None if reading their range
-    /// deletions is too much work for one entry.
-    fn deferred_values(&self, merge: &Merge) -> Result<Option<Vec<Values>>, RequestError> {
-        let mut all = vec![Values::new(); merge.parts.len()];
-        let mut range_bytes = 0;
-        for (part, values) in merge.parts.iter().zip(&mut all) {
-            if part.deferred.is_empty() {
-                continue;
-            }
-            let layer = self.layer(part.target_layer)?;
-            let comparison = self.comparison(merge, part, &layer)?;
-            let mut lookup = comparison.lookup(&self.transaction);
-            for key in &part.deferred {
-                let (difference, _) = comparison.at(&mut lookup, key, &self.work_bytes)?;
-                values.extend(
-                    difference.map(|difference| part.accept(&layer, difference)).transpose()?,
-                );
-            }
-            range_bytes += self.count_metadata(lookup.range_bytes);
-            if range_bytes > BATCH_READ_BYTES_MAX as u64 {
-                return Ok(None);
-            }
+/// The values to write for the deferred keys of each part. None if reading their range
+/// deletions is too much work for one entry.
+fn deferred_values(
+    tx: &Transaction<'_>,
+    merge: &Merge,
+) -> Result<Option<Vec<Values>>, RequestError> {
+    let mut all = vec![Values::new(); merge.parts.len()];
+    let mut range_bytes = 0;
+    for (part, values) in merge.parts.iter().zip(&mut all) {
+        if part.deferred.is_empty() {
+            continue;
         }
-        Ok(Some(all))
+        let layer = tx.layer(part.target_layer)?;
+        let comparison = super::comparison(tx, merge, part, &layer)?;
+        let mut lookup = comparison.lookup(tx);
+        for key in &part.deferred {
+            let (difference, _) = comparison.at(&mut lookup, key, &tx.work_bytes)?;
+            values
+                .extend(difference.map(|difference| part.accept(&layer, difference)).transpose()?);
+        }
+        range_bytes += tx.count_metadata(lookup.range_bytes);
+        if range_bytes > BATCH_READ_BYTES_MAX as u64 {
+            return Ok(None);
+        }
     }
+    Ok(Some(all))
+}
 
-    fn discard_step(&mut self, merge: &mut Merge) -> Result<Progress, StateError> {
-        let mut budget = merge.budget();
-        for part in &mut merge.parts {
-            let Some(from) = part.next_key.take() else { continue };
-            let mut layer = self.layer(part.target_layer)?;
-            part.next_key =
-                self.discard_staged_rows(part.target_layer, &mut layer, from, &mut budget)?;
-            self.put_layer(part.target_layer, &layer)?;
-            if part.next_key.is_some() {
-                return Ok(Progress::Continues);
-            }
+fn discard_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress, StateError> {
+    let mut budget = merge.budget();
+    for part in &mut merge.parts {
+        let Some(from) = part.next_key.take() else { continue };
+        let mut layer = tx.layer(part.target_layer)?;
+        part.next_key =
+            windows::discard_staged_rows(tx, part.target_layer, &mut layer, from, &mut budget)?;
+        collections::put_layer(tx, part.target_layer, &layer)?;
+        if part.next_key.is_some() {
+            return Ok(Progress::Continues);
         }
-        if merge.phase() == Phase::Restarting {
-            return self.begin_attempt(merge, true).map(|()| Progress::Continues);
-        }
-        for part in &merge.parts {
-            let layer = Layer { staging: None, ..self.layer(part.target_layer)? };
-            self.put_layer(part.target_layer, &layer)?;
-        }
-        self.release_sides(merge).map(|()| Progress::Ended)
     }
+    if merge.phase() == Phase::Restarting {
+        return begin_attempt(tx, merge, true).map(|()| Progress::Continues);
+    }
+    for part in &merge.parts {
+        let layer = Layer { staging: None, ..tx.layer(part.target_layer)? };
+        collections::put_layer(tx, part.target_layer, &layer)?;
+    }
+    release_sides(tx, merge).map(|()| Progress::Ended)
+}
 
-    /// Restarts the merges that began staging after the index `committed`, and fails all loads.
-    /// After a takeover, the old cluster may have reused a staged version for other values.
-    pub fn restart_merges_after(&mut self, committed: Index) -> Result<(), StateError> {
-        let mut last = 0;
-        while let Some((began_index, mut merge)) = merge_after(&self.transaction, last)? {
-            last = began_index;
-            if merge.is_load() && merge.phase() != Phase::Failing {
-                // Only its client has the records to restart it.
-                self.fail_load(merge, "the cluster was recovered during the load")?;
-                continue;
-            }
-            if merge.phase() != Phase::Staging {
-                continue;
-            }
-            let Some(part) = merge.parts.first() else {
-                continue;
-            };
-            if self
-                .layer(part.target_layer)?
-                .staging
-                .is_some_and(|staging| staging.version > committed)
-            {
-                merge.begin_discarding(Phase::Restarting);
-                self.transaction.put_message(&Key::Merge(began_index), &merge);
-            }
+/// Restarts the merges that began staging after the index `committed`, and fails all loads.
+/// After a takeover, the old cluster may have reused a staged version for other values.
+pub fn restart_merges_after(tx: &mut Transaction<'_>, committed: Index) -> Result<(), StateError> {
+    let mut last = 0;
+    while let Some((began_index, mut merge)) = merge_after(tx, last)? {
+        last = began_index;
+        if merge.is_load() && merge.phase() != Phase::Failing {
+            // Only its client has the records to restart it.
+            fail_load(tx, merge, "the cluster was recovered during the load")?;
+            continue;
         }
-        Ok(())
+        if merge.phase() != Phase::Staging {
+            continue;
+        }
+        let Some(part) = merge.parts.first() else {
+            continue;
+        };
+        if tx.layer(part.target_layer)?.staging.is_some_and(|staging| staging.version > committed) {
+            merge.begin_discarding(Phase::Restarting);
+            tx.put_message(&Key::Merge(began_index), &merge);
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

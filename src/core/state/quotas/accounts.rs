@@ -12,12 +12,12 @@ use ratoon_model::proto::v1;
 use ratoon_model::types::{CollectionId, Name, NamespacePattern};
 
 use super::{charges, clamped};
-use crate::state::apply::Execution;
 use crate::state::collections::limit_reached;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::rows;
 use crate::state::stored::{Account, Charge, Counters, PrefixLengths};
+use crate::state::transaction::Transaction;
 
 /// The share of a quota from which space counts as scarce, so that any garbage is worth collecting.
 const SCARCE_PERCENT: u64 = 50;
@@ -119,48 +119,46 @@ pub fn covering(
     Ok(accounts)
 }
 
-impl Execution<'_> {
-    /// Sets the quota of a pattern. A limit of 0 removes the quota.
-    pub fn set_quota(
-        &mut self,
-        pattern: &NamespacePattern,
-        bytes_max: u64,
-    ) -> Result<(), RequestError> {
-        let key = Key::Account(pattern.clone());
-        match (self.find::<Account>(&key)?, bytes_max) {
-            (None, 0) => {}
-            (Some(_), 0) => {
-                self.transaction.delete(&key);
-                self.state.counters.quotas -= 1;
-            }
-            (Some(account), _) => self.transaction.put(&key, &Account { bytes_max, ..account }),
-            (None, _) => {
-                if self.state.counters.quotas >= NAMESPACES_MAX as u64 {
-                    return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
-                }
-                let charges = charges::count(&self.transaction, |name| pattern.matches(name))?;
-                let mut account = Account { bytes_max, charge: Charge::default() };
-                for charge in charges.into_values() {
-                    account.charge += charge;
-                }
-                self.transaction.put(&key, &account);
-                self.state.counters.quotas += 1;
-            }
+/// Sets the quota of a pattern. A limit of 0 removes the quota.
+pub fn set_quota(
+    tx: &mut Transaction<'_>,
+    pattern: &NamespacePattern,
+    bytes_max: u64,
+) -> Result<(), RequestError> {
+    let key = Key::Account(pattern.clone());
+    match (tx.find::<Account>(&key)?, bytes_max) {
+        (None, 0) => {}
+        (Some(_), 0) => {
+            tx.delete(&key);
+            tx.state.counters.quotas -= 1;
         }
-        if matches!(pattern, NamespacePattern::Prefix(_)) {
-            self.index_prefixes()?;
+        (Some(account), _) => tx.put(&key, &Account { bytes_max, ..account }),
+        (None, _) => {
+            if tx.state.counters.quotas >= NAMESPACES_MAX as u64 {
+                return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
+            }
+            let charges = charges::count(tx, |name| pattern.matches(name))?;
+            let mut account = Account { bytes_max, charge: Charge::default() };
+            for charge in charges.into_values() {
+                account.charge += charge;
+            }
+            tx.put(&key, &account);
+            tx.state.counters.quotas += 1;
         }
-        Ok(())
     }
+    if matches!(pattern, NamespacePattern::Prefix(_)) {
+        index_prefixes(tx)?;
+    }
+    Ok(())
+}
 
-    fn index_prefixes(&mut self) -> Result<(), StateError> {
-        let mut lengths = BTreeSet::new();
-        for row in rows::accounts().rows(&self.transaction) {
-            if let (NamespacePattern::Prefix(prefix), _) = row? {
-                lengths.insert(prefix.len() as u8);
-            }
+fn index_prefixes(tx: &mut Transaction<'_>) -> Result<(), StateError> {
+    let mut lengths = BTreeSet::new();
+    for row in rows::accounts().rows(tx) {
+        if let (NamespacePattern::Prefix(prefix), _) = row? {
+            lengths.insert(prefix.len() as u8);
         }
-        self.transaction.put(&Key::PrefixLengths, &PrefixLengths(Vec::from_iter(lengths)));
-        Ok(())
     }
+    tx.put(&Key::PrefixLengths, &PrefixLengths(Vec::from_iter(lengths)));
+    Ok(())
 }

@@ -24,8 +24,8 @@ use crate::state::error::StateError;
 use crate::state::files::UPLOADS_COLLECTION;
 use crate::state::files::messages::ChunkRow;
 use crate::state::key::{self, Key};
+use crate::state::overlay::Overlay;
 use crate::state::stored::{Charge, Incoming, Layer, Lock, Upload};
-use crate::state::transaction::Transaction;
 use crate::state::{catalog, rows};
 
 /// What a version costs in addition to its key and value. It pays for the rest of its row. Without
@@ -219,12 +219,12 @@ fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<Layer>, StateError> {
 
 /// By how much a transaction has changed the result of `count`. It reads only what the transaction has touched.
 pub fn changes(
-    after: &Transaction<'_>,
+    after: &Overlay<'_>,
     exempt_bytes: &BTreeMap<CollectionId, u64>,
 ) -> Result<BTreeMap<Name, Change>, StateError> {
     let mut undo = after.undo_of(affects_charges)?;
     let keys = written_keys(&undo)?;
-    let before = &Transaction::new(after, &mut undo);
+    let before = &Overlay::new(after, &mut undo);
     let mut touched = Touched::new(&keys, before, after)?;
 
     let mut changes = BTreeMap::<Name, Change>::new();

@@ -30,9 +30,9 @@
 //!
 //! A cluster without quotas keeps no accounts.
 
-mod accounts;
+pub mod accounts;
 mod charges;
-mod estimate;
+pub mod estimate;
 mod metadata;
 
 use std::collections::BTreeMap;
@@ -45,11 +45,11 @@ use ratoon_model::types::{
     Code, CollectionId, Failure, Name, NamespacePattern, ShownDuration, ShownSize,
 };
 
-use super::apply::Execution;
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::replication::is_updated_by_replication;
 use super::stored::{Account, Charge};
+use super::transaction::Transaction;
 
 pub use accounts::{has_room_for_changes, is_nearly_full, is_space_scarce, list_quotas, quota_of};
 pub use charges::{
@@ -64,7 +64,7 @@ pub const FULL_OVERDRAFT: u64 = u64::MAX;
 #[derive(Default)]
 pub struct Ledger {
     tombstone_bytes: BTreeMap<CollectionId, u64>,
-    overdraft_bytes: u64,
+    pub overdraft_bytes: u64,
 }
 
 /// What the running entry changes in one account.
@@ -202,78 +202,72 @@ pub fn clamped(bytes: i128) -> u64 {
     u64::try_from(bytes.max(0)).unwrap_or(u64::MAX)
 }
 
-impl Execution<'_> {
-    pub fn has_accounts(&self) -> bool {
-        self.state.counters.quotas > 0
-    }
-
-    /// Charges all that this entry has written, so call it once. Fails if that exceeds a quota, unless it
-    /// `may_overdraw`.
-    pub fn settle(&mut self, may_overdraw: bool) -> Result<(), RequestError> {
-        for posting in self.postings(self.changes()?)? {
-            if !may_overdraw {
-                posting.check(self.ledger.overdraft_bytes)?;
-            }
-            let Posting { pattern, mut account, change } = posting;
-            if change.growth != Charge::default() {
-                account.charge += change.growth;
-                self.transaction.put(&Key::Account(pattern), &account);
-            }
+/// Charges all that this entry has written, so call it once. Fails if that exceeds a quota, unless it
+/// `may_overdraw`.
+pub fn settle(tx: &mut Transaction<'_>, may_overdraw: bool) -> Result<(), RequestError> {
+    for posting in postings(tx, changes(tx)?)? {
+        if !may_overdraw {
+            posting.check(tx.ledger.overdraft_bytes)?;
         }
-        Ok(())
-    }
-
-    /// Fails if `settle` would. Background work calls it within `attempt`, so that it can abort
-    /// instead of retrying a refused step.
-    pub fn check_quotas(&self) -> Result<(), RequestError> {
-        for posting in self.postings(self.changes()?)? {
-            posting.check(self.ledger.overdraft_bytes)?;
-        }
-        Ok(())
-    }
-
-    /// Fails unless a namespace can store this much more than the entry has written. It reserves nothing.
-    pub fn require_quota(&self, namespace: &Name, bytes: u64) -> Result<(), RequestError> {
-        let mut change = self.changes()?.remove(namespace).unwrap_or_default();
-        change.growth.stored_bytes += i128::from(bytes);
-        for posting in self.postings([(namespace.clone(), change)].into())? {
-            posting.check_stored(self.ledger.overdraft_bytes)?;
-        }
-        Ok(())
-    }
-
-    /// Lets this entry exceed each quota by `bytes`, but at most by the size of that quota.
-    pub fn allow_overdraft(&mut self, bytes: u64) {
-        self.ledger.overdraft_bytes = bytes;
-    }
-
-    /// Exempts a tombstone from the quota: it is charged, but never causes a refusal.
-    pub fn exempt_tombstone(&mut self, id: CollectionId, key_bytes: u64) {
-        if self.has_accounts() {
-            *self.ledger.tombstone_bytes.entry(id).or_default() +=
-                key_bytes + VERSION_OVERHEAD_BYTES;
+        let Posting { pattern, mut account, change } = posting;
+        if change.growth != Charge::default() {
+            account.charge += change.growth;
+            tx.put(&Key::Account(pattern), &account);
         }
     }
+    Ok(())
+}
 
-    fn changes(&self) -> Result<BTreeMap<Name, Change>, StateError> {
-        if !self.has_accounts() {
-            return Ok(BTreeMap::new());
-        }
-        charges::changes(&self.transaction, &self.ledger.tombstone_bytes)
+/// Fails if `settle` would. Background work calls it within `attempt`, so that it can abort
+/// instead of retrying a refused step.
+pub fn check_quotas(tx: &Transaction<'_>) -> Result<(), RequestError> {
+    for posting in postings(tx, changes(tx)?)? {
+        posting.check(tx.ledger.overdraft_bytes)?;
     }
+    Ok(())
+}
 
-    /// Sums the changes for each account, so a rename within a pattern costs that pattern nothing.
-    fn postings(&self, changes: BTreeMap<Name, Change>) -> Result<Vec<Posting>, StateError> {
-        let mut postings = BTreeMap::new();
-        for (namespace, change) in changes {
-            for (pattern, account) in accounts::covering(&self.transaction, &namespace)? {
-                let empty =
-                    Posting { pattern: pattern.clone(), account, change: Change::default() };
-                let sum = &mut postings.entry(pattern).or_insert(empty).change;
-                sum.growth += change.growth;
-                sum.exempt_bytes += change.exempt_bytes;
-            }
-        }
-        Ok(postings.into_values().collect())
+/// Fails unless a namespace can store this much more than the entry has written. It reserves nothing.
+pub fn require_quota(
+    tx: &Transaction<'_>,
+    namespace: &Name,
+    bytes: u64,
+) -> Result<(), RequestError> {
+    let mut change = changes(tx)?.remove(namespace).unwrap_or_default();
+    change.growth.stored_bytes += i128::from(bytes);
+    for posting in postings(tx, [(namespace.clone(), change)].into())? {
+        posting.check_stored(tx.ledger.overdraft_bytes)?;
     }
+    Ok(())
+}
+
+/// Exempts a tombstone from the quota: it is charged, but never causes a refusal.
+pub fn exempt_tombstone(tx: &mut Transaction<'_>, id: CollectionId, key_bytes: u64) {
+    if tx.has_accounts() {
+        *tx.ledger.tombstone_bytes.entry(id).or_default() += key_bytes + VERSION_OVERHEAD_BYTES;
+    }
+}
+
+fn changes(tx: &Transaction<'_>) -> Result<BTreeMap<Name, Change>, StateError> {
+    if !tx.has_accounts() {
+        return Ok(BTreeMap::new());
+    }
+    charges::changes(&tx.rows, &tx.ledger.tombstone_bytes)
+}
+
+/// Sums the changes for each account, so a rename within a pattern costs that pattern nothing.
+fn postings(
+    tx: &Transaction<'_>,
+    changes: BTreeMap<Name, Change>,
+) -> Result<Vec<Posting>, StateError> {
+    let mut postings = BTreeMap::new();
+    for (namespace, change) in changes {
+        for (pattern, account) in accounts::covering(tx, &namespace)? {
+            let empty = Posting { pattern: pattern.clone(), account, change: Change::default() };
+            let sum = &mut postings.entry(pattern).or_insert(empty).change;
+            sum.growth += change.growth;
+            sum.exempt_bytes += change.exempt_bytes;
+        }
+    }
+    Ok(postings.into_values().collect())
 }

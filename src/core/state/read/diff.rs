@@ -14,7 +14,7 @@
 //! | A | A | B | a difference |
 //! | A | B | C | a *conflict*, unless the rules of the merge resolve it |
 
-use std::cell::Cell;
+use crate::state::work::WorkBytes;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -97,7 +97,7 @@ impl Resolver {
         &self,
         key: &Bytes,
         sides: [&Option<Value>; 3],
-        work_bytes: &Cell<usize>,
+        work_bytes: &WorkBytes,
     ) -> Result<(Option<Value>, Option<Choice>), Conflict> {
         let choice = self.by_key.get(key).copied().unwrap_or(self.otherwise);
         if self.by_field
@@ -121,7 +121,7 @@ impl Resolver {
 fn merge_documents(
     sides: [&Value; 3],
     side: OnConflict,
-    work_bytes: &Cell<usize>,
+    work_bytes: &WorkBytes,
 ) -> Result<Value, Conflict> {
     if sides.iter().any(|value| value.content_type == FILE_TYPE) {
         return Err(Conflict);
@@ -166,7 +166,7 @@ impl Comparison {
         let is_in_page =
             |key: &Bytes| bounds.contains(key) && end.as_ref().is_none_or(|end| key < end);
         let mut lookup = self.lookup(view);
-        let work_bytes = Cell::new(0);
+        let work_bytes = WorkBytes::default();
         let mut differences = Vec::new();
         let mut choices = Vec::new();
         for (position, key) in keys.into_iter().take_while(is_in_page).enumerate() {
@@ -194,14 +194,14 @@ impl Comparison {
         &self,
         lookup: &mut Lookup<'_>,
         key: &Bytes,
-        work_bytes: &Cell<usize>,
+        work_bytes: &WorkBytes,
     ) -> Result<(Option<Difference>, Option<Choice>), StateError> {
         let ours = lookup.value(&self.ours, key)?;
         let theirs = lookup.value(&self.theirs, key)?;
         let base = self.base.as_ref().map(|base| lookup.value(base, key)).transpose()?;
         let values = ours.iter().chain(&theirs).chain(base.iter().flatten());
         let read = 3 * key.len() + values.map(Value::size).sum::<usize>();
-        work_bytes.update(|bytes| bytes + read);
+        work_bytes.add(read);
         let (theirs, is_conflict, choice) = match &base {
             _ if is_same(&ours, &theirs) => return Ok((None, None)),
             Some(base) if is_same(base, &theirs) => return Ok((None, None)),

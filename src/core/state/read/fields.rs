@@ -4,7 +4,7 @@
 //! elements. Fields keep the order of ours and their bytes, but the merged objects lose their
 //! whitespace.
 
-use std::cell::Cell;
+use crate::state::work::WorkBytes;
 use std::collections::BTreeMap;
 
 use ratoon_model::limits::JSON_DEPTH_MAX;
@@ -40,7 +40,7 @@ pub fn choose<T>(
 pub fn merge_fields(
     sides: Sides<&[u8]>,
     on_conflict: OnConflict,
-    work_bytes: &Cell<usize>,
+    work_bytes: &WorkBytes,
 ) -> Result<String, Conflict> {
     let merger = Merger { on_conflict, work_bytes };
     let objects = sides.map(|bytes| match json::parse(bytes) {
@@ -53,7 +53,7 @@ pub fn merge_fields(
 
 struct Merger<'a> {
     on_conflict: OnConflict,
-    work_bytes: &'a Cell<usize>,
+    work_bytes: &'a WorkBytes,
 }
 
 fn by_name<'a, 'v>(members: &'a [Member<'v>]) -> BTreeMap<&'a str, &'v RawValue> {
@@ -69,8 +69,7 @@ impl Merger<'_> {
         }
         // A name with half of a surrogate pair is valid JSON, but no string.
         let members = json::members(value).unwrap_or(None)?;
-        self.work_bytes
-            .update(|bytes| bytes + value.get().len() + members.len() * MEMBER_WORK_BYTES);
+        self.work_bytes.add(value.get().len() + members.len() * MEMBER_WORK_BYTES);
         Some(members)
     }
 
@@ -136,7 +135,8 @@ mod tests {
     fn merged(sides: &str, on_conflict: OnConflict) -> Result<String, Conflict> {
         let sides = sides.replace('\'', "\"");
         let sides: Vec<_> = sides.split('|').map(str::as_bytes).collect();
-        let merged = merge_fields([sides[0], sides[1], sides[2]], on_conflict, &Cell::new(0))?;
+        let merged =
+            merge_fields([sides[0], sides[1], sides[2]], on_conflict, &WorkBytes::default())?;
         Ok(merged.replace('"', "'"))
     }
 

@@ -28,20 +28,20 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
 use super::messages::{Hold, Page, PageRequest, Replication, Row};
 use super::pushes::all_pushes;
 use super::ranges::page_size;
 use super::source::AnswerBudget;
-use crate::state::apply::Execution;
 use crate::state::commits::{last_commit, time_of};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::feed::{FeedEvent, cursor_after, record_feed};
 use crate::state::stored::{Commit, Layer};
+use crate::state::transaction::Transaction;
 use crate::state::{catalog, epochs, read, rows};
-use ratoon_model::proto::internal::v1::FeedCursor;
 
 /// For each source of an archive, the highest GC horizon that its layers may have.
 pub struct Holds(BTreeMap<CollectionId, Commit>);
@@ -79,65 +79,66 @@ impl Page {
     }
 }
 
-impl Execution<'_> {
-    pub(super) fn new_hold(&self) -> Hold {
-        let index = self.index();
-        Hold { first_index: index, index, monotonic_ms: self.time().monotonic_ms, skips_until: 0 }
-    }
+pub(super) fn new_hold(tx: &Transaction<'_>) -> Hold {
+    let index = tx.index();
+    Hold { first_index: index, index, monotonic_ms: tx.time().monotonic_ms, skips_until: 0 }
+}
 
-    /// Lets an archive continue without the data that its failure has reported as lost.
-    pub(super) fn accept_loss(
-        &self,
-        hold: &mut Hold,
-        source: CollectionId,
-        failure: Code,
-    ) -> Result<(), StateError> {
-        match failure {
-            Code::Corrupt => hold.skips_until = self.index(),
-            Code::BelowGcHorizon => {
-                self.rewind_hold(hold, source)?;
-                hold.first_index = hold.index;
-            }
-            _ => {}
+/// Lets an archive continue without the data that its failure has reported as lost.
+pub(super) fn accept_loss(
+    tx: &Transaction<'_>,
+    hold: &mut Hold,
+    source: CollectionId,
+    failure: Code,
+) -> Result<(), StateError> {
+    match failure {
+        Code::Corrupt => hold.skips_until = tx.index(),
+        Code::BelowGcHorizon => {
+            rewind_hold(tx, hold, source)?;
+            hold.first_index = hold.index;
         }
-        Ok(())
+        _ => {}
     }
+    Ok(())
+}
 
-    /// Moves the hold back, so that the oldest readable history lasts until it is sent again.
-    pub(super) fn rewind_hold(
-        &self,
-        hold: &mut Hold,
-        source: CollectionId,
-    ) -> Result<(), StateError> {
-        hold.index = hold.first_index.max(history_start(&self.transaction, source, hold.index)?);
-        hold.monotonic_ms = time_of(&self.transaction, hold.index)?.monotonic_ms;
-        Ok(())
-    }
+/// Moves the hold back, so that the oldest readable history lasts until it is sent again.
+pub(super) fn rewind_hold(
+    tx: &Transaction<'_>,
+    hold: &mut Hold,
+    source: CollectionId,
+) -> Result<(), StateError> {
+    hold.index = hold.first_index.max(history_start(tx, source, hold.index)?);
+    hold.monotonic_ms = time_of(tx, hold.index)?.monotonic_ms;
+    Ok(())
+}
 
-    pub(super) fn advance_hold(&self, hold: &mut Hold, index: Index) -> Result<(), StateError> {
-        if hold.index < index && index < self.index() {
-            hold.index = index;
-            hold.monotonic_ms = time_of(&self.transaction, index)?.monotonic_ms;
-        }
-        Ok(())
+pub(super) fn advance_hold(
+    tx: &Transaction<'_>,
+    hold: &mut Hold,
+    index: Index,
+) -> Result<(), StateError> {
+    if hold.index < index && index < tx.index() {
+        hold.index = index;
+        hold.monotonic_ms = time_of(tx, index)?.monotonic_ms;
     }
+    Ok(())
+}
 
-    /// Fails if a collection is the source of an archive. Once it has lost its name, the remaining
-    /// records could not be sent.
-    pub fn require_no_archive(
-        &self,
-        name: &CollectionName,
-        id: CollectionId,
-    ) -> Result<(), RequestError> {
-        let pushes = all_pushes(&self.transaction)?;
-        if !pushes.iter().any(|(_, row)| row.hold.is_some() && row.scope_id == id) {
-            return Ok(());
-        }
-        let message = format!("{name} is pushed to a mirror that must get all its records");
-        let hint =
-            "wait until `ratoon mirror list` shows no lag, and end it with `ratoon mirror drop`";
-        Err(Failure::new(Code::HasDependants, message).hint(hint).into())
+/// Fails if a collection is the source of an archive. Once it has lost its name, the remaining
+/// records could not be sent.
+pub fn require_no_archive(
+    tx: &Transaction<'_>,
+    name: &CollectionName,
+    id: CollectionId,
+) -> Result<(), RequestError> {
+    let pushes = all_pushes(tx)?;
+    if !pushes.iter().any(|(_, row)| row.hold.is_some() && row.scope_id == id) {
+        return Ok(());
     }
+    let message = format!("{name} is pushed to a mirror that must get all its records");
+    let hint = "wait until `ratoon mirror list` shows no lag, and end it with `ratoon mirror drop`";
+    Err(Failure::new(Code::HasDependants, message).hint(hint).into())
 }
 
 /// The oldest index from which the history of a collection is complete up to `held`.

@@ -20,75 +20,76 @@ use std::collections::BTreeMap;
 use ratoon_model::limits::KIB;
 use ratoon_model::types::{CollectionId, Name, Scope};
 
+use super::members::release_member;
 use super::messages::wanted_range::Kind;
 use super::messages::{Member, Page, Replication, SourceCollection, WantedRange};
+use super::quota::register_incoming;
 use super::ranges::want;
-use crate::state::apply::Execution;
-use crate::state::collections::{default_settings, updated_settings};
+use crate::state::collections::{self, default_settings, updated_settings};
 use crate::state::error::RequestError;
 use crate::state::read::read_view::BEFORE_EXPIRY;
+use crate::state::transaction::Transaction;
+use crate::state::visibility::watermarks;
 
 /// The work charged for a new layer, so that a push cannot create collections faster than a client.
 const NEW_LAYER_COST_BYTES: usize = 256 * KIB;
 
 type Catalog = BTreeMap<CollectionId, SourceCollection>;
 
-impl Execution<'_> {
-    /// Finds a member for each collection of the source: by its id, else by its name, else a new one.
-    pub(super) fn bind_members(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-        page: &Page,
-    ) -> Result<(), RequestError> {
-        let is_failback = replication.is_beginning_failback();
-        replication.catalog_hash = page.catalog_hash;
-        let catalog = catalog_with_local_names(scope, page);
-        replication.wanted.retain(|range| catalog.contains_key(&range.collection_id));
-        for (id, source) in replication.bind_by_id(catalog) {
-            if let Some(same_name) = replication.find_unbound(&source.name) {
-                *same_name = source;
-                // In a failback, the change feeds of the two clusters name all keys that differ.
-                if !is_failback {
-                    want(&mut replication.wanted, WantedRange::whole(Kind::Compare, id));
-                }
-            } else {
-                if !source.begins_empty {
-                    want(&mut replication.wanted, WantedRange::whole(Kind::Copy, id));
-                    want(&mut replication.wanted, WantedRange::whole(Kind::Prove, id));
-                }
-                self.add_hidden_member(scope, replication, source)?;
+/// Finds a member for each collection of the source: by its id, else by its name, else a new one.
+pub(super) fn bind_members(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    page: &Page,
+) -> Result<(), RequestError> {
+    let is_failback = replication.is_beginning_failback();
+    replication.catalog_hash = page.catalog_hash;
+    let catalog = catalog_with_local_names(scope, page);
+    replication.wanted.retain(|range| catalog.contains_key(&range.collection_id));
+    for (id, source) in replication.bind_by_id(catalog) {
+        if let Some(same_name) = replication.find_unbound(&source.name) {
+            *same_name = source;
+            // In a failback, the change feeds of the two clusters name all keys that differ.
+            if !is_failback {
+                want(&mut replication.wanted, WantedRange::whole(Kind::Compare, id));
             }
+        } else {
+            if !source.begins_empty {
+                want(&mut replication.wanted, WantedRange::whole(Kind::Copy, id));
+                want(&mut replication.wanted, WantedRange::whole(Kind::Prove, id));
+            }
+            add_hidden_member(tx, scope, replication, source)?;
         }
-        // Readers have never seen a hidden member, so it can be removed before the next publication.
-        let is_abandoned = |member: &mut Member| member.is_hidden && member.source_id() == 0;
-        for member in replication.members.extract_if(.., is_abandoned) {
-            self.release_member(&member)?;
-        }
-        Ok(())
     }
+    // Readers have never seen a hidden member, so it can be removed before the next publication.
+    let is_abandoned = |member: &mut Member| member.is_hidden && member.source_id() == 0;
+    for member in replication.members.extract_if(.., is_abandoned) {
+        release_member(tx, &member)?;
+    }
+    Ok(())
+}
 
-    /// Creates an empty, read-only layer for a collection of the source. It gets its name at the
-    /// next publication.
-    fn add_hidden_member(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-        source: SourceCollection,
-    ) -> Result<(), RequestError> {
-        self.work_bytes.update(|bytes| bytes + NEW_LAYER_COST_BYTES);
-        let id = self.new_id()?;
-        let settings = source.settings.clone().unwrap_or_default();
-        let mut layer = self.new_layer(id, updated_settings(default_settings(), &settings));
-        // The collection has no change feed before its first publication.
-        layer.changes.trimmed_to = u64::MAX;
-        self.set_watermark(id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
-        self.put_layer(id, &layer)?;
-        let member = Member { layer: id, source: Some(source), is_hidden: true };
-        self.register_incoming(scope, &member)?;
-        replication.members.push(member);
-        Ok(())
-    }
+/// Creates an empty, read-only layer for a collection of the source. It gets its name at the
+/// next publication.
+fn add_hidden_member(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    source: SourceCollection,
+) -> Result<(), RequestError> {
+    tx.work_bytes.add(NEW_LAYER_COST_BYTES);
+    let id = collections::new_id(tx)?;
+    let settings = source.settings.clone().unwrap_or_default();
+    let mut layer = collections::new_layer(tx, id, updated_settings(default_settings(), &settings));
+    // The collection has no change feed before its first publication.
+    layer.changes.trimmed_to = u64::MAX;
+    watermarks::set_watermark(tx, id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
+    collections::put_layer(tx, id, &layer)?;
+    let member = Member { layer: id, source: Some(source), is_hidden: true };
+    register_incoming(tx, scope, &member)?;
+    replication.members.push(member);
+    Ok(())
 }
 
 impl Replication {

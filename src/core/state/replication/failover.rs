@@ -21,175 +21,175 @@ use ratoon_model::types::{
     Code, CollectionName, Failure, Name, ReplicationAction, Retry, Scope, SetSlot,
 };
 
+use super::members::{freeze, release_members};
 use super::messages::Replication;
 use super::messages::wanted_range::Kind;
 use super::phase::{Phase, Readiness, Refusal, Successor};
-use super::{refused, require_replication, source, status};
-use crate::state::apply::Execution;
+use super::{put_replication, refused, require_replication, source, status};
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
-use crate::state::rows;
+use crate::state::transaction::Transaction;
+use crate::state::{locks, rows, slots};
 
-impl Execution<'_> {
-    /// Applies an operator's command to a replication.
-    pub fn change_replication(
-        &mut self,
-        scope: &Scope,
-        action: ReplicationAction,
-    ) -> Result<(), RequestError> {
-        let mut replication = require_replication(&self.transaction, scope)?;
-        let state = status::state(&replication, self.time());
-        let explained = |refusal| explain(refusal, scope, state);
-        if matches!(action, ReplicationAction::Promote | ReplicationAction::ForcePromote) {
-            replication.require_files_to_promote(scope)?;
-        }
-        let phase = replication.phase();
-        match action {
-            ReplicationAction::Drop => return self.drop_replication(scope, replication),
-            ReplicationAction::CancelPromotion => {
-                replication.set_phase(&phase.cancel_promotion().map_err(explained)?);
-                replication.failure = None;
-            }
-            ReplicationAction::Promote if replication.is_pushed_mirror() => {
-                let message = format!("{scope} cannot fence its source, which pushes to it");
-                let hint = "run `ratoon mirror fence` there, wait until the lag is shorter than \
-                            the time since then, and promote with --force";
-                return Err(refused(message, hint));
-            }
-            ReplicationAction::Promote => {
-                let next = phase.promote(readiness(&replication, state)).map_err(explained)?;
-                self.enter_phase(scope, &mut replication, &next)?;
-            }
-            ReplicationAction::ForcePromote => {
-                let mut next =
-                    phase.force_promote(readiness(&replication, state)).map_err(explained)?;
-                if replication.is_pushed_mirror() {
-                    // A pushed mirror has no remote to call, so it cannot fence its source. The
-                    // source reports that its pushes are refused.
-                    next = Phase::ForcePromoted { is_fencing: false };
-                }
-                self.enter_phase(scope, &mut replication, &next)?;
-            }
-            ReplicationAction::Verify if replication.is_archive() => {
-                let message =
-                    format!("{scope} keeps deleted records, so it differs from its source");
-                return Err(refused(message, "`ratoon diff` at the source lists the differences"));
-            }
-            ReplicationAction::Verify if can_verify(&replication) => {
-                replication.want_all(Kind::Verify)
-            }
-            _ => return Err(explained(Refusal::WrongPhase)),
-        }
-        self.put_replication(scope, replication)
+/// Applies an operator's command to a replication.
+pub fn change_replication(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    action: ReplicationAction,
+) -> Result<(), RequestError> {
+    let mut replication = require_replication(tx, scope)?;
+    let state = status::state(&replication, tx.time());
+    let explained = |refusal| explain(refusal, scope, state);
+    if matches!(action, ReplicationAction::Promote | ReplicationAction::ForcePromote) {
+        replication.require_files_to_promote(scope)?;
     }
+    let phase = replication.phase();
+    match action {
+        ReplicationAction::Drop => return drop_replication(tx, scope, replication),
+        ReplicationAction::CancelPromotion => {
+            replication.set_phase(&phase.cancel_promotion().map_err(explained)?);
+            replication.failure = None;
+        }
+        ReplicationAction::Promote if replication.is_pushed_mirror() => {
+            let message = format!("{scope} cannot fence its source, which pushes to it");
+            let hint = "run `ratoon mirror fence` there, wait until the lag is shorter than \
+                        the time since then, and promote with --force";
+            return Err(refused(message, hint));
+        }
+        ReplicationAction::Promote => {
+            let next = phase.promote(readiness(&replication, state)).map_err(explained)?;
+            enter_phase(tx, scope, &mut replication, &next)?;
+        }
+        ReplicationAction::ForcePromote => {
+            let mut next =
+                phase.force_promote(readiness(&replication, state)).map_err(explained)?;
+            if replication.is_pushed_mirror() {
+                // A pushed mirror has no remote to call, so it cannot fence its source. The
+                // source reports that its pushes are refused.
+                next = Phase::ForcePromoted { is_fencing: false };
+            }
+            enter_phase(tx, scope, &mut replication, &next)?;
+        }
+        ReplicationAction::Verify if replication.is_archive() => {
+            let message = format!("{scope} keeps deleted records, so it differs from its source");
+            return Err(refused(message, "`ratoon diff` at the source lists the differences"));
+        }
+        ReplicationAction::Verify if can_verify(&replication) => replication.want_all(Kind::Verify),
+        _ => return Err(explained(Refusal::WrongPhase)),
+    }
+    put_replication(tx, scope, replication)
+}
 
-    fn drop_replication(
-        &mut self,
-        scope: &Scope,
-        mut replication: Replication,
-    ) -> Result<(), RequestError> {
-        if replication.is_read_only() {
-            self.release_members(&mut replication)?;
-        }
-        self.transaction.delete(&Key::Replication(scope.clone()));
-        Ok(())
+fn drop_replication(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    mut replication: Replication,
+) -> Result<(), RequestError> {
+    if replication.is_read_only() {
+        release_members(tx, &mut replication)?;
     }
+    tx.delete(&Key::Replication(scope.clone()));
+    Ok(())
+}
 
-    /// Sets the phase, and opens an epoch if that promotes a mirror.
-    pub(super) fn enter_phase(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-        next: &Phase,
-    ) -> Result<(), RequestError> {
-        if next.is_promoted() && !replication.phase().is_promoted() {
-            self.open_epoch(scope, replication)?;
-        }
-        replication.set_phase(next);
-        Ok(())
+/// Sets the phase, and opens an epoch if that promotes a mirror.
+pub(super) fn enter_phase(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    next: &Phase,
+) -> Result<(), RequestError> {
+    if next.is_promoted() && !replication.phase().is_promoted() {
+        open_epoch(tx, scope, replication)?;
     }
+    replication.set_phase(next);
+    Ok(())
+}
 
-    /// Makes a mirror writable.
-    fn open_epoch(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-    ) -> Result<(), RequestError> {
-        self.release_members(replication)?;
-        self.succeed_locks(rows::locks_in(scope), replication.source_last_fence)?;
-        if let Some(slot) = replication.slot_of_source(scope) {
-            self.set_failback_slot(scope, slot)?;
-        }
-        // The new epoch records the two log indexes at which both clusters had the same content.
-        replication.lineage.push(Epoch {
-            opened_index: self.index(),
-            previous_index: replication.published.unwrap_or_default().source_index,
-            ..source::first_epoch(&self.transaction, scope)?
-        });
-        // `lost` names a clone with writes that an earlier failover left behind.
-        replication.lost.clear();
-        replication.failure = None;
-        Ok(())
+/// Makes a mirror writable.
+fn open_epoch(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+) -> Result<(), RequestError> {
+    release_members(tx, replication)?;
+    locks::succeed_locks(tx, rows::locks_in(scope), replication.source_last_fence)?;
+    if let Some(slot) = replication.slot_of_source(scope) {
+        set_failback_slot(tx, scope, slot)?;
     }
+    // The new epoch records the two log indexes at which both clusters had the same content.
+    replication.lineage.push(Epoch {
+        opened_index: tx.index(),
+        previous_index: replication.published.unwrap_or_default().source_index,
+        ..source::first_epoch(tx, scope)?
+    });
+    // `lost` names a clone with writes that an earlier failover left behind.
+    replication.lost.clear();
+    replication.failure = None;
+    Ok(())
+}
 
-    /// Keeps the changes from now on for a failback. The slot is set without a client, so that the former
-    /// source can take it over.
-    fn set_failback_slot(&mut self, scope: &Scope, slot: CollectionName) -> Result<(), StateError> {
-        self.remove_slot(slot.clone());
-        let client = self.client.take();
-        let set = self.set_slot(&SetSlot::new(scope.clone(), slot.name, 0));
-        self.client = client;
-        match set {
-            Err(RequestError::State(error)) => Err(error),
-            // A refusal must not prevent the promotion. Without a slot, a late failback compares everything.
-            _ => Ok(()),
-        }
+/// Keeps the changes from now on for a failback. The slot is set without a client, so that the former
+/// source can take it over.
+fn set_failback_slot(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    slot: CollectionName,
+) -> Result<(), StateError> {
+    slots::remove_slot(tx, slot.clone());
+    let client = tx.client.take();
+    let set = slots::set_slot(tx, &SetSlot::new(scope.clone(), slot.name, 0));
+    tx.client = client;
+    match set {
+        Err(RequestError::State(error)) => Err(error),
+        // A refusal must not prevent the promotion. Without a slot, a late failback compares everything.
+        _ => Ok(()),
     }
+}
 
-    /// Stops the writes to a scope. `by` is the epoch that a mirror wants to end, and that mirror's
-    /// slot. It is None for an operator's fence, which the first mirror that asks can claim later.
-    pub fn fence(
-        &mut self,
-        scope: &Scope,
-        by: Option<(&Epoch, &Name)>,
-    ) -> Result<(), RequestError> {
-        let mut replication = source::replication_of_source(&self.transaction, scope)?;
-        if by.is_some_and(|(epoch, _)| replication.lineage.last() != Some(epoch)) {
-            let message = format!("{scope} is in another epoch than the mirror that fences it");
-            return Err(Failure::new(Code::Diverged, message).into());
-        }
-        if !replication.phase().is_fenced() {
-            // Nothing of an earlier role applies to a fenced source, except its epochs and clocks.
-            let Replication { lineage, offset, step, .. } = replication;
-            replication = Replication { lineage, offset, step, ..Replication::default() };
-            replication.set_phase(&Phase::Fenced(Successor::FirstToAsk));
-            self.freeze(scope, &mut replication)?;
-        }
-        if let Some((_, slot)) = by {
-            let state = status::state(&replication, self.time());
-            let claimed = replication.phase().claim_fence(slot.as_str());
-            replication.set_phase(&claimed.map_err(|refusal| explain(refusal, scope, state))?);
-        }
-        self.put_replication(scope, replication)
+/// Stops the writes to a scope. `by` is the epoch that a mirror wants to end, and that mirror's
+/// slot. It is None for an operator's fence, which the first mirror that asks can claim later.
+pub fn fence(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    by: Option<(&Epoch, &Name)>,
+) -> Result<(), RequestError> {
+    let mut replication = source::replication_of_source(tx, scope)?;
+    if by.is_some_and(|(epoch, _)| replication.lineage.last() != Some(epoch)) {
+        let message = format!("{scope} is in another epoch than the mirror that fences it");
+        return Err(Failure::new(Code::Diverged, message).into());
     }
+    if !replication.phase().is_fenced() {
+        // Nothing of an earlier role applies to a fenced source, except its epochs and clocks.
+        let Replication { lineage, offset, step, .. } = replication;
+        replication = Replication { lineage, offset, step, ..Replication::default() };
+        replication.set_phase(&Phase::Fenced(Successor::FirstToAsk));
+        freeze(tx, scope, &mut replication)?;
+    }
+    if let Some((_, slot)) = by {
+        let state = status::state(&replication, tx.time());
+        let claimed = replication.phase().claim_fence(slot.as_str());
+        replication.set_phase(&claimed.map_err(|refusal| explain(refusal, scope, state))?);
+    }
+    put_replication(tx, scope, replication)
+}
 
-    /// Records a failure. A permanent one also aborts a fetch or a planned promotion.
-    pub(super) fn fail_replication(
-        &mut self,
-        scope: &Scope,
-        mut replication: Replication,
-        failure: &Failure,
-    ) -> Result<(), RequestError> {
-        replication.failure = Some(failure_to_proto(failure));
-        if matches!(failure.retry, Retry::Never) {
-            let next = replication.phase().after_permanent_failure();
-            if replication.is_read_only() && !next.is_read_only() {
-                self.release_members(&mut replication)?;
-            }
-            replication.set_phase(&next);
+/// Records a failure. A permanent one also aborts a fetch or a planned promotion.
+pub(super) fn fail_replication(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    mut replication: Replication,
+    failure: &Failure,
+) -> Result<(), RequestError> {
+    replication.failure = Some(failure_to_proto(failure));
+    if matches!(failure.retry, Retry::Never) {
+        let next = replication.phase().after_permanent_failure();
+        if replication.is_read_only() && !next.is_read_only() {
+            release_members(tx, &mut replication)?;
         }
-        self.put_replication(scope, replication)
+        replication.set_phase(&next);
     }
+    put_replication(tx, scope, replication)
 }
 
 /// Whether a replication can run a verification, which compares all records with the source. It

@@ -15,83 +15,90 @@ use ratoon_model::types::Scope;
 
 use super::collections_of;
 use super::messages::{Member, Replication, SourceCollection};
-use crate::state::apply::Execution;
-use crate::state::catalog;
+use super::reservations::{require_no_reservation, require_unreserved};
 use crate::state::error::{RequestError, StateError};
-use crate::state::visibility::require_idle;
+use crate::state::transaction::Transaction;
+use crate::state::visibility::{require_idle, watermarks};
+use crate::state::{catalog, collections};
 
-impl Execution<'_> {
-    /// Freezes the collections of a scope, and makes them the members of its replication. Creates
-    /// the namespace if the scope is one that does not exist.
-    pub(super) fn freeze(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-    ) -> Result<(), RequestError> {
-        match scope.collection() {
-            Some(name) => {
-                catalog::require_namespace(&self.transaction, &name.namespace)?;
-                self.require_unreserved(&name)?;
+/// Freezes the collections of a scope, and makes them the members of its replication. Creates
+/// the namespace if the scope is one that does not exist.
+pub(super) fn freeze(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+) -> Result<(), RequestError> {
+    match scope.collection() {
+        Some(name) => {
+            catalog::require_namespace(tx, &name.namespace)?;
+            require_unreserved(tx, &name)?;
+        }
+        None => {
+            require_no_reservation(tx, &scope.namespace)?;
+            if catalog::scope_id(tx, scope).is_err() {
+                collections::create_namespace(tx, &scope.namespace)?;
             }
-            None => {
-                self.require_no_reservation(&scope.namespace)?;
-                if catalog::scope_id(&self.transaction, scope).is_err() {
-                    self.create_namespace(&scope.namespace)?;
-                }
-            }
         }
-        let old_members = std::mem::take(&mut replication.members);
-        for (name, entry) in collections_of(&self.transaction, scope)? {
-            let mut layer = self.layer(entry.layer)?;
-            require_idle(&name, &layer)?;
-            self.set_watermark(entry.layer, &mut layer, replication.freeze_reason(), self.time())?;
-            self.put_layer(entry.layer, &layer)?;
-            // A collection that was a member before keeps what is known about its source.
-            let old_member = old_members.iter().find(|member| member.layer == entry.layer);
-            let old_source =
-                old_member.and_then(|member| member.source.clone()).unwrap_or_default();
-            let source = Some(SourceCollection { name: name.name.to_string(), ..old_source });
-            replication.members.push(Member { layer: entry.layer, source, is_hidden: false });
-        }
-        Ok(())
     }
+    let old_members = std::mem::take(&mut replication.members);
+    for (name, entry) in collections_of(tx, scope)? {
+        let mut layer = tx.layer(entry.layer)?;
+        require_idle(&name, &layer)?;
+        watermarks::set_watermark(
+            tx,
+            entry.layer,
+            &mut layer,
+            replication.freeze_reason(),
+            tx.time(),
+        )?;
+        collections::put_layer(tx, entry.layer, &layer)?;
+        // A collection that was a member before keeps what is known about its source.
+        let old_member = old_members.iter().find(|member| member.layer == entry.layer);
+        let old_source = old_member.and_then(|member| member.source.clone()).unwrap_or_default();
+        let source = Some(SourceCollection { name: name.name.to_string(), ..old_source });
+        replication.members.push(Member { layer: entry.layer, source, is_hidden: false });
+    }
+    Ok(())
+}
 
-    /// Records in each layer why it is frozen, after the phase of the replication has changed.
-    pub(super) fn update_reasons(&mut self, replication: &Replication) -> Result<(), StateError> {
-        for member in &replication.members {
-            let mut layer = self.layer(member.layer)?;
-            if let Some(frozen) = &mut layer.frozen {
-                frozen.reason = replication.freeze_reason();
-            }
-            self.put_layer(member.layer, &layer)?;
+/// Records in each layer why it is frozen, after the phase of the replication has changed.
+pub(super) fn update_reasons(
+    tx: &mut Transaction<'_>,
+    replication: &Replication,
+) -> Result<(), StateError> {
+    for member in &replication.members {
+        let mut layer = tx.layer(member.layer)?;
+        if let Some(frozen) = &mut layer.frozen {
+            frozen.reason = replication.freeze_reason();
         }
-        Ok(())
+        collections::put_layer(tx, member.layer, &layer)?;
     }
+    Ok(())
+}
 
-    /// Makes the members of a replication writable, with their published content.
-    pub(super) fn release_members(
-        &mut self,
-        replication: &mut Replication,
-    ) -> Result<(), StateError> {
-        for member in std::mem::take(&mut replication.members) {
-            self.release_member(&member)?;
-        }
-        replication.staged = None;
-        replication.forget_position();
-        Ok(())
+/// Makes the members of a replication writable, with their published content.
+pub(super) fn release_members(
+    tx: &mut Transaction<'_>,
+    replication: &mut Replication,
+) -> Result<(), StateError> {
+    for member in std::mem::take(&mut replication.members) {
+        release_member(tx, &member)?;
     }
+    replication.staged = None;
+    replication.forget_position();
+    Ok(())
+}
 
-    pub(super) fn release_member(&mut self, member: &Member) -> Result<(), StateError> {
-        let mut layer = self.layer(member.layer)?;
-        if member.is_hidden {
-            // A hidden member never had a name, so garbage collection may remove its whole layer
-            // immediately.
-            layer.frozen = None;
-            layer.closed_at = Some(self.index());
-            layer.settings.history_ms = 0;
-        } else {
-            self.discard_staged(member.layer, &mut layer)?;
-        }
-        self.put_layer(member.layer, &layer)
+pub(super) fn release_member(tx: &mut Transaction<'_>, member: &Member) -> Result<(), StateError> {
+    let mut layer = tx.layer(member.layer)?;
+    if member.is_hidden {
+        // A hidden member never had a name, so garbage collection may remove its whole layer
+        // immediately.
+        layer.frozen = None;
+        layer.closed_at = Some(tx.index());
+        layer.settings.history_ms = 0;
+    } else {
+        watermarks::discard_staged(tx, member.layer, &mut layer)?;
     }
+    collections::put_layer(tx, member.layer, &layer)
 }

@@ -17,24 +17,24 @@
 //! - A *fenced* source refuses writes, so that a mirror can be promoted to accept them
 //!   (`phase.rs`).
 
-mod archive;
+pub mod archive;
 mod binding;
-mod failover;
+pub mod failover;
 mod members;
 pub mod messages;
 mod phase;
 mod publish;
-mod pushes;
-mod quota;
+pub mod pushes;
+pub mod quota;
 mod ranges;
 mod receive;
-mod reservations;
+pub mod reservations;
 mod senders;
 mod source;
 mod staging;
-mod start;
+pub mod start;
 mod status;
-mod upload;
+pub mod upload;
 mod without_files;
 
 use prost::Message;
@@ -46,8 +46,8 @@ use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, CollectionName, Failure, Index, Name, Scope};
 
+use self::failover::fail_replication;
 use self::messages::Replication;
-use super::apply::Execution;
 use super::collections::limit_reached;
 use super::error::{RequestError, StateError};
 use super::key::Key;
@@ -55,6 +55,7 @@ use super::read::ScanBudget;
 use super::read::feed::{cursor_after, feed, scope_hash};
 use super::rows;
 use super::stored::{CollectionEntry, FreezeReason};
+use super::transaction::Transaction;
 
 pub(super) use archive::Holds;
 pub use pushes::{PushTarget, list_pushes, needs_operator, push_row, pushed_mirrors};
@@ -180,191 +181,193 @@ impl Replication {
     }
 }
 
-impl Execution<'_> {
-    /// Adds or replaces a remote. A remote without endpoints is removed.
-    pub fn set_remote(
-        &mut self,
-        name: &Name,
-        new: &v1::Remote,
-        replace: bool,
-    ) -> Result<(), RequestError> {
-        if new.endpoints.is_empty() {
-            return self.remove_remote(name);
-        }
-        let view = &self.transaction;
-        let key = Key::Remote(name.clone());
-        let known = rows::message::<v1::Remote>(view, &key)?;
-        // A replacement without a client comes from a node, which stores what the other cluster has
-        // announced. It must not undo an operator's change of the key, or a removal.
-        let is_announcement = replace && self.client.is_none();
-        if is_announcement && known.as_ref().is_none_or(|known| known.key_pem != new.key_pem) {
-            let message = format!("the remote {name} was replaced or removed meanwhile");
-            return Err(Failure::new(Code::ConditionFailed, message).into());
-        }
-        match known {
-            Some(known) if !replace && known != *new => {
-                let failure =
-                    Failure::new(Code::AlreadyExists, format!("there is a remote {name}"));
-                return Err(failure.hint("--replace changes its endpoints or its key").into());
-            }
-            None if rows::remotes().rows(view).count() >= REMOTES_MAX => {
-                return Err(limit_reached("remotes", REMOTES_MAX as u64).into());
-            }
-            _ => self.transaction.put_message(&key, new),
-        }
-        self.starts_work = true;
-        Ok(())
+/// Adds or replaces a remote. A remote without endpoints is removed.
+pub fn set_remote(
+    tx: &mut Transaction<'_>,
+    name: &Name,
+    new: &v1::Remote,
+    replace: bool,
+) -> Result<(), RequestError> {
+    if new.endpoints.is_empty() {
+        return remove_remote(tx, name);
     }
-
-    fn remove_remote(&mut self, name: &Name) -> Result<(), RequestError> {
-        // This fails if there is no such remote.
-        remote(&self.transaction, name.as_str())?;
-        let scope_if_needing_remote = |scope, replication: Replication| {
-            (replication.is_active() && replication.remote() == name.as_str()).then_some(scope)
-        };
-        if let Some(scope) =
-            select_replications(&self.transaction, None, scope_if_needing_remote)?.first()
-        {
-            return Err(refused(format!("{scope} needs the remote {name}"), ""));
-        }
-        let pushed = pushed_mirrors(&self.transaction)?;
-        if let Some((target, _)) = pushed.iter().find(|(target, _)| target.remote == *name) {
-            return Err(refused(format!("the mirror {target} needs the remote {name}"), ""));
-        }
-        self.transaction.delete(&Key::Remote(name.clone()));
-        Ok(())
+    let view = &tx.rows;
+    let key = Key::Remote(name.clone());
+    let known = rows::message::<v1::Remote>(view, &key)?;
+    // A replacement without a client comes from a node, which stores what the other cluster has
+    // announced. It must not undo an operator's change of the key, or a removal.
+    let is_announcement = replace && tx.client.is_none();
+    if is_announcement && known.as_ref().is_none_or(|known| known.key_pem != new.key_pem) {
+        let message = format!("the remote {name} was replaced or removed meanwhile");
+        return Err(Failure::new(Code::ConditionFailed, message).into());
     }
-
-    /// Lets the cluster call a remote again. A cluster that was restored from a backup calls no
-    /// remote until an operator resumes that remote.
-    pub fn resume_remote(&mut self, name: &Name) -> Result<(), RequestError> {
-        let resumed =
-            v1::Remote { is_suspended: false, ..remote(&self.transaction, name.as_str())? };
-        self.transaction.put_message(&Key::Remote(name.clone()), &resumed);
-        self.starts_work = true;
-        Ok(())
+    match known {
+        Some(known) if !replace && known != *new => {
+            let failure = Failure::new(Code::AlreadyExists, format!("there is a remote {name}"));
+            return Err(failure.hint("--replace changes its endpoints or its key").into());
+        }
+        None if rows::remotes().rows(view).count() >= REMOTES_MAX => {
+            return Err(limit_reached("remotes", REMOTES_MAX as u64).into());
+        }
+        _ => tx.put_message(&key, new),
     }
+    tx.starts_work = true;
+    Ok(())
+}
 
-    pub fn receive_page(
-        &mut self,
-        scope: &Scope,
-        message: &ReceivePage,
-    ) -> Result<(), RequestError> {
-        let ReceivePage { step, page, age_ms, wire_bytes, .. } = message;
-        let mut replication = self.replication_at(scope, *step)?;
+fn remove_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
+    // This fails if there is no such remote.
+    remote(tx, name.as_str())?;
+    let scope_if_needing_remote = |scope, replication: Replication| {
+        (replication.is_active() && replication.remote() == name.as_str()).then_some(scope)
+    };
+    if let Some(scope) = select_replications(tx, None, scope_if_needing_remote)?.first() {
+        return Err(refused(format!("{scope} needs the remote {name}"), ""));
+    }
+    let pushed = pushed_mirrors(tx)?;
+    if let Some((target, _)) = pushed.iter().find(|(target, _)| target.remote == *name) {
+        return Err(refused(format!("the mirror {target} needs the remote {name}"), ""));
+    }
+    tx.delete(&Key::Remote(name.clone()));
+    Ok(())
+}
+
+/// Lets the cluster call a remote again. A cluster that was restored from a backup calls no
+/// remote until an operator resumes that remote.
+pub fn resume_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
+    let resumed = v1::Remote { is_suspended: false, ..remote(tx, name.as_str())? };
+    tx.put_message(&Key::Remote(name.clone()), &resumed);
+    tx.starts_work = true;
+    Ok(())
+}
+
+pub fn receive_page(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    message: &ReceivePage,
+) -> Result<(), RequestError> {
+    let ReceivePage { step, page, age_ms, wire_bytes, .. } = message;
+    let mut replication = replication_at(tx, scope, *step)?;
+    let received = replication.received.get_or_insert_default();
+    received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
+    replication.awaited = None;
+    receive::receive(tx, scope, &mut replication, page, *age_ms)?;
+    put_replication(tx, scope, replication)?;
+    Ok(())
+}
+
+/// Records the progress of a running transfer, for the status. It does not change the step, so
+/// the awaited page is still accepted.
+pub fn note_replication_progress(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    progress: &ReplicationProgress,
+) -> Result<(), RequestError> {
+    let ReplicationProgress { step, awaited, new_bytes, .. } = progress;
+    let awaited = awaited.unwrap_or_default();
+    let mut replication = replication_at(tx, scope, *step)?;
+    replication.contact_ms = tx.time().assumed_ms;
+    // Arriving bytes prove that the connection works, so only a failure to connect is cleared.
+    replication.failure.take_if(|failure| Code::parse(&failure.code).is_some_and(is_disconnection));
+    replication.awaited = Some(awaited);
+    // The bytes of a page are counted later, by `receive_page`.
+    if awaited.is_files {
         let received = replication.received.get_or_insert_default();
-        received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
-        replication.awaited = None;
-        self.receive(scope, &mut replication, page, *age_ms)?;
-        self.put_replication(scope, replication)?;
-        Ok(())
+        received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
     }
+    tx.put_message(&Key::Replication(scope.clone()), &replication);
+    Ok(())
+}
 
-    /// Records the progress of a running transfer, for the status. It does not change the step, so
-    /// the awaited page is still accepted.
-    pub fn note_replication_progress(
-        &mut self,
-        scope: &Scope,
-        progress: &ReplicationProgress,
-    ) -> Result<(), RequestError> {
-        let ReplicationProgress { step, awaited, new_bytes, .. } = progress;
-        let awaited = awaited.unwrap_or_default();
-        let mut replication = self.replication_at(scope, *step)?;
-        replication.contact_ms = self.time().assumed_ms;
-        // Arriving bytes prove that the connection works, so only a failure to connect is cleared.
-        replication
-            .failure
-            .take_if(|failure| Code::parse(&failure.code).is_some_and(is_disconnection));
-        replication.awaited = Some(awaited);
-        // The bytes of a page are counted later, by `receive_page`.
-        if awaited.is_files {
-            let received = replication.received.get_or_insert_default();
-            received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
-        }
-        self.transaction.put_message(&Key::Replication(scope.clone()), &replication);
-        Ok(())
+/// Records why no page could be received, or why a finished copy could not be run again.
+pub fn note_replication_failure(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    step: Index,
+    failure: &Failure,
+) -> Result<(), RequestError> {
+    let is_refused_repetition = step_of_copy(tx, scope)? == Some(step);
+    let replication = if is_refused_repetition {
+        require_replication(tx, scope)?
+    } else {
+        replication_at(tx, scope, step)?
+    };
+    fail_replication(tx, scope, replication, failure)?;
+    Ok(())
+}
+
+/// Reads the row of a replication. Fails unless it waits for an answer to the request of this
+/// step.
+fn replication_at(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    step: Index,
+) -> Result<Replication, RequestError> {
+    let replication = require_replication(tx, scope)?;
+    // The leader fetches the pages of a remote. A client may only send the pages of a push.
+    let is_client_posing_as_remote = tx.client.is_some() && !replication.remote().is_empty();
+    if replication.step != step || !replication.is_active() || is_client_posing_as_remote {
+        let message = format!("the replication of {scope} does not expect this page");
+        return Err(Failure::new(Code::ConditionFailed, message).hint("start again").into());
     }
+    Ok(replication)
+}
 
-    /// Records why no page could be received, or why a finished copy could not be run again.
-    pub fn note_replication_failure(
-        &mut self,
-        scope: &Scope,
-        step: Index,
-        failure: &Failure,
-    ) -> Result<(), RequestError> {
-        let is_refused_repetition = step_of_copy(&self.transaction, scope)? == Some(step);
-        let replication = if is_refused_repetition {
-            require_replication(&self.transaction, scope)?
-        } else {
-            self.replication_at(scope, step)?
-        };
-        self.fail_replication(scope, replication, failure)?;
-        Ok(())
+fn require_space_for_replication(
+    tx: &Transaction<'_>,
+    replication: &Replication,
+) -> Result<(), RequestError> {
+    let count = rows::replications(None).range.map(tx, |_, _| Ok(())).count();
+    // A fence is exempt, so that other replications cannot prevent a promotion.
+    if count >= REPLICATIONS_MAX && !replication.phase().is_fenced() {
+        let message = format!("a cluster has at most {REPLICATIONS_MAX} replications");
+        let hint = "`ratoon mirror drop` removes the replication of a copy, but keeps its content";
+        return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
     }
+    Ok(())
+}
 
-    /// Reads the row of a replication. Fails unless it waits for an answer to the request of this
-    /// step.
-    fn replication_at(&self, scope: &Scope, step: Index) -> Result<Replication, RequestError> {
-        let replication = require_replication(&self.transaction, scope)?;
-        // The leader fetches the pages of a remote. A client may only send the pages of a push.
-        let is_client_posing_as_remote = self.client.is_some() && !replication.remote().is_empty();
-        if replication.step != step || !replication.is_active() || is_client_posing_as_remote {
-            let message = format!("the replication of {scope} does not expect this page");
-            return Err(Failure::new(Code::ConditionFailed, message).hint("start again").into());
-        }
-        Ok(replication)
+/// Stores the row of a replication with a new step, so answers to its earlier requests are
+/// refused.
+fn put_replication(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: Replication,
+) -> Result<(), RequestError> {
+    let is_new = replication.step == 0;
+    if is_new {
+        require_space_for_replication(tx, &replication)?;
     }
-
-    fn require_space_for_replication(&self, replication: &Replication) -> Result<(), RequestError> {
-        let count = rows::replications(None).range.map(&self.transaction, |_, _| Ok(())).count();
-        // A fence is exempt, so that other replications cannot prevent a promotion.
-        if count >= REPLICATIONS_MAX && !replication.phase().is_fenced() {
-            let message = format!("a cluster has at most {REPLICATIONS_MAX} replications");
-            let hint =
-                "`ratoon mirror drop` removes the replication of a copy, but keeps its content";
-            return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
-        }
-        Ok(())
+    if replication.encoded_len() > REPLICATION_BYTES_MAX {
+        let message = format!(
+            "the state of the replication of {scope} exceeds {REPLICATION_BYTES_MAX} bytes"
+        );
+        return Err(Failure::new(Code::BatchTooLarge, message).into());
     }
+    let replication = Replication { step: tx.index(), ..replication };
+    tx.put_message(&Key::Replication(scope.clone()), &replication);
+    Ok(())
+}
 
-    /// Stores the row of a replication with a new step, so answers to its earlier requests are
-    /// refused.
-    fn put_replication(
-        &mut self,
-        scope: &Scope,
-        replication: Replication,
-    ) -> Result<(), RequestError> {
-        let is_new = replication.step == 0;
-        if is_new {
-            self.require_space_for_replication(&replication)?;
+/// Whether records or collections of a scope may have changed after an index.
+pub fn has_changed(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    index: Index,
+) -> Result<bool, RequestError> {
+    let cursor = cursor_after(tx, scope, index)?;
+    let size = ScanBudget { rows: REPLICATION_COLLECTIONS_MAX, bytes: 0 };
+    let is_latest = true;
+    match feed(tx, scope, &cursor, is_latest, size) {
+        Ok(page) => {
+            tx.work_bytes.add(page.cost_bytes as usize);
+            // A change of settings does not count. Events that were not read may be changes.
+            let has_change =
+                page.events.iter().any(|event| event.kind != v1::event::Kind::Configure);
+            Ok(has_change || !page.caught_up)
         }
-        if replication.encoded_len() > REPLICATION_BYTES_MAX {
-            let message = format!(
-                "the state of the replication of {scope} exceeds {REPLICATION_BYTES_MAX} bytes"
-            );
-            return Err(Failure::new(Code::BatchTooLarge, message).into());
-        }
-        let replication = Replication { step: self.index(), ..replication };
-        self.transaction.put_message(&Key::Replication(scope.clone()), &replication);
-        Ok(())
-    }
-
-    /// Whether records or collections of a scope may have changed after an index.
-    pub fn has_changed(&self, scope: &Scope, index: Index) -> Result<bool, RequestError> {
-        let cursor = cursor_after(&self.transaction, scope, index)?;
-        let size = ScanBudget { rows: REPLICATION_COLLECTIONS_MAX, bytes: 0 };
-        let is_latest = true;
-        match feed(&self.transaction, scope, &cursor, is_latest, size) {
-            Ok(page) => {
-                self.work_bytes.update(|bytes| bytes + page.cost_bytes as usize);
-                // A change of settings does not count. Events that were not read may be changes.
-                let has_change =
-                    page.events.iter().any(|event| event.kind != v1::event::Kind::Configure);
-                Ok(has_change || !page.caught_up)
-            }
-            // Without the feed, a change cannot be ruled out.
-            Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => Ok(true),
-            Err(error) => Err(error),
-        }
+        // Without the feed, a change cannot be ruled out.
+        Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => Ok(true),
+        Err(error) => Err(error),
     }
 }

@@ -19,15 +19,16 @@ use ratoon_model::proto::internal::v1::ReportPush;
 use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{Code, CommitTime, Failure, Index, Name, Retry, Scope};
 
+use super::archive::{accept_loss, advance_hold, new_hold, rewind_hold};
 use super::messages::PushRow;
 use super::refused;
 use super::status::{SILENCE_MS_MAX, remote};
-use crate::state::apply::Execution;
 use crate::state::collections::limit_reached;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
 use crate::state::read::feed::short_hash;
-use crate::state::{catalog, read, rows};
+use crate::state::transaction::Transaction;
+use crate::state::{catalog, read, rows, slots};
 
 /// Where a push goes. It identifies the push at its sender.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -158,88 +159,86 @@ impl PushRow {
     }
 }
 
-impl Execution<'_> {
-    /// Starts a push, or starts it again with other options.
-    pub fn start_push(
-        &mut self,
-        target: &PushTarget,
-        options: v1::StartReplicationRequest,
-        accepts_loss: bool,
-    ) -> Result<(), RequestError> {
-        // This fails if there is no such remote.
-        remote(&self.transaction, target.remote.as_str())?;
-        let resynchronises = options.overwrite > 0;
-        let mut row = PushRow {
-            scope_id: catalog::scope_id(&self.transaction, &options.source.parse()?)?,
-            started_index: self.index(),
-            contact_ms: self.time().assumed_ms,
-            hold: options.keep_deleted.then(|| self.new_hold()),
-            options: Some(options),
-            ..PushRow::default()
-        };
-        match find_push(&self.transaction, target)? {
-            Some(old) if old.is_mirror() => {
-                let had_hold = old.hold.is_some();
-                let failure = old.failure.clone().map(failure_from_proto);
-                continue_mirror(target, old, &mut row)?;
-                if had_hold
-                    && accepts_loss
-                    && let Some(hold) = &mut row.hold
-                    && let Some(failure) = failure
-                {
-                    self.accept_loss(hold, row.scope_id, failure.code)?;
-                }
-                if had_hold
-                    && resynchronises
-                    && let Some(hold) = &mut row.hold
-                {
-                    self.rewind_hold(hold, row.scope_id)?;
-                }
+/// Starts a push, or starts it again with other options.
+pub fn start_push(
+    tx: &mut Transaction<'_>,
+    target: &PushTarget,
+    options: v1::StartReplicationRequest,
+    accepts_loss: bool,
+) -> Result<(), RequestError> {
+    // This fails if there is no such remote.
+    remote(tx, target.remote.as_str())?;
+    let resynchronises = options.overwrite > 0;
+    let mut row = PushRow {
+        scope_id: catalog::scope_id(tx, &options.source.parse()?)?,
+        started_index: tx.index(),
+        contact_ms: tx.time().assumed_ms,
+        hold: options.keep_deleted.then(|| new_hold(tx)),
+        options: Some(options),
+        ..PushRow::default()
+    };
+    match find_push(tx, target)? {
+        Some(old) if old.is_mirror() => {
+            let had_hold = old.hold.is_some();
+            let failure = old.failure.clone().map(failure_from_proto);
+            continue_mirror(target, old, &mut row)?;
+            if had_hold
+                && accepts_loss
+                && let Some(hold) = &mut row.hold
+                && let Some(failure) = failure
+            {
+                accept_loss(tx, hold, row.scope_id, failure.code)?;
             }
-            None if rows::pushes().rows(&self.transaction).count() >= REPLICATIONS_MAX => {
-                let hint = "`ratoon mirror drop` dismisses those that have failed";
-                return Err(limit_reached("pushes", REPLICATIONS_MAX as u64).hint(hint).into());
+            if had_hold
+                && resynchronises
+                && let Some(hold) = &mut row.hold
+            {
+                rewind_hold(tx, hold, row.scope_id)?;
             }
-            _ => {}
         }
-        self.transaction.put_message(&Key::Push(target.clone()), &row);
-        Ok(())
+        None if rows::pushes().rows(tx).count() >= REPLICATIONS_MAX => {
+            let hint = "`ratoon mirror drop` dismisses those that have failed";
+            return Err(limit_reached("pushes", REPLICATIONS_MAX as u64).hint(hint).into());
+        }
+        _ => {}
     }
+    tx.put_message(&Key::Push(target.clone()), &row);
+    Ok(())
+}
 
-    pub fn report_push(
-        &mut self,
-        target: &PushTarget,
-        report: ReportPush,
-    ) -> Result<(), RequestError> {
-        let mut row = push_row(&self.transaction, target, report.started_index)?;
-        let key = Key::Push(target.clone());
-        if let Some(replication) = report.replication {
-            if replication.state() == ReplicationState::Copied && !row.is_mirror() {
-                self.transaction.delete(&key);
-                return Ok(());
-            }
-            row.replication = Some(replication);
-            row.contact_ms = self.time().assumed_ms.saturating_sub(report.silence_ms);
+pub fn report_push(
+    tx: &mut Transaction<'_>,
+    target: &PushTarget,
+    report: ReportPush,
+) -> Result<(), RequestError> {
+    let mut row = push_row(tx, target, report.started_index)?;
+    let key = Key::Push(target.clone());
+    if let Some(replication) = report.replication {
+        if replication.state() == ReplicationState::Copied && !row.is_mirror() {
+            tx.delete(&key);
+            return Ok(());
         }
-        row.is_accepted |= report.is_accepted;
-        row.failure = report.failure;
-        if let Some(hold) = &mut row.hold {
-            self.advance_hold(hold, report.delivered_index)?;
-        }
-        self.transaction.put_message(&key, &row);
-        Ok(())
+        row.replication = Some(replication);
+        row.contact_ms = tx.time().assumed_ms.saturating_sub(report.silence_ms);
     }
+    row.is_accepted |= report.is_accepted;
+    row.failure = report.failure;
+    if let Some(hold) = &mut row.hold {
+        advance_hold(tx, hold, report.delivered_index)?;
+    }
+    tx.put_message(&key, &row);
+    Ok(())
+}
 
-    pub fn drop_push(&mut self, target: &PushTarget) -> Result<(), RequestError> {
-        let Some(row) = find_push(&self.transaction, target)? else {
-            let message = format!("this cluster pushes nothing to {target}");
-            return Err(Failure::new(Code::ReplicationNotFound, message).into());
-        };
-        let source: Scope = row.source().parse()?;
-        self.remove_slot(source.with_name(target.slot()));
-        self.transaction.delete(&Key::Push(target.clone()));
-        Ok(())
-    }
+pub fn drop_push(tx: &mut Transaction<'_>, target: &PushTarget) -> Result<(), RequestError> {
+    let Some(row) = find_push(tx, target)? else {
+        let message = format!("this cluster pushes nothing to {target}");
+        return Err(Failure::new(Code::ReplicationNotFound, message).into());
+    };
+    let source: Scope = row.source().parse()?;
+    slots::remove_slot(tx, source.with_name(target.slot()));
+    tx.delete(&Key::Push(target.clone()));
+    Ok(())
 }
 
 /// Lets `new` take the place of a mirror, unless that would stop it or release undelivered records.

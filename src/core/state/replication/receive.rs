@@ -33,17 +33,23 @@ use ratoon_model::types::{
     validate_content_type, validate_key, validate_value,
 };
 
+use super::binding::bind_members;
+use super::failover::enter_phase;
+use super::has_changed;
+use super::members::update_reasons;
 use super::messages::wanted_range::Kind;
 use super::messages::{Page, Replication, SourceCollection, WantedRange};
 use super::phase::Phase;
+use super::publish::{keep_returning_records, note_published, publish};
 use super::ranges::{ClockOffset, LineageTime, page_size, want};
 use super::source::catalog_hash;
-use super::staging::Layers;
-use crate::state::apply::Execution;
-use crate::state::catalog;
+use super::staging::{Layers, compare_sums, stage_rows, want_own_changes};
+use crate::state::collections::clones;
 use crate::state::error::RequestError;
 use crate::state::read::collection_of;
 use crate::state::read::feed::cursor_after;
+use crate::state::transaction::Transaction;
+use crate::state::{catalog, locks};
 
 /// The size limit of the wanted ranges. Beyond it, whole collections are compared instead.
 const WANTED_BYTES_MAX: usize = 128 * KIB;
@@ -111,285 +117,282 @@ pub(super) fn malformed() -> Failure {
         .hint("both clusters must run the same release")
 }
 
-impl Execution<'_> {
-    /// Checks that a page belongs to the replication's epoch and position, and applies it. The
-    /// source has read the page at most `age_ms` ago.
-    pub(super) fn receive(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-        page: &Bytes,
-        age_ms: u64,
-    ) -> Result<(), RequestError> {
-        let page: Page = decode_bounded("page", page.clone())?;
-        // Every page has the hash of the catalog, but most omit the catalog itself.
-        let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
-        validate(scope, &page, has_catalog)?;
-        replication.require_sender(scope, &page)?;
-        // Only the cursor of a watch has a prefix.
-        let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
-        if has_prefix {
+/// Checks that a page belongs to the replication's epoch and position, and applies it. The
+/// source has read the page at most `age_ms` ago.
+pub(super) fn receive(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    page: &Bytes,
+    age_ms: u64,
+) -> Result<(), RequestError> {
+    let page: Page = decode_bounded("page", page.clone())?;
+    // Every page has the hash of the catalog, but most omit the catalog itself.
+    let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
+    validate(scope, &page, has_catalog)?;
+    replication.require_sender(scope, &page)?;
+    // Only the cursor of a watch has a prefix.
+    let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
+    if has_prefix {
+        return Err(malformed().into());
+    }
+    if replication.is_without_files() && page.has_files() {
+        return Err(malformed().into());
+    }
+    if replication.is_archive() && !page.only_adds() {
+        return Err(malformed().into());
+    }
+    replication.failure = None;
+    replication.contact_ms = tx.time().assumed_ms;
+    if replication.phase().is_promoted() {
+        return receive_fence(tx, scope, replication, &page);
+    }
+    // A page has a lineage only if the source is not in the epoch that the request named.
+    let is_first_contact = replication.lineage.is_empty();
+    let has_lineage = !page.lineage.is_empty();
+    if is_first_contact {
+        if !has_lineage {
             return Err(malformed().into());
         }
-        if replication.is_without_files() && page.has_files() {
-            return Err(malformed().into());
+        replication.lineage = page.lineage.clone();
+    } else if has_lineage {
+        return follow_new_epoch(tx, scope, replication, page.lineage);
+    } else if replication.phase().is_fenced() {
+        // In a failback, the request names this cluster's own epoch. A source that was really
+        // promoted would be in a later epoch, and would have sent its lineage.
+        return Err(diverged(tx, scope));
+    }
+    // Only the first page of an answer has the catalog. If that page was not applied, the
+    // replication cannot interpret the later ones.
+    let knows_catalog = has_catalog || page.catalog_hash == replication.catalog_hash;
+    if page.previous != replication.cursor || !knows_catalog {
+        let message = "the page does not continue the last one";
+        return Err(Failure::new(Code::ConditionFailed, message).into());
+    }
+    // The source was recovered, and this may be the only copy of its last writes. The sender of
+    // a one-time push may lack the permission to create a clone, and replaces the content on
+    // purpose.
+    let has_lost_writes = page.lost_after.is_some_and(|kept| replication.changed_index > kept);
+    if has_lost_writes && (tx.client.is_none() || replication.is_pushed_mirror()) {
+        replication.lost = clone_lost(tx, scope)?.to_string();
+        replication.changed_index = 0;
+    }
+    // The node that has received a pushed page does not know how long it was in flight.
+    let age_ms = if replication.is_pushed_mirror() {
+        tx.time().assumed_ms.saturating_sub(page.read_ms)
+    } else {
+        age_ms
+    };
+    apply_page(tx, scope, replication, &page, age_ms)
+}
+
+/// Applies a page after a forced promotion. The page then only says whether the former source
+/// is fenced.
+fn receive_fence(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    page: &Page,
+) -> Result<(), RequestError> {
+    let is_in_other_epoch = !page.lineage.is_empty();
+    if !page.is_fenced && is_in_other_epoch {
+        return Err(diverged(tx, scope));
+    }
+    replication.set_phase(&Phase::ForcePromoted { is_fencing: !page.is_fenced });
+    Ok(())
+}
+
+/// Applies a validated page: steps 2 to 4 of the module comment.
+fn apply_page(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    page: &Page,
+    age_ms: u64,
+) -> Result<(), RequestError> {
+    let source_time = match page.time {
+        Some(time) if page.catalog_hash != 0 => time,
+        _ => return Err(malformed().into()),
+    };
+    let offset = *replication.offset.get_or_insert_with(|| offset_from(tx, source_time));
+    let time = offset.commit_time(source_time, page.unix_ms);
+    if page.catalog_hash != replication.catalog_hash {
+        bind_members(tx, scope, replication, page)?;
+    }
+    let layers = replication.layers_by_source_id();
+    replication.want_invalidated(&layers, page);
+    let wanted_before = replication.wanted.len();
+    stage_rows(tx, replication, &layers, page)?;
+    compare_sums(tx, replication, &layers, page, time)?;
+    let comparisons =
+        (page.invalidated.len() + page.ranges.len()) * wanted_before.max(replication.wanted.len());
+    tx.work_bytes.add(comparisons * COMPARISON_COST_BYTES);
+    want_own_changes(tx, scope, replication)?;
+    if replication.is_archive() {
+        // An archive differs from its source on purpose, and gets all records through the feed.
+        replication.wanted.clear();
+    }
+    replication.note_position(page);
+    replication.source_file_bytes = page.source_file_bytes;
+    // Ranges of the last kind, `Verify`, are a periodic check that does not delay a
+    // publication.
+    let is_complete = page.caught_up && !replication.wants_before(Kind::Verify);
+    if is_complete {
+        publish(tx, scope, replication, time)?;
+        note_published(tx, replication, page, age_ms);
+        note_locks(tx, &layers, page)?;
+        let next = replication.phase().after_publication(page.is_fenced);
+        enter_phase(tx, scope, replication, &next)?;
+    } else {
+        keep_returning_records(tx, replication, time)?;
+    }
+    Ok(())
+}
+
+/// Keeps the locks that are held at a fenced source from getting a second holder here.
+fn note_locks(tx: &mut Transaction<'_>, layers: &Layers, page: &Page) -> Result<(), RequestError> {
+    for held in &page.locks {
+        let Some(layer) = layers.get(&held.collection_id) else { continue };
+        if let Some(name) = collection_of(tx, *layer)? {
+            locks::await_former_holders(tx, name, held.left_ms)?;
         }
-        if replication.is_archive() && !page.only_adds() {
-            return Err(malformed().into());
+    }
+    Ok(())
+}
+
+/// Clock skew: how far this cluster's clocks are ahead of the source's. A small difference
+/// counts as none, so both clusters use the same expiry times. Otherwise each record keeps its
+/// remaining TTL.
+fn offset_from(tx: &Transaction<'_>, source_time: LineageTime) -> ClockOffset {
+    let now = tx.time().deadline(0);
+    let offset = ClockOffset::between(now, source_time);
+    let is_small = offset.ms.unsigned_abs() <= CLOCK_SKEW_MS_MAX && offset.assumed_ahead_ms == 0;
+    if is_small { ClockOffset::default() } else { offset }
+}
+
+pub(super) fn diverged(tx: &Transaction<'_>, scope: &Scope) -> RequestError {
+    let message = format!(
+        "the source is not the one that {scope} came from: it was created anew, it belongs to \
+         another cluster, or it has missed a promotion"
+    );
+    let hint = match catalog::scope_id(tx, scope) {
+        Ok(id) => {
+            format!("to replace the content of {scope}, start again with --overwrite {id}")
         }
-        replication.failure = None;
-        replication.contact_ms = self.time().assumed_ms;
-        if replication.phase().is_promoted() {
-            return self.receive_fence(scope, replication, &page);
-        }
-        // A page has a lineage only if the source is not in the epoch that the request named.
-        let is_first_contact = replication.lineage.is_empty();
-        let has_lineage = !page.lineage.is_empty();
-        if is_first_contact {
-            if !has_lineage {
-                return Err(malformed().into());
-            }
-            replication.lineage = page.lineage.clone();
-        } else if has_lineage {
-            return self.follow_new_epoch(scope, replication, page.lineage);
-        } else if replication.phase().is_fenced() {
-            // In a failback, the request names this cluster's own epoch. A source that was really
-            // promoted would be in a later epoch, and would have sent its lineage.
-            return Err(self.diverged(scope));
-        }
-        // Only the first page of an answer has the catalog. If that page was not applied, the
-        // replication cannot interpret the later ones.
-        let knows_catalog = has_catalog || page.catalog_hash == replication.catalog_hash;
-        if page.previous != replication.cursor || !knows_catalog {
-            let message = "the page does not continue the last one";
-            return Err(Failure::new(Code::ConditionFailed, message).into());
-        }
-        // The source was recovered, and this may be the only copy of its last writes. The sender of
-        // a one-time push may lack the permission to create a clone, and replaces the content on
-        // purpose.
-        let has_lost_writes = page.lost_after.is_some_and(|kept| replication.changed_index > kept);
-        if has_lost_writes && (self.client.is_none() || replication.is_pushed_mirror()) {
-            replication.lost = self.clone_lost(scope)?.to_string();
-            replication.changed_index = 0;
-        }
-        // The node that has received a pushed page does not know how long it was in flight.
-        let age_ms = if replication.is_pushed_mirror() {
-            self.time().assumed_ms.saturating_sub(page.read_ms)
-        } else {
-            age_ms
+        Err(_) => format!("run `ratoon mirror drop {scope}`, and start again"),
+    };
+    Failure::new(Code::Diverged, message).hint(hint).into()
+}
+
+/// Continues with a source that has begun one or more epochs after the replication's last
+/// epoch. Fails if the source's lineage does not extend the replication's lineage.
+fn follow_new_epoch(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    lineage: Vec<Epoch>,
+) -> Result<(), RequestError> {
+    let new_epochs = lineage.strip_prefix(&replication.lineage[..]).unwrap_or_default();
+    let Some(first_new) = new_epochs.first() else {
+        return Err(diverged(tx, scope));
+    };
+    // The promoted cluster had the writes of the replication's epoch up to this index, and no
+    // later ones.
+    let handover_index = first_new.previous_index;
+    let old_phase = replication.phase();
+    // The cursor and the collection ids belong to the cluster of the old epoch.
+    replication.forget_position();
+    replication.set_phase(&old_phase.clone().after_new_epoch());
+
+    // Does this cluster have writes that never reached the promoted cluster?
+    let has_lost_writes = if old_phase.is_fenced() {
+        // This cluster is the former source. Its layers are now frozen like the layers of a
+        // mirror.
+        update_reasons(tx, replication)?;
+        has_changed(tx, scope, handover_index)?
+    } else {
+        // This cluster has copied from the former source, as the promoted cluster has.
+        let was_ahead_of_promoted = replication.changed_index > handover_index;
+        old_phase.is_mirror() && was_ahead_of_promoted
+    };
+    if has_lost_writes {
+        replication.lost = clone_lost(tx, scope)?.to_string();
+    }
+    // After several promotions, a third cluster may have written, so everything is compared.
+    if old_phase.is_fenced() && new_epochs.len() == 1 {
+        fail_back_by_feeds(tx, scope, replication, first_new)?;
+    }
+    replication.adopt_lineage(lineage);
+    Ok(())
+}
+
+/// Begins a failback that copies only the keys written since `epoch` began. Both clusters had
+/// the same content then, so they differ only in the keys that their two change feeds name
+/// since.
+fn fail_back_by_feeds(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+    epoch: &Epoch,
+) -> Result<(), RequestError> {
+    // `from_index` is a position in the source's feed, and `tail` is a position in this
+    // cluster's own feed.
+    replication.from_index = epoch.opened_index;
+    replication.tail = Some(cursor_after(tx, scope, epoch.previous_index)?);
+    Ok(())
+}
+
+/// The first name like `SCOPE.SUFFIX` that is valid and not in use.
+pub(super) fn name_beside(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    suffix: &str,
+) -> Result<Scope, Failure> {
+    let if_free = |text: String| {
+        let name = Name::parse("clone", &text).ok()?;
+        let lost = match scope.name {
+            Some(_) => Scope::from(&scope.with_name(name)),
+            None => Scope::from(&name),
         };
-        self.apply_page(scope, replication, &page, age_ms)
-    }
+        let is_free = catalog::scope_id(tx, &lost).is_err();
+        is_free.then_some(lost)
+    };
+    let name = scope.name.as_ref().unwrap_or(&scope.namespace);
+    let index = tx.index();
+    let names = [
+        format!("{name}.{suffix}"),
+        format!("{name}.{suffix}-{index}"),
+        format!("{suffix}-{index}"),
+    ];
+    let lost = names.into_iter().find_map(if_free);
+    lost.ok_or_else(|| Failure::new(Code::AlreadyExists, "no name is free for a clone"))
+}
 
-    /// Applies a page after a forced promotion. The page then only says whether the former source
-    /// is fenced.
-    fn receive_fence(
-        &self,
-        scope: &Scope,
-        replication: &mut Replication,
-        page: &Page,
-    ) -> Result<(), RequestError> {
-        let is_in_other_epoch = !page.lineage.is_empty();
-        if !page.is_fenced && is_in_other_epoch {
-            return Err(self.diverged(scope));
+/// Whether the page was pushed by a client that does not own this namespace.
+pub(super) fn is_beyond_grant(tx: &Transaction<'_>, namespace: &Name) -> bool {
+    tx.client.as_ref().is_some_and(|sender| sender.require(namespace, Permission::Own).is_err())
+}
+
+/// Clones a scope whose last writes the new source lacks, so that an operator can recover them.
+fn clone_lost(tx: &mut Transaction<'_>, scope: &Scope) -> Result<Scope, RequestError> {
+    let lost = name_beside(tx, scope, "lost")?;
+    if is_beyond_grant(tx, &lost.namespace) {
+        let id = catalog::scope_id(tx, scope)?;
+        let message = format!("{scope} has writes that its source has lost");
+        let hint = format!("clone it to keep them, then start again with --overwrite {id}");
+        return Err(Failure::new(Code::Diverged, message).hint(hint).into());
+    }
+    match scope.collection().zip(lost.collection()) {
+        Some((source, target)) => {
+            let revision = Revision::Now;
+            clones::clone_collection(
+                tx,
+                &CloneCollection { source, revision, target, settings: SettingsChange::default() },
+            )?
         }
-        replication.set_phase(&Phase::ForcePromoted { is_fencing: !page.is_fenced });
-        Ok(())
-    }
-
-    /// Applies a validated page: steps 2 to 4 of the module comment.
-    fn apply_page(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-        page: &Page,
-        age_ms: u64,
-    ) -> Result<(), RequestError> {
-        let source_time = match page.time {
-            Some(time) if page.catalog_hash != 0 => time,
-            _ => return Err(malformed().into()),
-        };
-        let offset = *replication.offset.get_or_insert_with(|| self.offset_from(source_time));
-        let time = offset.commit_time(source_time, page.unix_ms);
-        if page.catalog_hash != replication.catalog_hash {
-            self.bind_members(scope, replication, page)?;
-        }
-        let layers = replication.layers_by_source_id();
-        replication.want_invalidated(&layers, page);
-        let wanted_before = replication.wanted.len();
-        self.stage_rows(replication, &layers, page)?;
-        self.compare_sums(replication, &layers, page, time)?;
-        let comparisons = (page.invalidated.len() + page.ranges.len())
-            * wanted_before.max(replication.wanted.len());
-        self.work_bytes.update(|bytes| bytes + comparisons * COMPARISON_COST_BYTES);
-        self.want_own_changes(scope, replication)?;
-        if replication.is_archive() {
-            // An archive differs from its source on purpose, and gets all records through the feed.
-            replication.wanted.clear();
-        }
-        replication.note_position(page);
-        replication.source_file_bytes = page.source_file_bytes;
-        // Ranges of the last kind, `Verify`, are a periodic check that does not delay a
-        // publication.
-        let is_complete = page.caught_up && !replication.wants_before(Kind::Verify);
-        if is_complete {
-            self.publish(scope, replication, time)?;
-            self.note_published(replication, page, age_ms);
-            self.note_locks(&layers, page)?;
-            let next = replication.phase().after_publication(page.is_fenced);
-            self.enter_phase(scope, replication, &next)?;
-        } else {
-            self.keep_returning_records(replication, time)?;
-        }
-        Ok(())
-    }
-
-    /// Keeps the locks that are held at a fenced source from getting a second holder here.
-    fn note_locks(&mut self, layers: &Layers, page: &Page) -> Result<(), RequestError> {
-        for held in &page.locks {
-            let Some(layer) = layers.get(&held.collection_id) else { continue };
-            if let Some(name) = collection_of(&self.transaction, *layer)? {
-                self.await_former_holders(name, held.left_ms)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Clock skew: how far this cluster's clocks are ahead of the source's. A small difference
-    /// counts as none, so both clusters use the same expiry times. Otherwise each record keeps its
-    /// remaining TTL.
-    fn offset_from(&self, source_time: LineageTime) -> ClockOffset {
-        let now = self.time().deadline(0);
-        let offset = ClockOffset::between(now, source_time);
-        let is_small =
-            offset.ms.unsigned_abs() <= CLOCK_SKEW_MS_MAX && offset.assumed_ahead_ms == 0;
-        if is_small { ClockOffset::default() } else { offset }
-    }
-
-    pub(super) fn diverged(&self, scope: &Scope) -> RequestError {
-        let message = format!(
-            "the source is not the one that {scope} came from: it was created anew, it belongs to \
-             another cluster, or it has missed a promotion"
-        );
-        let hint = match catalog::scope_id(&self.transaction, scope) {
-            Ok(id) => {
-                format!("to replace the content of {scope}, start again with --overwrite {id}")
-            }
-            Err(_) => format!("run `ratoon mirror drop {scope}`, and start again"),
-        };
-        Failure::new(Code::Diverged, message).hint(hint).into()
-    }
-
-    /// Continues with a source that has begun one or more epochs after the replication's last
-    /// epoch. Fails if the source's lineage does not extend the replication's lineage.
-    fn follow_new_epoch(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-        lineage: Vec<Epoch>,
-    ) -> Result<(), RequestError> {
-        let new_epochs = lineage.strip_prefix(&replication.lineage[..]).unwrap_or_default();
-        let Some(first_new) = new_epochs.first() else {
-            return Err(self.diverged(scope));
-        };
-        // The promoted cluster had the writes of the replication's epoch up to this index, and no
-        // later ones.
-        let handover_index = first_new.previous_index;
-        let old_phase = replication.phase();
-        // The cursor and the collection ids belong to the cluster of the old epoch.
-        replication.forget_position();
-        replication.set_phase(&old_phase.clone().after_new_epoch());
-
-        // Does this cluster have writes that never reached the promoted cluster?
-        let has_lost_writes = if old_phase.is_fenced() {
-            // This cluster is the former source. Its layers are now frozen like the layers of a
-            // mirror.
-            self.update_reasons(replication)?;
-            self.has_changed(scope, handover_index)?
-        } else {
-            // This cluster has copied from the former source, as the promoted cluster has.
-            let was_ahead_of_promoted = replication.changed_index > handover_index;
-            old_phase.is_mirror() && was_ahead_of_promoted
-        };
-        if has_lost_writes {
-            replication.lost = self.clone_lost(scope)?.to_string();
-        }
-        // After several promotions, a third cluster may have written, so everything is compared.
-        if old_phase.is_fenced() && new_epochs.len() == 1 {
-            self.fail_back_by_feeds(scope, replication, first_new)?;
-        }
-        replication.adopt_lineage(lineage);
-        Ok(())
-    }
-
-    /// Begins a failback that copies only the keys written since `epoch` began. Both clusters had
-    /// the same content then, so they differ only in the keys that their two change feeds name
-    /// since.
-    fn fail_back_by_feeds(
-        &self,
-        scope: &Scope,
-        replication: &mut Replication,
-        epoch: &Epoch,
-    ) -> Result<(), RequestError> {
-        // `from_index` is a position in the source's feed, and `tail` is a position in this
-        // cluster's own feed.
-        replication.from_index = epoch.opened_index;
-        replication.tail = Some(cursor_after(&self.transaction, scope, epoch.previous_index)?);
-        Ok(())
-    }
-
-    /// The first name like `SCOPE.SUFFIX` that is valid and not in use.
-    pub(super) fn name_beside(&self, scope: &Scope, suffix: &str) -> Result<Scope, Failure> {
-        let if_free = |text: String| {
-            let name = Name::parse("clone", &text).ok()?;
-            let lost = match scope.name {
-                Some(_) => Scope::from(&scope.with_name(name)),
-                None => Scope::from(&name),
-            };
-            let is_free = catalog::scope_id(&self.transaction, &lost).is_err();
-            is_free.then_some(lost)
-        };
-        let name = scope.name.as_ref().unwrap_or(&scope.namespace);
-        let index = self.index();
-        let names = [
-            format!("{name}.{suffix}"),
-            format!("{name}.{suffix}-{index}"),
-            format!("{suffix}-{index}"),
-        ];
-        let lost = names.into_iter().find_map(if_free);
-        lost.ok_or_else(|| Failure::new(Code::AlreadyExists, "no name is free for a clone"))
-    }
-
-    /// Whether the page was pushed by a client that does not own this namespace.
-    pub(super) fn is_beyond_grant(&self, namespace: &Name) -> bool {
-        self.client
-            .as_ref()
-            .is_some_and(|sender| sender.require(namespace, Permission::Own).is_err())
-    }
-
-    /// Clones a scope whose last writes the new source lacks, so that an operator can recover them.
-    fn clone_lost(&mut self, scope: &Scope) -> Result<Scope, RequestError> {
-        let lost = self.name_beside(scope, "lost")?;
-        if self.is_beyond_grant(&lost.namespace) {
-            let id = catalog::scope_id(&self.transaction, scope)?;
-            let message = format!("{scope} has writes that its source has lost");
-            let hint = format!("clone it to keep them, then start again with --overwrite {id}");
-            return Err(Failure::new(Code::Diverged, message).hint(hint).into());
-        }
-        match scope.collection().zip(lost.collection()) {
-            Some((source, target)) => {
-                let revision = Revision::Now;
-                self.clone_collection(&CloneCollection {
-                    source,
-                    revision,
-                    target,
-                    settings: SettingsChange::default(),
-                })?
-            }
-            None => self.clone_namespace(&scope.namespace, &lost.namespace, &Revision::Now)?,
-        };
-        Ok(lost)
-    }
+        None => clones::clone_namespace(tx, &scope.namespace, &lost.namespace, &Revision::Now)?,
+    };
+    Ok(lost)
 }
 
 impl Replication {

@@ -10,60 +10,54 @@ use ratoon_model::types::{Code, CollectionName, Failure, Name, Scope};
 use super::messages::Replication;
 use super::phase::Phase;
 use super::{find_replication, select_replications};
-use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
 use crate::state::key::Key;
+use crate::state::transaction::Transaction;
 
-impl Execution<'_> {
-    /// Fails if only a replication may create a collection with this name.
-    pub fn require_unreserved(&self, name: &CollectionName) -> Result<(), RequestError> {
-        for scope in [Scope::from(&name.namespace), name.into()] {
-            if let Some(replication) =
-                find_replication(&self.transaction, &scope)?.filter(Replication::is_read_only)
-            {
-                return Err(reserved(&scope, &replication).into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Fails if any replication reserves names in the namespace.
-    pub fn require_no_reservation(&self, namespace: &Name) -> Result<(), RequestError> {
-        let refusal = |scope, replication: Replication| {
-            replication.is_read_only().then(|| reserved(&scope, &replication))
-        };
-        match select_replications(&self.transaction, Some(namespace), refusal)?.pop() {
-            Some(failure) => Err(failure.into()),
-            None => Ok(()),
+/// Fails if only a replication may create a collection with this name.
+pub fn require_unreserved(tx: &Transaction<'_>, name: &CollectionName) -> Result<(), RequestError> {
+    for scope in [Scope::from(&name.namespace), name.into()] {
+        if let Some(replication) = find_replication(tx, &scope)?.filter(Replication::is_read_only) {
+            return Err(reserved(&scope, &replication).into());
         }
     }
+    Ok(())
+}
 
-    /// Removes the replications of a namespace that is dropped.
-    pub fn unlink_namespace(&mut self, namespace: &Name) -> Result<(), RequestError> {
-        self.require_no_reservation(namespace)?;
-        for scope in
-            select_replications(&self.transaction, Some(namespace), |scope, _| Some(scope))?
-        {
-            self.transaction.delete(&Key::Replication(scope));
-        }
-        Ok(())
+/// Fails if any replication reserves names in the namespace.
+pub fn require_no_reservation(tx: &Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {
+    let refusal = |scope, replication: Replication| {
+        replication.is_read_only().then(|| reserved(&scope, &replication))
+    };
+    match select_replications(tx, Some(namespace), refusal)?.pop() {
+        Some(failure) => Err(failure.into()),
+        None => Ok(()),
     }
+}
 
-    /// Moves the replication row of a collection that is renamed, or deletes it if `to` is None.
-    pub fn move_replication(
-        &mut self,
-        from: &CollectionName,
-        to: Option<&CollectionName>,
-    ) -> Result<(), StateError> {
-        let Some(replication) = find_replication(&self.transaction, &from.into())? else {
-            return Ok(());
-        };
-        self.transaction.delete(&Key::Replication(from.into()));
-        if let Some(to) = to {
-            self.transaction.put_message(&Key::Replication(to.into()), &replication);
-        }
-        Ok(())
+/// Removes the replications of a namespace that is dropped.
+pub fn unlink_namespace(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {
+    require_no_reservation(tx, namespace)?;
+    for scope in select_replications(tx, Some(namespace), |scope, _| Some(scope))? {
+        tx.delete(&Key::Replication(scope));
     }
+    Ok(())
+}
+
+/// Moves the replication row of a collection that is renamed, or deletes it if `to` is None.
+pub fn move_replication(
+    tx: &mut Transaction<'_>,
+    from: &CollectionName,
+    to: Option<&CollectionName>,
+) -> Result<(), StateError> {
+    let Some(replication) = find_replication(tx, &from.into())? else {
+        return Ok(());
+    };
+    tx.delete(&Key::Replication(from.into()));
+    if let Some(to) = to {
+        tx.put_message(&Key::Replication(to.into()), &replication);
+    }
+    Ok(())
 }
 
 pub(super) fn reserved(scope: &Scope, replication: &Replication) -> Failure {

@@ -34,15 +34,17 @@ use super::messages::wanted_range::Kind;
 use super::messages::{Page, Replication, WantedRange};
 use super::ranges::{REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::receive::malformed;
-use crate::state::apply::Execution;
 use crate::state::error::{RequestError, StateError};
+use crate::state::files::chunks;
 use crate::state::key::Key;
 use crate::state::quotas::FULL_OVERDRAFT;
 use crate::state::read::ScanBudget;
 use crate::state::read::feed::feed;
 use crate::state::read::lookup::Value;
 use crate::state::read::read_view::{BEFORE_EXPIRY, ReadView};
+use crate::state::transaction::Transaction;
 use crate::state::write::Values;
+use crate::state::{slots, write};
 
 /// How many of this cluster's own changes a failback turns into wanted ranges in one step.
 const TAIL_SIZE: ScanBudget = ScanBudget { rows: 1_000, bytes: 512 * KIB as u64 };
@@ -58,196 +60,196 @@ const UNREPAIRED_RANGES_MAX: usize = 2_048;
 /// The local layer that stores each collection, by the collection's id at the source.
 pub(super) type Layers = BTreeMap<CollectionId, LayerId>;
 
-impl Execution<'_> {
-    /// Writes the rows of a page, and deletes what its copied ranges do not have.
-    pub(super) fn stage_rows(
-        &mut self,
-        replication: &mut Replication,
-        layers: &Layers,
-        page: &Page,
-    ) -> Result<(), RequestError> {
-        if replication.updates_collections() {
-            self.allow_overdraft(FULL_OVERDRAFT);
+/// Writes the rows of a page, and deletes what its copied ranges do not have.
+pub(super) fn stage_rows(
+    tx: &mut Transaction<'_>,
+    replication: &mut Replication,
+    layers: &Layers,
+    page: &Page,
+) -> Result<(), RequestError> {
+    if replication.updates_collections() {
+        tx.allow_overdraft(FULL_OVERDRAFT);
+    }
+    let mut values = values_of(tx, replication, layers, page)?;
+    add_deletions(tx, replication, layers, page, &mut values)?;
+    let work_bytes_max = (tx.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
+    for (id, values) in values {
+        let mut layer = tx.layer(id)?;
+        let written = write::write_values(tx, id, &mut layer, &values, work_bytes_max)?;
+        tx.put(&Key::Layer(id), &layer);
+        let received = replication.received.get_or_insert_default();
+        received.records += written.rows as u64;
+        received.bytes += written.bytes;
+        if written.rows > 0 {
+            let staged = replication.staged.get_or_insert_default();
+            staged.has_values |= values.values().any(Option::is_some);
+            staged.obsolete_bytes = staged.obsolete_bytes.saturating_add(written.obsolete_bytes);
         }
-        let mut values = self.values_of(replication, layers, page)?;
-        self.add_deletions(replication, layers, page, &mut values)?;
-        let work_bytes_max = (self.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
-        for (id, values) in values {
-            let mut layer = self.layer(id)?;
-            let written = self.write_values(id, &mut layer, &values, work_bytes_max)?;
-            self.transaction.put(&Key::Layer(id), &layer);
+    }
+    Ok(())
+}
+
+/// Groups the rows of a page by layer, and converts their expiry times to this cluster's
+/// clocks. Fails if the content of a file has not been copied yet.
+fn values_of(
+    tx: &Transaction<'_>,
+    replication: &mut Replication,
+    layers: &Layers,
+    page: &Page,
+) -> Result<BTreeMap<LayerId, Values>, RequestError> {
+    let offset = replication.offset.unwrap_or_default();
+    let mut values = BTreeMap::<LayerId, Values>::new();
+    for row in &page.rows {
+        if let Some(value) = &row.value {
+            chunks::require_content(tx, &row.content_type, value)?;
+            let content_bytes = content_bytes(&chunks_of(&row.content_type, value)?);
             let received = replication.received.get_or_insert_default();
-            received.records += written.rows as u64;
-            received.bytes += written.bytes;
-            if written.rows > 0 {
-                let staged = replication.staged.get_or_insert_default();
-                staged.has_values |= values.values().any(Option::is_some);
-                staged.obsolete_bytes =
-                    staged.obsolete_bytes.saturating_add(written.obsolete_bytes);
-            }
+            received.file_bytes = received.file_bytes.saturating_add(content_bytes);
         }
-        Ok(())
+        let expires = row.expires.map(|expires| offset.to_local(expires));
+        let content_type = row.content_type.clone();
+        let value = row.value.clone().map(|bytes| Value {
+            expires,
+            content_type,
+            bytes,
+            ..Value::default()
+        });
+        let layer = layers.get(&row.collection_id).ok_or_else(malformed)?;
+        values.entry(*layer).or_default().insert(row.key.clone(), value);
     }
+    Ok(values)
+}
 
-    /// Groups the rows of a page by layer, and converts their expiry times to this cluster's
-    /// clocks. Fails if the content of a file has not been copied yet.
-    fn values_of(
-        &self,
-        replication: &mut Replication,
-        layers: &Layers,
-        page: &Page,
-    ) -> Result<BTreeMap<LayerId, Values>, RequestError> {
-        let offset = replication.offset.unwrap_or_default();
-        let mut values = BTreeMap::<LayerId, Values>::new();
-        for row in &page.rows {
-            if let Some(value) = &row.value {
-                self.require_content(&row.content_type, value)?;
-                let content_bytes = content_bytes(&chunks_of(&row.content_type, value)?);
-                let received = replication.received.get_or_insert_default();
-                received.file_bytes = received.file_bytes.saturating_add(content_bytes);
-            }
-            let expires = row.expires.map(|expires| offset.to_local(expires));
-            let content_type = row.content_type.clone();
-            let value = row.value.clone().map(|bytes| Value {
-                expires,
-                content_type,
-                bytes,
-                ..Value::default()
-            });
-            let layer = layers.get(&row.collection_id).ok_or_else(malformed)?;
-            values.entry(*layer).or_default().insert(row.key.clone(), value);
+/// Adds a deletion for each key of a copied range that the page does not have. The part of a range
+/// that exceeds the budget is compared later.
+fn add_deletions(
+    tx: &Transaction<'_>,
+    replication: &mut Replication,
+    layers: &Layers,
+    page: &Page,
+    values: &mut BTreeMap<LayerId, Values>,
+) -> Result<(), RequestError> {
+    let rows = page_size(page.page_bytes).rows * COPY_READS_PER_ROW;
+    let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX / 2 };
+    for range in page.ranges.iter().flat_map(|sent| &sent.range) {
+        if range.kind() != Kind::Copy || !replication.awaits(range) {
+            continue;
         }
-        Ok(values)
-    }
-
-    /// Adds a deletion for each key of a copied range that the page does not have. The part of a range
-    /// that exceeds the budget is compared later.
-    fn add_deletions(
-        &self,
-        replication: &mut Replication,
-        layers: &Layers,
-        page: &Page,
-        values: &mut BTreeMap<LayerId, Values>,
-    ) -> Result<(), RequestError> {
-        let rows = page_size(page.page_bytes).rows * COPY_READS_PER_ROW;
-        let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX / 2 };
-        for range in page.ranges.iter().flat_map(|sent| &sent.range) {
-            if range.kind() != Kind::Copy || !replication.awaits(range) {
-                continue;
-            }
-            let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
-            let staged = self.staged_view(id, BEFORE_EXPIRY)?;
-            let values = values.entry(id).or_default();
-            let RangeRead { rest, work, .. } = if has_budget(budget_left) {
-                range.read(&self.transaction, &staged, budget_left, |record| {
-                    // None deletes the key. A key that the page has keeps its new value.
-                    values.entry(record.key).or_insert(None);
-                })?
-            } else {
-                RangeRead { rest: Some(range.start.clone()), ..RangeRead::default() }
-            };
-            budget_left = budget_left.minus(work);
-            self.work_bytes.update(|bytes| bytes + work.bytes as usize);
-            advance(&mut replication.wanted, range);
-            if let Some(start) = rest {
-                let kind = Kind::Compare.into();
-                want(&mut replication.wanted, WantedRange { kind, start, ..range.clone() });
-            }
+        let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
+        let staged = staged_view(tx, id, BEFORE_EXPIRY)?;
+        let values = values.entry(id).or_default();
+        let RangeRead { rest, work, .. } = if has_budget(budget_left) {
+            range.read(tx, &staged, budget_left, |record| {
+                // None deletes the key. A key that the page has keeps its new value.
+                values.entry(record.key).or_insert(None);
+            })?
+        } else {
+            RangeRead { rest: Some(range.start.clone()), ..RangeRead::default() }
+        };
+        budget_left = budget_left.minus(work);
+        tx.work_bytes.add(work.bytes as usize);
+        advance(&mut replication.wanted, range);
+        if let Some(start) = rest {
+            let kind = Kind::Compare.into();
+            want(&mut replication.wanted, WantedRange { kind, start, ..range.clone() });
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// A view of a layer that includes its staged rows. `time` decides which records have expired.
-    fn staged_view(&self, id: LayerId, time: CommitTime) -> Result<ReadView, StateError> {
-        Ok(ReadView::of_layer(id, &self.layer(id)?, self.index(), time))
-    }
+/// A view of a layer that includes its staged rows. `time` decides which records have expired.
+fn staged_view(
+    tx: &Transaction<'_>,
+    id: LayerId,
+    time: CommitTime,
+) -> Result<ReadView, StateError> {
+    Ok(ReadView::of_layer(id, &tx.layer(id)?, tx.index(), time))
+}
 
-    /// Compares each sum in a page with the sum of the local records, and adds the differing ranges
-    /// to the wanted ones again.
-    pub(super) fn compare_sums(
-        &self,
-        replication: &mut Replication,
-        layers: &Layers,
-        page: &Page,
-        time: CommitTime,
-    ) -> Result<(), RequestError> {
-        let rows = page_size(page.page_bytes).rows * SUM_READS_PER_ROW;
-        let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
-        let offset = replication.offset.unwrap_or_default();
-        for sent in &page.ranges {
-            let Some(range) = sent.range.as_ref().filter(|range| range.kind() != Kind::Copy) else {
-                continue;
-            };
-            if !has_budget(budget_left) || !replication.is_ready_to_compare(range) {
-                continue;
-            }
-            let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
-            let staged = self.staged_view(id, range.sum_time(time, offset))?;
-            let mut sum = RangeSum::default();
-            let read = range
-                .read(&self.transaction, &staged, budget_left, |record| sum.add(&record, offset))?;
-            budget_left = budget_left.minus(read.work);
-            self.work_bytes.update(|bytes| bytes + read.work.bytes as usize);
-            let has_read_all = read.rest.is_none();
-            advance(&mut replication.wanted, range);
-            if !has_read_all || sum.finish() != sent.sum {
-                replication.want_repair(range, &read);
-            }
-            if replication.has_verified_everything(range.kind()) {
-                replication.verified_ms = self.time().assumed_ms;
-            }
+/// Compares each sum in a page with the sum of the local records, and adds the differing ranges
+/// to the wanted ones again.
+pub(super) fn compare_sums(
+    tx: &Transaction<'_>,
+    replication: &mut Replication,
+    layers: &Layers,
+    page: &Page,
+    time: CommitTime,
+) -> Result<(), RequestError> {
+    let rows = page_size(page.page_bytes).rows * SUM_READS_PER_ROW;
+    let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
+    let offset = replication.offset.unwrap_or_default();
+    for sent in &page.ranges {
+        let Some(range) = sent.range.as_ref().filter(|range| range.kind() != Kind::Copy) else {
+            continue;
+        };
+        if !has_budget(budget_left) || !replication.is_ready_to_compare(range) {
+            continue;
         }
-        Ok(())
+        let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
+        let staged = staged_view(tx, id, range.sum_time(time, offset))?;
+        let mut sum = RangeSum::default();
+        let read = range.read(tx, &staged, budget_left, |record| sum.add(&record, offset))?;
+        budget_left = budget_left.minus(read.work);
+        tx.work_bytes.add(read.work.bytes as usize);
+        let has_read_all = read.rest.is_none();
+        advance(&mut replication.wanted, range);
+        if !has_read_all || sum.finish() != sent.sum {
+            replication.want_repair(range, &read);
+        }
+        if replication.has_verified_everything(range.kind()) {
+            replication.verified_ms = tx.time().assumed_ms;
+        }
     }
+    Ok(())
+}
 
-    /// During a failback: reads the next of this cluster's own writes, and adds their keys to the
-    /// wanted ranges.
-    pub(super) fn want_own_changes(
-        &mut self,
-        scope: &Scope,
-        replication: &mut Replication,
-    ) -> Result<(), RequestError> {
-        // The next changes wait until the earlier ones are fetched, so the list of ranges stays short.
-        let is_due = replication.wanted.iter().all(WantedRange::is_proof);
-        if !is_due {
+/// During a failback: reads the next of this cluster's own writes, and adds their keys to the
+/// wanted ranges.
+pub(super) fn want_own_changes(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    replication: &mut Replication,
+) -> Result<(), RequestError> {
+    // The next changes wait until the earlier ones are fetched, so the list of ranges stays short.
+    let is_due = replication.wanted.iter().all(WantedRange::is_proof);
+    if !is_due {
+        return Ok(());
+    }
+    let Some(cursor) = replication.tail.take() else { return Ok(()) };
+    let is_latest = true;
+    let page = match feed(tx, scope, &cursor, is_latest, TAIL_SIZE) {
+        Ok(page) => page,
+        // Without the feed, any key may have been written here.
+        Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {
+            replication.want_all(Kind::Compare);
             return Ok(());
         }
-        let Some(cursor) = replication.tail.take() else { return Ok(()) };
-        let is_latest = true;
-        let page = match feed(&self.transaction, scope, &cursor, is_latest, TAIL_SIZE) {
-            Ok(page) => page,
-            // Without the feed, any key may have been written here.
-            Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => {
-                replication.want_all(Kind::Compare);
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        };
-        // Maps the local id of each collection to its id at the source.
-        let mut source_ids = BTreeMap::new();
-        for member in replication.members.iter().filter(|member| member.source_id() > 0) {
-            source_ids.insert(self.layer(member.layer)?.collection_id, member.source_id());
-        }
-        for event in page.events {
-            let Some(id) = source_ids.get(&event.collection_id) else { continue };
-            let (kind, end) = match event.kind {
-                Event::Put | Event::Delete | Event::Expire => (Kind::Copy, key_after(&event.key)),
-                Event::DeleteRange | Event::Truncate => (Kind::Copy, event.end),
-                Event::Create | Event::Enter | Event::Rename => (Kind::Compare, event.end),
-                Event::Configure | Event::Drop | Event::Ready | Event::Unspecified => continue,
-            };
-            let range = WantedRange { start: event.key, end, ..WantedRange::whole(kind, *id) };
-            want(&mut replication.wanted, range);
-        }
-        replication.tail = (!page.caught_up).then_some(page.cursor);
-        // A slot has kept these changes from being deleted. They are all read now.
-        if page.caught_up
-            && let Some(slot) = replication.slot_of_source(scope)
-        {
-            self.remove_slot(slot);
-        }
-        Ok(())
+        Err(error) => return Err(error),
+    };
+    // Maps the local id of each collection to its id at the source.
+    let mut source_ids = BTreeMap::new();
+    for member in replication.members.iter().filter(|member| member.source_id() > 0) {
+        source_ids.insert(tx.layer(member.layer)?.collection_id, member.source_id());
     }
+    for event in page.events {
+        let Some(id) = source_ids.get(&event.collection_id) else { continue };
+        let (kind, end) = match event.kind {
+            Event::Put | Event::Delete | Event::Expire => (Kind::Copy, key_after(&event.key)),
+            Event::DeleteRange | Event::Truncate => (Kind::Copy, event.end),
+            Event::Create | Event::Enter | Event::Rename => (Kind::Compare, event.end),
+            Event::Configure | Event::Drop | Event::Ready | Event::Unspecified => continue,
+        };
+        let range = WantedRange { start: event.key, end, ..WantedRange::whole(kind, *id) };
+        want(&mut replication.wanted, range);
+    }
+    replication.tail = (!page.caught_up).then_some(page.cursor);
+    // A slot has kept these changes from being deleted. They are all read now.
+    if page.caught_up
+        && let Some(slot) = replication.slot_of_source(scope)
+    {
+        slots::remove_slot(tx, slot);
+    }
+    Ok(())
 }
 
 impl Replication {

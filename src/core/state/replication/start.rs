@@ -23,129 +23,125 @@
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Failure, Scope};
 
+use super::members::{freeze, update_reasons};
 use super::messages::Replication;
 use super::phase::{Phase, Purpose};
+use super::receive::diverged;
 use super::reservations::reserved;
-use super::{collections_of, find_replication, status};
-use crate::state::apply::Execution;
-use crate::state::catalog;
+use super::{collections_of, find_replication, has_changed, put_replication, status};
 use crate::state::error::RequestError;
+use crate::state::transaction::Transaction;
+use crate::state::{catalog, protection};
 
-impl Execution<'_> {
-    pub fn start_replication(
-        &mut self,
-        scope: &Scope,
-        options: &v1::StartReplicationRequest,
-    ) -> Result<(), RequestError> {
-        self.require_unprotected(&scope.namespace)?;
-        if !options.remote.is_empty() {
-            // This fails if there is no such remote.
-            status::remote(&self.transaction, &options.remote)?;
-        }
-        let mut replication = find_replication(&self.transaction, scope)?.unwrap_or_default();
-        let is_foreign = replication.is_foreign_start(options);
-        let old = replication.options.replace(options.clone()).unwrap_or_default();
-        let is_same_source = old.source == options.source && old.revision == options.revision;
-        let has_diverged =
-            replication.has_diverged() && is_same_source && old.remote == options.remote;
-        replication.failure = None;
-        replication.contact_ms = self.time().assumed_ms;
+pub fn start_replication(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    options: &v1::StartReplicationRequest,
+) -> Result<(), RequestError> {
+    protection::require_unprotected(tx, &scope.namespace)?;
+    if !options.remote.is_empty() {
+        // This fails if there is no such remote.
+        status::remote(tx, &options.remote)?;
+    }
+    let mut replication = find_replication(tx, scope)?.unwrap_or_default();
+    let is_foreign = replication.is_foreign_start(options);
+    let old = replication.options.replace(options.clone()).unwrap_or_default();
+    let is_same_source = old.source == options.source && old.revision == options.revision;
+    let has_diverged = replication.has_diverged() && is_same_source && old.remote == options.remote;
+    replication.failure = None;
+    replication.contact_ms = tx.time().assumed_ms;
 
-        let phase = replication.phase();
-        let purpose = if options.mirror { Purpose::Mirror } else { Purpose::Fetch };
-        let has_same_files = old.without_files == options.without_files;
-        if phase == Phase::Fetching && purpose == Purpose::Fetch && is_same_source && has_same_files
-        {
-            // An interrupted fetch resumes where it stopped.
-            return self.put_replication(scope, replication);
-        }
-        if !phase.may_start(purpose) {
-            return Err(reserved(scope, &replication).into());
-        }
-        let is_replaced = self.is_replaced(scope, &replication, options.overwrite, has_diverged)?;
-        if is_replaced {
-            replication.forget_source();
-        } else if old.keep_deleted
-            && !options.keep_deleted
-            && let Ok(id) = catalog::scope_id(&self.transaction, scope)
-        {
-            let message = format!("{scope} keeps records that its source has deleted");
-            let hint = format!("pass --keep-deleted, or give them up with --overwrite {id}");
-            return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
-        } else if is_foreign {
-            return Err(self.diverged(scope));
-        } else if options.without_files
-            && !old.without_files
-            && let Ok(id) = catalog::scope_id(&self.transaction, scope)
-        {
-            let message = format!("{scope} would lose its files");
-            let hint = format!("omit --without-files, or give them up with --overwrite {id}");
-            return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
-        }
-        if !has_same_files {
-            // Everything is compared again, and until then the content is not fit for a promotion.
-            replication.forget_position();
-            replication.is_current = false;
-        }
-        if old.revision.is_some() || options.revision.is_some() {
-            // The offset between the clusters' clocks is measured against the copied revision, so
-            // it is only valid for that revision.
-            replication.offset = None;
-        }
-        if !is_same_source || options.revision.is_some() || old.keep_deleted != options.keep_deleted
-        {
-            replication.forget_position();
-        }
-
-        let was_frozen = phase.is_read_only();
-        replication.set_phase(&phase.after_start(purpose, is_replaced));
-        replication.received = None;
-        replication.awaited = None;
-        if !was_frozen {
-            self.freeze(scope, &mut replication)?;
-        }
-        self.update_reasons(&replication)?;
-        self.put_replication(scope, replication)
+    let phase = replication.phase();
+    let purpose = if options.mirror { Purpose::Mirror } else { Purpose::Fetch };
+    let has_same_files = old.without_files == options.without_files;
+    if phase == Phase::Fetching && purpose == Purpose::Fetch && is_same_source && has_same_files {
+        // An interrupted fetch resumes where it stopped.
+        return put_replication(tx, scope, replication);
+    }
+    if !phase.may_start(purpose) {
+        return Err(reserved(scope, &replication).into());
+    }
+    let is_replaced = is_replaced(tx, scope, &replication, options.overwrite, has_diverged)?;
+    if is_replaced {
+        replication.forget_source();
+    } else if old.keep_deleted
+        && !options.keep_deleted
+        && let Ok(id) = catalog::scope_id(tx, scope)
+    {
+        let message = format!("{scope} keeps records that its source has deleted");
+        let hint = format!("pass --keep-deleted, or give them up with --overwrite {id}");
+        return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
+    } else if is_foreign {
+        return Err(diverged(tx, scope));
+    } else if options.without_files
+        && !old.without_files
+        && let Ok(id) = catalog::scope_id(tx, scope)
+    {
+        let message = format!("{scope} would lose its files");
+        let hint = format!("omit --without-files, or give them up with --overwrite {id}");
+        return Err(Failure::new(Code::AlreadyExists, message).hint(hint).into());
+    }
+    if !has_same_files {
+        // Everything is compared again, and until then the content is not fit for a promotion.
+        replication.forget_position();
+        replication.is_current = false;
+    }
+    if old.revision.is_some() || options.revision.is_some() {
+        // The offset between the clusters' clocks is measured against the copied revision, so
+        // it is only valid for that revision.
+        replication.offset = None;
+    }
+    if !is_same_source || options.revision.is_some() || old.keep_deleted != options.keep_deleted {
+        replication.forget_position();
     }
 
-    /// Decides by the table in the module comment. Returns true if the replication starts over, and
-    /// false if it continues. `overwrite` is the id of the scope that the client has agreed to
-    /// replace, or 0.
-    fn is_replaced(
-        &self,
-        scope: &Scope,
-        replication: &Replication,
-        overwrite: u64,
-        has_diverged: bool,
-    ) -> Result<bool, RequestError> {
-        if collections_of(&self.transaction, scope)?.is_empty() {
-            // No records can be lost. Only a replication that is still running keeps its state.
-            return Ok(overwrite > 0 || !replication.is_read_only());
-        }
-        let id = catalog::scope_id(&self.transaction, scope)?;
-        if overwrite == id {
-            return Ok(true);
-        }
-        let refusal =
-            |code, problem: &str| overwrite_refusal(scope, replication, id, code, problem);
-        if overwrite > 0 {
-            return Err(refusal(Code::AlreadyExists, &format!("does not have the id {overwrite}")));
-        }
-        if has_diverged {
-            return Err(refusal(Code::Diverged, "has diverged from its source"));
-        }
-        if replication.is_read_only() {
-            return Ok(false);
-        }
-        // A writable scope can only continue an earlier copy, and only if it was not written since.
-        let (Phase::Copy, Some(published)) = (replication.phase(), &replication.published) else {
-            return Err(refusal(Code::AlreadyExists, "exists already, and accepts writes"));
-        };
-        if self.has_changed(scope, published.index)? {
-            return Err(refusal(Code::Diverged, "was changed here after it was copied"));
-        }
-        Ok(false)
+    let was_frozen = phase.is_read_only();
+    replication.set_phase(&phase.after_start(purpose, is_replaced));
+    replication.received = None;
+    replication.awaited = None;
+    if !was_frozen {
+        freeze(tx, scope, &mut replication)?;
     }
+    update_reasons(tx, &replication)?;
+    put_replication(tx, scope, replication)
+}
+
+/// Decides by the table in the module comment. Returns true if the replication starts over, and
+/// false if it continues. `overwrite` is the id of the scope that the client has agreed to
+/// replace, or 0.
+fn is_replaced(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    replication: &Replication,
+    overwrite: u64,
+    has_diverged: bool,
+) -> Result<bool, RequestError> {
+    if collections_of(tx, scope)?.is_empty() {
+        // No records can be lost. Only a replication that is still running keeps its state.
+        return Ok(overwrite > 0 || !replication.is_read_only());
+    }
+    let id = catalog::scope_id(tx, scope)?;
+    if overwrite == id {
+        return Ok(true);
+    }
+    let refusal = |code, problem: &str| overwrite_refusal(scope, replication, id, code, problem);
+    if overwrite > 0 {
+        return Err(refusal(Code::AlreadyExists, &format!("does not have the id {overwrite}")));
+    }
+    if has_diverged {
+        return Err(refusal(Code::Diverged, "has diverged from its source"));
+    }
+    if replication.is_read_only() {
+        return Ok(false);
+    }
+    // A writable scope can only continue an earlier copy, and only if it was not written since.
+    let (Phase::Copy, Some(published)) = (replication.phase(), &replication.published) else {
+        return Err(refusal(Code::AlreadyExists, "exists already, and accepts writes"));
+    };
+    if has_changed(tx, scope, published.index)? {
+        return Err(refusal(Code::Diverged, "was changed here after it was copied"));
+    }
+    Ok(false)
 }
 
 fn overwrite_refusal(

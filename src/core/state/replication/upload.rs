@@ -20,12 +20,15 @@ use ratoon_model::types::{
     Code, CollectionName, CommitTime, Failure, Index, ReplicationAction, Scope, SettingsChange,
 };
 
+use super::failover::change_replication;
 use super::find_replication;
 use super::messages::{Page, Row, SourceCollection};
 use super::ranges::ClockOffset;
 use super::source::catalog_hash;
-use crate::state::apply::Execution;
+use super::start::start_replication;
+use crate::state::collections;
 use crate::state::error::RequestError;
+use crate::state::transaction::Transaction;
 
 /// The id of the only collection of the synthetic source.
 const COLLECTION_ID: u64 = 1;
@@ -78,26 +81,28 @@ impl UploadPages {
     }
 }
 
-impl Execution<'_> {
-    /// Reserves a free name. An unfinished upload to the same name is cancelled.
-    pub fn start_upload(&mut self, scope: &Scope) -> Result<(), RequestError> {
-        let name = scope.collection();
-        let name = name
-            .ok_or_else(|| Failure::new(Code::InvalidArgument, "an upload needs a collection"))?;
-        self.end_upload(scope, None)?;
-        self.require_free(&name)?;
-        self.start_replication(scope, &v1::StartReplicationRequest::default())
-    }
+/// Reserves a free name. An unfinished upload to the same name is cancelled.
+pub fn start_upload(tx: &mut Transaction<'_>, scope: &Scope) -> Result<(), RequestError> {
+    let name = scope.collection();
+    let name =
+        name.ok_or_else(|| Failure::new(Code::InvalidArgument, "an upload needs a collection"))?;
+    end_upload(tx, scope, None)?;
+    collections::require_free(tx, &name)?;
+    start_replication(tx, scope, &v1::StartReplicationRequest::default())
+}
 
-    /// Removes the replication of an upload. With a `step`, it does so only if the replication is
-    /// still at that step, so that it does not abort a newer upload.
-    pub fn end_upload(&mut self, scope: &Scope, step: Option<Index>) -> Result<(), RequestError> {
-        let Some(replication) = find_replication(&self.transaction, scope)? else { return Ok(()) };
-        let is_upload = replication.options.is_some_and(|options| options.source.is_empty());
-        let is_at_step = step.is_none_or(|step| step == replication.step);
-        if is_upload && is_at_step {
-            self.change_replication(scope, ReplicationAction::Drop)?;
-        }
-        Ok(())
+/// Removes the replication of an upload. With a `step`, it does so only if the replication is
+/// still at that step, so that it does not abort a newer upload.
+pub fn end_upload(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    step: Option<Index>,
+) -> Result<(), RequestError> {
+    let Some(replication) = find_replication(tx, scope)? else { return Ok(()) };
+    let is_upload = replication.options.is_some_and(|options| options.source.is_empty());
+    let is_at_step = step.is_none_or(|step| step == replication.step);
+    if is_upload && is_at_step {
+        change_replication(tx, scope, ReplicationAction::Drop)?;
     }
+    Ok(())
 }

@@ -26,10 +26,10 @@
 //! | `publications.rs` | which version clients see for a row | the row exists |
 //! | `times.rs` | which modification time they see | the row exists |
 
-mod publications;
-mod times;
-mod watermarks;
-mod windows;
+pub mod publications;
+pub mod times;
+pub mod watermarks;
+pub mod windows;
 
 use std::ops::RangeInclusive;
 
@@ -38,11 +38,11 @@ use ratoon_model::types::{Index, LayerId};
 use watermarks::version_at;
 use windows::next_window;
 
-use super::apply::Execution;
 use super::change_log::first_version;
 use super::error::StateError;
 use super::key::Key;
 use super::stored::Layer;
+use super::transaction::Transaction;
 
 pub use publications::{DeletedRows, Publications, Published, adoption};
 pub use times::arrival_unix_ms;
@@ -120,21 +120,22 @@ pub fn next_change(
     Ok(written.flatten().into_iter().chain(merged).min())
 }
 
-impl Execution<'_> {
-    /// Deletes what this module still stores for a layer whose records and changes are gone.
-    pub fn remove_visibility(&mut self, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-        for window in windows(&self.transaction, id, layer)? {
-            self.transaction.delete(&Key::Window { layer: id, end: window.end });
-        }
-        if layer.changes.first_watermark > 0 {
-            self.transaction
-                .delete(&Key::Watermark { layer: id, index: layer.changes.first_watermark });
-        }
-        for key in [publications::adoption_key(id), Key::Arrival(id)] {
-            if self.transaction.get(key.family(), &key.encode())?.is_some() {
-                self.transaction.delete(&key);
-            }
-        }
-        Ok(())
+/// Deletes what this module still stores for a layer whose records and changes are gone.
+pub fn remove_visibility(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &Layer,
+) -> Result<(), StateError> {
+    for window in windows(tx, id, layer)? {
+        tx.delete(&Key::Window { layer: id, end: window.end });
     }
+    if layer.changes.first_watermark > 0 {
+        tx.delete(&Key::Watermark { layer: id, index: layer.changes.first_watermark });
+    }
+    for key in [publications::adoption_key(id), Key::Arrival(id)] {
+        if tx.get(key.family(), &key.encode())?.is_some() {
+            tx.delete(&key);
+        }
+    }
+    Ok(())
 }

@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 use ratoon_model::kv::View;
 use ratoon_model::types::{Index, LayerId};
 
-use crate::state::apply::Execution;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
 use crate::state::stored::{Layer, Publication, Stamp, Visible};
+use crate::state::transaction::Transaction;
 
 /// The id of the publication for everything below an adopted layer. No staging begins at this index.
 const ADOPTION: Index = 0;
@@ -142,86 +142,88 @@ fn open_id(layer: &Layer) -> Option<Index> {
     window.or(layer.frozen.map(|frozen| frozen.watermark.index))
 }
 
-impl Execution<'_> {
-    /// Adds rows with this stored version to the layer's open publication, if it stages them.
-    pub fn join_publication(
-        &mut self,
-        layer_id: LayerId,
-        layer: &Layer,
-        version: Index,
-        rows: usize,
-    ) -> Result<Visible, StateError> {
-        let Some(id) = open_id(layer) else { return Ok(Visible::AtOnce) };
-        if rows > 0 {
-            let key = Key::Publication { layer: layer_id, id };
-            let empty = Publication { first_version: version, ..Publication::default() };
-            let mut publication = self.find(&key)?.unwrap_or(empty);
-            publication.rows += rows as u64;
-            self.transaction.put(&key, &publication);
-        }
-        Ok(Visible::With(id))
-    }
-
-    /// Gives the staged rows the index and the time of this entry. Call it before the window or the
-    /// watermark ends.
-    pub(super) fn complete_publication(
-        &mut self,
-        layer_id: LayerId,
-        layer: &Layer,
-    ) -> Result<(), StateError> {
-        let Some(id) = open_id(layer) else { return Ok(()) };
+/// Adds rows with this stored version to the layer's open publication, if it stages them.
+pub fn join_publication(
+    tx: &mut Transaction<'_>,
+    layer_id: LayerId,
+    layer: &Layer,
+    version: Index,
+    rows: usize,
+) -> Result<Visible, StateError> {
+    let Some(id) = open_id(layer) else { return Ok(Visible::AtOnce) };
+    if rows > 0 {
         let key = Key::Publication { layer: layer_id, id };
-        let Some(mut publication) = self.find::<Publication>(&key)? else { return Ok(()) };
-        if publication.first_version == self.index() {
-            // The rows already have this index and time. A mirror would otherwise keep a row for
-            // each small page.
-            self.transaction.delete(&key);
-            return Ok(());
-        }
-        publication.index = Some(self.index());
-        publication.unix_ms = self.time().unix_ms;
-        self.transaction.put(&key, &publication);
-        Ok(())
+        let empty = Publication { first_version: version, ..Publication::default() };
+        let mut publication = tx.find(&key)?.unwrap_or(empty);
+        publication.rows += rows as u64;
+        tx.put(&key, &publication);
     }
+    Ok(Visible::With(id))
+}
 
-    pub fn leave_publications(
-        &mut self,
-        layer: LayerId,
-        deleted: &DeletedRows,
-    ) -> Result<(), StateError> {
-        for (&(id, version), &count) in &deleted.0 {
-            let key = Key::Publication { layer, id };
-            let found = self.find::<Publication>(&key)?.filter(|found| found.includes(version));
-            let Some(publication) = found else { continue };
-            match publication.rows.checked_sub(count) {
-                Some(0) => self.transaction.delete(&key),
-                Some(rows) => self.transaction.put(&key, &Publication { rows, ..publication }),
-                None => return Err(StateError::corrupt("a publication has uncounted rows")),
-            }
-        }
-        Ok(())
+/// Gives the staged rows the index and the time of this entry. Call it before the window or the
+/// watermark ends.
+pub(super) fn complete_publication(
+    tx: &mut Transaction<'_>,
+    layer_id: LayerId,
+    layer: &Layer,
+) -> Result<(), StateError> {
+    let Some(id) = open_id(layer) else { return Ok(()) };
+    let key = Key::Publication { layer: layer_id, id };
+    let Some(mut publication) = tx.find::<Publication>(&key)? else { return Ok(()) };
+    if publication.first_version == tx.index() {
+        // The rows already have this index and time. A mirror would otherwise keep a row for
+        // each small page.
+        tx.delete(&key);
+        return Ok(());
     }
+    publication.index = Some(tx.index());
+    publication.unix_ms = tx.time().unix_ms;
+    tx.put(&key, &publication);
+    Ok(())
+}
 
-    /// Marks a layer as adopted: everything below it counts as published at this index and time.
-    pub fn put_adoption(&mut self, layer: LayerId, Published { index, unix_ms }: Published) {
-        let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
-        self.transaction.put(&adoption_key(layer), &adoption);
+pub fn leave_publications(
+    tx: &mut Transaction<'_>,
+    layer: LayerId,
+    deleted: &DeletedRows,
+) -> Result<(), StateError> {
+    for (&(id, version), &count) in &deleted.0 {
+        let key = Key::Publication { layer, id };
+        let found = tx.find::<Publication>(&key)?.filter(|found| found.includes(version));
+        let Some(publication) = found else { continue };
+        match publication.rows.checked_sub(count) {
+            Some(0) => tx.delete(&key),
+            Some(rows) => tx.put(&key, &Publication { rows, ..publication }),
+            None => return Err(StateError::corrupt("a publication has uncounted rows")),
+        }
     }
+    Ok(())
+}
 
-    /// Moves the publications above the index `committed` to this entry. After a takeover, the old
-    /// cluster may have reused such an index for other values.
-    pub fn renew_publications(&mut self, committed: Index) -> Result<(), StateError> {
-        let mut uncertain = Vec::new();
-        for row in rows::publications().rows(&self.transaction) {
-            let (key, publication) = row?;
-            if publication.index.is_some_and(|index| index > committed) {
-                uncertain.push((key, publication));
-            }
+/// Marks a layer as adopted: everything below it counts as published at this index and time.
+pub fn put_adoption(
+    tx: &mut Transaction<'_>,
+    layer: LayerId,
+    Published { index, unix_ms }: Published,
+) {
+    let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
+    tx.put(&adoption_key(layer), &adoption);
+}
+
+/// Moves the publications above the index `committed` to this entry. After a takeover, the old
+/// cluster may have reused such an index for other values.
+pub fn renew_publications(tx: &mut Transaction<'_>, committed: Index) -> Result<(), StateError> {
+    let mut uncertain = Vec::new();
+    for row in rows::publications().rows(tx) {
+        let (key, publication) = row?;
+        if publication.index.is_some_and(|index| index > committed) {
+            uncertain.push((key, publication));
         }
-        let index = Some(self.index());
-        for (key, publication) in uncertain {
-            self.transaction.put(&key, &Publication { index, ..publication });
-        }
-        Ok(())
     }
+    let index = Some(tx.index());
+    for (key, publication) in uncertain {
+        tx.put(&key, &Publication { index, ..publication });
+    }
+    Ok(())
 }

@@ -15,12 +15,12 @@ use ratoon_model::kv::View;
 use ratoon_model::types::{Index, LayerId};
 
 use super::Published;
-use crate::state::apply::Execution;
 use crate::state::commits::last_commit;
 use crate::state::error::StateError;
 use crate::state::key::Key;
 use crate::state::rows;
 use crate::state::stored::{Arrival, Stamp, Visible};
+use crate::state::transaction::Transaction;
 
 /// The resolution of dates in HTTP.
 const SECOND_MS: u64 = 1_000;
@@ -37,40 +37,42 @@ pub fn arrival_unix_ms(view: &dyn View, layer: LayerId, version: Index) -> Resul
     }
 }
 
-impl Execution<'_> {
-    /// The stamp of a row that this entry stores.
-    pub fn stamp(
-        &self,
-        layer: LayerId,
-        visible: Visible,
-        replaced: Option<Published>,
-    ) -> Result<Stamp, StateError> {
-        let unix_ms = match replaced {
-            Some(replaced) => self.time_after(layer, replaced)?,
-            None => self.time().unix_ms,
-        };
-        Ok(Stamp { visible, unix_ms })
-    }
+/// The stamp of a row that this entry stores.
+pub fn stamp(
+    tx: &Transaction<'_>,
+    layer: LayerId,
+    visible: Visible,
+    replaced: Option<Published>,
+) -> Result<Stamp, StateError> {
+    let unix_ms = match replaced {
+        Some(replaced) => time_after(tx, layer, replaced)?,
+        None => tx.time().unix_ms,
+    };
+    Ok(Stamp { visible, unix_ms })
+}
 
-    fn time_after(&self, layer: LayerId, replaced: Published) -> Result<u64, StateError> {
-        let now = self.time();
-        let arrived_ms = arrival_unix_ms(&self.transaction, layer, replaced.index)?;
-        let shown_ms = replaced.unix_ms.max(arrived_ms);
-        if shown_ms <= now.unix_ms {
-            return Ok(now.unix_ms);
-        }
-        let period_began_ms = now.monotonic_ms - now.monotonic_ms % SLEW_PERIOD_MS;
-        let before_period = last_commit(&self.transaction, period_began_ms.saturating_sub(1))?;
-        let is_first_in_period = before_period.is_some_and(|last| replaced.index <= last.index);
-        Ok(if is_first_in_period { shown_ms.saturating_add(SECOND_MS) } else { shown_ms })
+fn time_after(
+    tx: &Transaction<'_>,
+    layer: LayerId,
+    replaced: Published,
+) -> Result<u64, StateError> {
+    let now = tx.time();
+    let arrived_ms = arrival_unix_ms(tx, layer, replaced.index)?;
+    let shown_ms = replaced.unix_ms.max(arrived_ms);
+    if shown_ms <= now.unix_ms {
+        return Ok(now.unix_ms);
     }
+    let period_began_ms = now.monotonic_ms - now.monotonic_ms % SLEW_PERIOD_MS;
+    let before_period = last_commit(tx, period_began_ms.saturating_sub(1))?;
+    let is_first_in_period = before_period.is_some_and(|last| replaced.index <= last.index);
+    Ok(if is_first_in_period { shown_ms.saturating_add(SECOND_MS) } else { shown_ms })
+}
 
-    /// Records that the records of a layer appear under another name in this entry.
-    pub fn put_arrival(&mut self, layer: LayerId) -> Result<(), StateError> {
-        let key = Key::Arrival(layer);
-        let last_ms = self.find::<Arrival>(&key)?.map_or(0, |last| last.unix_ms);
-        let arrival = Arrival { index: self.index(), unix_ms: self.time().unix_ms.max(last_ms) };
-        self.transaction.put(&key, &arrival);
-        Ok(())
-    }
+/// Records that the records of a layer appear under another name in this entry.
+pub fn put_arrival(tx: &mut Transaction<'_>, layer: LayerId) -> Result<(), StateError> {
+    let key = Key::Arrival(layer);
+    let last_ms = tx.find::<Arrival>(&key)?.map_or(0, |last| last.unix_ms);
+    let arrival = Arrival { index: tx.index(), unix_ms: tx.time().unix_ms.max(last_ms) };
+    tx.put(&key, &arrival);
+    Ok(())
 }

@@ -5,7 +5,7 @@
 //! differently. In merged objects, whitespace between members is lost, and names may be escaped
 //! differently.
 
-use std::cell::Cell;
+use crate::state::work::WorkBytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ratoon_model::limits::JSON_DEPTH_MAX;
@@ -18,7 +18,7 @@ use crate::state::json::{MEMBER_WORK_BYTES, members, parse};
 pub fn merge_patch(
     document: Option<&[u8]>,
     patch: &[u8],
-    work_bytes: &Cell<usize>,
+    work_bytes: &WorkBytes,
 ) -> Result<Vec<u8>, String> {
     let patch =
         parse(patch).map_err(|problem| format!("the patch is not valid JSON: {problem}"))?;
@@ -36,7 +36,7 @@ fn merge(
     document: Option<&RawValue>,
     patch: &RawValue,
     depth: usize,
-    work_bytes: &Cell<usize>,
+    work_bytes: &WorkBytes,
     merged: &mut String,
 ) -> Result<(), String> {
     if depth > JSON_DEPTH_MAX {
@@ -51,7 +51,7 @@ fn merge(
         None => Vec::new(),
     };
     let parsed = patch.get().len() + document.map_or(0, |document| document.get().len());
-    work_bytes.update(|bytes| bytes + parsed + (changes.len() + before.len()) * MEMBER_WORK_BYTES);
+    work_bytes.add(parsed + (changes.len() + before.len()) * MEMBER_WORK_BYTES);
     // Maps, because both sides may have a hundred thousand members.
     let change_of: BTreeMap<&str, &RawValue> =
         changes.iter().map(|(name, change)| (name.as_str(), *change)).collect();
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     fn merge_patch(document: Option<&[u8]>, patch: &[u8]) -> Result<Vec<u8>, String> {
-        super::merge_patch(document, patch, &Cell::new(0))
+        super::merge_patch(document, patch, &WorkBytes::default())
     }
 
     fn merged(document: &str, patch: &str) -> String {
