@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use ratoon_core::files::Chunk;
-use ratoon_core::state::{State, files};
+use ratoon_core::features::files::{self, Chunk};
+use ratoon_core::store::State;
+use ratoon_model::codec::rows::Applied;
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::{Batch, Family};
 use ratoon_model::pack::Pack;
@@ -63,7 +64,7 @@ fn request_to_add(pack: &Pack, store: &str) -> bytes::Bytes {
 
 /// Omits the rows with the index and the time of the entries.
 fn without_position(mut batch: Batch) -> Batch {
-    batch.set(Family::Meta(), Default::default());
+    batch.set(Family::Meta, Applied::KEY.to_vec(), Default::default());
     for key in Vec::from_iter(batch.family(Family::Times).puts.keys().cloned()) {
         batch.set(Family::Times, key, Default::default());
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ratoon_core::state::{Genesis, State, genesis, read};
+use ratoon_core::store::{Genesis, State, genesis, read};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Batch;
 use ratoon_model::limits::SCAN_PAGE_BYTES_MAX;

@@ -6,7 +6,7 @@
 
 use ratoon_core::host::{FileOptions, PackSizes, ReplicationOptions};
 use ratoon_core::replica::{Method, RangeOptions};
-use ratoon_core::state::StepSizes;
+use ratoon_core::store::StepSizes;
 use ratoon_history::random::Random;
 use ratoon_model::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
 use ratoon_snapshot::store::PinPolicy;

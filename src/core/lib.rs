@@ -5,16 +5,12 @@
 //! no random numbers and iterates in a fixed order, so that a run can be reproduced from its seed.
 
 pub mod admin;
-pub mod backup;
 pub mod conditions;
-pub mod files;
+pub mod features;
 pub mod health;
 pub mod host;
-pub mod integrity;
 pub mod jobs;
 pub mod memory;
 pub mod ranges;
-pub mod recovery;
 pub mod replica;
-pub mod replication;
-pub mod state;
+pub mod store;

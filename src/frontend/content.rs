@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use ratoon_core::files::{
+use ratoon_core::features::files::{
     Chunk, ChunkRef, ChunkSource, File, FileReader, FileWriter, LocalChunks, Upload, first_chunks,
 };
 use ratoon_model::limits::{CHUNKS_READ_BYTES_MAX, CUT_UPLOAD_BYTES, LIST_BYTES_MAX};

@@ -3,8 +3,9 @@
 //! The entry that requests a digest only leaves a view of the state at its index. The node hashes
 //! that view while a caller waits for the result, one view at a time.
 
+use ratoon_core::features::integrity::{ContentDigest, DigestRun};
 use ratoon_core::health::Health;
-use ratoon_core::state::{ContentDigest, DigestRun, StateError};
+use ratoon_core::store::StateError;
 use ratoon_model::kv::View;
 use ratoon_model::limits::MIB;
 use ratoon_model::proto::v1;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use parking_lot::Mutex;
-use ratoon_core::files::{ChunkRef, FileReader, LocalChunks, Packs, Upload, User};
+use ratoon_core::features::files::{ChunkRef, FileReader, LocalChunks, Packs, Upload, User};
 use ratoon_model::storage::StorageError;
 use ratoon_model::types::Failure;
 use ratoon_storage::objects::{Cache, PackDirectory, Store};

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ratoon_core::admin;
+use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall, state};
+use ratoon_core::features::{backups, files, mirrors, watches};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
-use ratoon_core::state::{backups, files, read, replication, scrub};
+use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::{LogStorage, StateStorage};
@@ -204,7 +205,7 @@ impl Handle {
 
     /// Returns the status of the scrub; `None` if this node cannot read it.
     fn scrub_status(&self) -> Option<v1::ScrubStatus> {
-        scrub::status(&*self.shared.live.current()?.1.view()).ok()
+        state::status(&*self.shared.live.current()?.1.view()).ok()
     }
 
     /// Returns the status of file storage and of the backups. Both are empty on a node without a
@@ -382,10 +383,10 @@ impl Handle {
         // A node without a state has no replications and slots.
         let state = self.current_view(Consistency::Stale { min_index: 0 }).ok();
         let replications =
-            state.as_ref().and_then(|it| replication::list_replications(&*it.view, it.now).ok());
+            state.as_ref().and_then(|it| mirrors::list_replications(&*it.view, it.now).ok());
         let replications = replications.into_iter().flatten().map(|(_, replication)| replication);
         let pushes =
-            state.as_ref().and_then(|state| replication::list_pushes(&*state.view, state.now).ok());
+            state.as_ref().and_then(|state| mirrors::list_pushes(&*state.view, state.now).ok());
         let (files, backups) = self.files_and_backups();
 
         metrics::render(&metrics::Sources {
@@ -402,7 +403,7 @@ impl Handle {
             replications: replications.chain(pushes.into_iter().flatten()).collect(),
             // Metrics must be served even if the slots cannot be read.
             slots: state
-                .and_then(|state| read::list_slots(&*state.view, state.now, |_| true).ok())
+                .and_then(|state| watches::list_slots(&*state.view, state.now, |_| true).ok())
                 .unwrap_or_default(),
             status: status::local(&self.shared),
             leader_known,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ratoon_core::admin::{self, Credentials};
-use ratoon_core::state::files;
+use ratoon_core::features::access;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     BearerToken, Failure, Keyring, Name, RegisteredClient, SessionSequence, Validity,
@@ -36,7 +36,7 @@ impl Handle {
 
     /// The enabled client with this name, and the secret that must have signed its S3 request.
     pub fn s3_client(&self, name: &Name) -> Result<Option<(RegisteredClient, String)>, Failure> {
-        Ok(files::s3_client(&*self.state()?, &self.shared.live.register(), name)?)
+        Ok(access::s3_client(&*self.state()?, &self.shared.live.register(), name)?)
     }
 
     /// Fails if the credential of a request has expired or was revoked, or if the request has lost

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::objects::{Listing, Objects, PutMode};
-use ratoon_core::integrity::{CallKind, ScrubCall};
+use ratoon_core::features::integrity::{CallKind, ScrubCall};
 use ratoon_core::ranges;
 use ratoon_core::replica::admit_pack;
 use ratoon_core::replica::calls::encode_response;

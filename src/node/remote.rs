@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_client::{Client, PageReader, PageWriter, Profile, RemoteChunks};
-use ratoon_core::files::{ChunkSource, Meter, Upload};
+use ratoon_core::features::files::{ChunkSource, Meter, Upload};
 use ratoon_core::host::{PackedPages, PageStream, Remote, TransferOptions};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{ClusterId, Failure, Index, Name, ReplicationAction, Scope};

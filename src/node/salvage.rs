@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use ratoon_core::features::integrity::Corruption;
 use ratoon_core::host::{Disk, LostFile};
-use ratoon_core::integrity::Corruption;
 use ratoon_core::replica::admit_rebuild;
 use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
 use ratoon_model::kv::{KvError, StoreFault, View};

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ratoon_api::fault::{self, Point};
-use ratoon_core::integrity::Cause;
+use ratoon_core::features::integrity::Cause;
 use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
 use ratoon_core::replica::{self, Live, PrepareError};
-use ratoon_core::state::{State, StateError};
+use ratoon_core::store::{State, StateError};
 use ratoon_model::codec::peer::encode_envelope;
 use ratoon_model::kv::{KvError, StoreFault};
 use ratoon_model::limits::BULK_RATE_MIN;

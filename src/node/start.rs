@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use ratoon_api::fault::{self, Point};
 use ratoon_core::admin::{self, CertificateCache};
+use ratoon_core::features::integrity::{OpenedState, open_state};
 use ratoon_core::host::{JobOptions, JobState, Priority};
-use ratoon_core::integrity::{OpenedState, open_state};
 use ratoon_core::jobs;
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
 };
-use ratoon_core::state::{self, Genesis, State, StateError, load_supported};
+use ratoon_core::store::{self, Genesis, State, StateError, load_supported};
 use ratoon_model::kv::{KvError, StoreFault};
 use ratoon_model::limits::APPEND_WINDOW_BYTES;
 use ratoon_model::log::{HardState, LogStart, LogStore};
@@ -195,7 +195,7 @@ pub fn create_first(
     let generation = data.next_generation()?;
     let directory = data.generation(generation);
     let db = StateDb::create(&directory, &databases, options)?;
-    db.write(&state::genesis(genesis))?;
+    db.write(&store::genesis(genesis))?;
     make_first(data, generation, db, options)?;
     slog::info!(logger, "created the first node"; "generation" => generation);
     Ok(())

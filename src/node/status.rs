@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use ratoon_core::features::files;
 use ratoon_core::replica::{self, LiveState};
-use ratoon_core::state::{files, read};
+use ratoon_core::store::read;
 use ratoon_model::proto::internal::v1::StatusCall;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;

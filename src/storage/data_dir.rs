@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_api::fault::{self, Point};
-use ratoon_core::state::stored;
+use ratoon_core::store::stored;
 use ratoon_model::codec::{
     INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local,
 };

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_api::fault::{self, Point};
-use ratoon_core::state::stored::{self, Applied};
+use ratoon_core::store::stored::{self, Applied};
 use ratoon_model::kv::{Batch, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
 use ratoon_model::limits::MIB;
 use ratoon_model::log::LogStart;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use futures::TryStreamExt;
 use ratoon_client::{Code, Failure, Record, ScanOptions};
-use ratoon_core::files::FILE_TYPE;
+use ratoon_core::features::files::FILE_TYPE;
 
 use super::command_line_rules::{CALLING, HARMLESS, LOCAL, examples, is_example_of, names};
 use crate::data::merges::script;

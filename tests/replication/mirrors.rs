@@ -2,7 +2,8 @@
 
 use futures::TryStreamExt;
 use ratoon_client::v1::{CollectionChunk, PullCollectionRequest, WritePagesRequest};
-use ratoon_core::files::{digest_of, pieces};
+use ratoon_core::features::files::{digest_of, pieces};
+use ratoon_core::features::mirrors;
 use ratoon_model::types::Code;
 
 use crate::data::merges::{FUNCTIONS, script};
@@ -195,7 +196,7 @@ fn a_pushed_stream_creates_its_collection_only_if_it_is_complete() {
         refused("a part", Code::InvalidArgument, push(&chunks[..3]).await);
         fails(&cluster, "scan default/copy", "collection_not_found");
         assert_eq!(push(&chunks).await.unwrap().into_inner().received.unwrap().records, 25_000);
-        let mut pages = ratoon_core::replication::pack(&[Default::default()]).unwrap().to_vec();
+        let mut pages = mirrors::pack(&[Default::default()]).unwrap().to_vec();
         *pages.last_mut().unwrap() ^= 1;
         let piece = pieces(digest_of(&pages), pages.into(), 0).next();
         let corrupt = WritePagesRequest { scope: "default/c".into(), step: 1, piece };

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use ratoon_client::{Client, Code, CollectionName, Grants, Name, NodeId, Profile, v1};
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::Keyring;
 use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};

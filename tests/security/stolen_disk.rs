@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use ratoon_client::{Code, Name, Profile};
-use ratoon_core::state::{State, files, read, replication};
+use ratoon_core::features::{access, mirrors};
+use ratoon_core::store::{State, read};
 use ratoon_model::kv::View;
 use ratoon_model::storage::StateStorage;
 use ratoon_net::CertificateAuthority;
@@ -27,7 +28,7 @@ fn state_on_disk(cluster: &Cluster, number: usize) -> Arc<dyn View> {
 fn s3_secrets(state: &dyn View) -> Vec<String> {
     let clients = ["uploader", "other"].map(|name| Name::parse("client", name).unwrap());
     let register = State::load(state).unwrap().register().clone();
-    let keys = clients.iter().filter_map(|name| files::s3_client(state, &register, name).unwrap());
+    let keys = clients.iter().filter_map(|name| access::s3_client(state, &register, name).unwrap());
     keys.map(|(_, secret)| secret).collect()
 }
 
@@ -76,7 +77,7 @@ fn after_the_documented_steps_nothing_on_a_stolen_disk_opens_anything() {
     let node_key = identity(&cluster, STOLEN);
     let authority =
         CertificateAuthority::open(&read::cluster(&*disk).unwrap().1, &node_key).unwrap();
-    let remote = replication::remote(&*disk, "centre").unwrap();
+    let remote = mirrors::remote(&*disk, "centre").unwrap();
     let remote = Profile {
         certificate_pem: remote.certificate_pem,
         key_pem: remote.key_pem,

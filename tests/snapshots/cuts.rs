@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ratoon_client::v1::{self, ReplicationState};
 use ratoon_client::{Client, CollectionName, Failure, Name, Profile, RemoteChunks};
-use ratoon_core::files::{Chunk, ChunkSink, ChunkSource, Meter, pieces};
+use ratoon_core::features::files::{Chunk, ChunkSink, ChunkSource, Meter, pieces};
 use ratoon_harness::TcpProxy;
 use ratoon_model::limits::{KIB, MIB, PIECE_BYTES};
 use tokio::time::{sleep, timeout};

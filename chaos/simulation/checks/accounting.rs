@@ -10,14 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
-use ratoon_core::files::{ChunkRef, chunks_of};
-use ratoon_core::state::files::messages::{ChunkClaim, ChunkRow};
-use ratoon_core::state::replication::messages::Replication;
-use ratoon_core::state::stored::{
+use ratoon_core::features::files::messages::{ChunkClaim, ChunkRow};
+use ratoon_core::features::files::{ChunkRef, chunks_of};
+use ratoon_core::features::mirrors::messages::Replication;
+use ratoon_core::features::quotas;
+use ratoon_core::store::stored::{
     self, Account, Applied, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record,
     Upload,
 };
-use ratoon_core::state::{State, read};
+use ratoon_core::store::{State, read};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::{Batch, Family, KeyWrites, View};
 use ratoon_model::proto::v1::ChunkList;
@@ -99,7 +100,7 @@ impl Accounting {
         let namespaces = read::list_namespaces(&self.db.latest())?;
         let mut missing: BTreeSet<_> = namespaces.into_iter().map(|found| found.name).collect();
         missing.insert("*".to_owned());
-        for (pattern, _) in read::list_quotas(&self.db.latest(), 0)? {
+        for (pattern, _) in quotas::list_quotas(&self.db.latest(), 0)? {
             missing.remove(&pattern.to_string());
         }
         for namespace in missing {
@@ -137,7 +138,7 @@ impl Accounting {
         changes.add_changes()?;
         let mut deleted = new_count();
         deleted.add_deleted()?;
-        for (pattern, quota) in read::list_quotas(view, 0)? {
+        for (pattern, quota) in quotas::list_quotas(view, 0)? {
             let row = data.row(ACCOUNT, pattern.to_string().as_bytes())?;
             let account: Account = stored::decode(&row.context("a quota has no account")?)?;
             for (what, count, charged) in [
@@ -380,7 +381,7 @@ fn message<M: Message + Default>(row: &[u8]) -> Result<M> {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_core::state::{Genesis, genesis};
+    use ratoon_core::store::{Genesis, genesis};
     use ratoon_model::types::{
         Addresses, ClusterId, CollectionName, FIRST_LEVEL, Keyring, Node, NodeId, RegisteredClient,
     };

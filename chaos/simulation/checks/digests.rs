@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::state::ContentDigest;
+use ratoon_core::features::integrity::ContentDigest;
 use ratoon_model::types::{Index, NodeId};
 
 #[derive(Default)]

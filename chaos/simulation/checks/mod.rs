@@ -30,7 +30,8 @@ mod tests;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use message::Message;
-use ratoon_core::state::{ContentDigest, read};
+use ratoon_core::features::integrity::ContentDigest;
+use ratoon_core::store::{Genesis, read};
 use ratoon_history::{History, OperationId, Outcome, linearizable};
 use ratoon_model::kv::View;
 use ratoon_model::log::{HardState, InstallPlan, LogStart, LogWrite};
@@ -342,7 +343,7 @@ impl Checks {
     }
 
     /// Checks the whole run. Returns the number of histories that were too complex to decide.
-    pub fn judge(&mut self, founded: &ratoon_core::state::Genesis) -> Result<u64> {
+    pub fn judge(&mut self, founded: &Genesis) -> Result<u64> {
         if let Some(accounting) = &mut self.accounting {
             accounting.finish(self.committed.entries())?;
         }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::{ContentDigest, Genesis, State, content_digest, genesis};
+use ratoon_core::features::integrity::{ContentDigest, content_digest};
+use ratoon_core::store::{Genesis, State, genesis};
 use ratoon_model::codec;
 use ratoon_model::kv::Batch;
 use ratoon_model::storage::StateStorage;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::state::ContentDigest;
+use ratoon_core::features::integrity::ContentDigest;
 use ratoon_model::types::{Index, NodeId, SnapshotId};
 
 use super::replay::Replay;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ratoon_core::state::ContentDigest;
+use ratoon_core::features::integrity::ContentDigest;
 use ratoon_history::{Effect, History, Outcome, linearizable};
 use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_model::proto::v1;

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use ratoon_core::integrity::{OpenedState, open_state};
+use ratoon_core::features::integrity::{OpenedState, open_state};
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, CommitClock, Dispatcher, LogWriter, MembershipWatch,
     SeedKeeper, Snapshots, Task,
 };
-use ratoon_core::state::{self, Genesis, State};
+use ratoon_core::store::{self, Genesis, State};
 use ratoon_model::log::{HardState, LogStart, LogStore};
 use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
@@ -62,7 +62,7 @@ impl Cluster {
     pub(super) fn found_anew(&mut self) {
         let state = MemoryState::new();
         let genesis = self.genesis();
-        state.write(&state::genesis(&genesis)).expect("memory does not fail");
+        state.write(&store::genesis(&genesis)).expect("memory does not fail");
         let start = LogStart { index: 1, term: 1 };
         self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
     }

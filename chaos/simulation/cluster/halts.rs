@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-use ratoon_core::state::State;
+use ratoon_core::store::State;
 use ratoon_model::log::{HardState, LogStart};
 use ratoon_model::storage::{Generations, StateStorage, Storage};
 use ratoon_model::types::{ConfState, NodeId};

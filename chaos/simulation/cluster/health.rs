@@ -8,7 +8,7 @@ mod tests;
 
 use ratoon_core::host::Host;
 use ratoon_core::replica::{ChannelSample, Dialled, PeerChannels, data_age_ms};
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::proto::v1::{self, NodeRole};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{ConditionCode, NodeId, Role};

@@ -4,7 +4,7 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::limits::CROSS_CERTIFICATES_MAX;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};

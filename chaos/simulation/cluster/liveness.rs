@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use ratoon_core::features::branches::first_to_advance;
 use ratoon_core::replica::Method;
-use ratoon_core::state::first_to_advance;
 use ratoon_model::codec::{self, decode_entry};
 use ratoon_model::log::LogStore;
 use ratoon_model::storage::{LogStorage, StateStorage, Storage};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ratoon_core::admin::CertificateCache;
-use ratoon_core::integrity::ScrubAnswer;
+use ratoon_core::features::integrity::ScrubAnswer;
 use ratoon_core::replica::calls::{Forwarding, Known};
 use ratoon_core::replica::{
     AddressBook, CommitClock, Dialler, Dispatcher, Live, MembershipWatch, PeerChannels, SeedKeeper,

@@ -1,8 +1,8 @@
 //! The state that a cluster must reach by itself after all faults have ended.
 
 use anyhow::{Context, Result, ensure};
+use ratoon_core::features::integrity::content_digest;
 use ratoon_core::replica::Readiness;
-use ratoon_core::state::content_digest;
 use ratoon_model::limits::{BUILD_RETRY_MS, CLOCK_SKEW_MS_MAX, OFFER_PAUSE_MS_MAX};
 use ratoon_model::storage::{Generations, StateStorage, Storage};
 use ratoon_model::types::{ConfState, NodeId, Role};

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::state::State;
-use ratoon_core::state::replication::messages::Page;
+use ratoon_core::features::mirrors::messages::Page;
+use ratoon_core::store::State;
 use ratoon_model::codec::decode_entry;
 use ratoon_model::kv::{Batch, View};
 use ratoon_model::proto::internal::v1::ReceivePage;

@@ -9,10 +9,11 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use ratoon_core::features::files;
+use ratoon_core::features::integrity::{CallKind, ScrubCall, Trust};
 use ratoon_core::host::ScrubOptions;
-use ratoon_core::integrity::{CallKind, ScrubCall, Trust};
-use ratoon_core::state::scrub::compared;
-use ratoon_core::state::{files, read};
+use ratoon_core::store::read;
+use ratoon_core::store::sessions::compared;
 use ratoon_model::codec::{decode_entry, decode_request};
 use ratoon_model::kv::{Batch, Family, KvError, View};
 use ratoon_model::log::LogStore;

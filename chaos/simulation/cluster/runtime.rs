@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
 use ratoon_core::replica::{ApplyJob, LogJob, Runtime, Task, calls};
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::codec::peer::encode_envelope;
 use ratoon_model::log::LogWrite;
 use ratoon_model::proto::internal::v1::Envelope;

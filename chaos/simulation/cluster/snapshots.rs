@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::{State, content_digest};
+use ratoon_core::features::integrity::content_digest;
+use ratoon_core::store::State;
 use ratoon_model::kv::{Family, View};
 use ratoon_model::log::LogStore;
 use ratoon_model::manifest;

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
+use ratoon_core::features::files;
+use ratoon_core::features::recovery::epochs::{self, ClusterIdentity, NewEpoch};
+use ratoon_core::features::recovery::{replay_log, take_over};
 use ratoon_core::memory::Machine;
-use ratoon_core::recovery::{replay_log, take_over};
-use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch};
-use ratoon_core::state::{files, read};
+use ratoon_core::store::{gaps, read};
 use ratoon_model::log::{HardState, LogStart, LogStore};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Authority;
@@ -108,7 +109,7 @@ impl Cluster {
         db.write(&epochs::begin(&*view, &new)?)?;
         let last = log.last_index();
         ensure!(
-            epochs::require_kept(&*db.view(), last).is_ok(),
+            gaps::require_kept(&*db.view(), last).is_ok(),
             "it lacks the entry {last} of the survivor"
         );
         *self.environment.packs(site, id).content() = packs;

@@ -1,10 +1,10 @@
 //! Long-running tasks of a node.
 
 use anyhow::{Context, Result, anyhow, bail};
+use ratoon_core::features::integrity;
 use ratoon_core::replica::timing::{FLUSH_DELETIONS_EVERY_MS, PREPARE_PAUSE_MS};
 use ratoon_core::replica::{PrepareError, Task};
-use ratoon_core::state;
-use ratoon_core::state::stored::{self, Applied};
+use ratoon_core::store::stored::{self, Applied};
 use ratoon_model::kv::Family;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::storage::{Generations, StateStorage, Storage};
@@ -96,7 +96,7 @@ impl Cluster {
             Err(error) => bail!("an intact snapshot could not be prepared: {error:?}"),
         };
         let db = directory.state(generation).context("it was just prepared")?;
-        self.checks.opened(node, id, &state::content_digest(&*db.view())?)?;
+        self.checks.opened(node, id, &integrity::content_digest(&*db.view())?)?;
         self.trace.note(self.now_us, node, "prepared", [generation, stored.offer.meta.index]);
         self.report(node, Input::SnapshotPrepared { id, generation });
         Ok(())
@@ -132,7 +132,7 @@ impl Cluster {
             prepared.map_err(|error| anyhow!("pulled ranges could not be prepared: {error:?}"))?;
         let db = directory.state(generation).context("it was just prepared")?;
         if !is_repair {
-            self.checks.built(node, id, meta.index, &state::content_digest(&*db.view())?)?;
+            self.checks.built(node, id, meta.index, &integrity::content_digest(&*db.view())?)?;
             self.figures.range_snapshots += 1;
             self.figures.ranges_from_several += u64::from(transfer.sources.len() > 1);
             if transfer.resumes > 0 {

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use anyhow::{Context, Result};
+use ratoon_core::features::integrity::content_digest;
 use ratoon_core::replica::{Applier, ApplyJob, LogJob, LogOutput, LogWriter, ReplicaError};
-use ratoon_core::state::content_digest;
 use ratoon_model::storage::memory::{MemoryLog, MemoryStorage};
 use ratoon_model::storage::{Generations, Storage};
 use ratoon_model::types::NodeId;

@@ -1,6 +1,7 @@
 //! Random commands on a few contended names, keys and revisions, based on the model's content.
 
 use bytes::Bytes;
+use ratoon_core::store::DEFAULT_NAMESPACE;
 use ratoon_history::random::Random;
 use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
 use ratoon_model::proto::internal::v1::{CreateAccessToken, Expire, TrimChanges, TrimTimes};
@@ -20,7 +21,7 @@ const LONG_TYPE: &str = "application/vnd.oasis.opendocument.text";
 /// Keys with common prefixes, with trailing zeros, and with only 0xff bytes.
 pub const KEYS: [&[u8]; 9] =
     [b"a", b"a\0", b"a\0\x01", b"ab", b"a\xff", b"b", b"b\0\xff", b"c", b"\xff\xff"];
-const NAMESPACES: [&str; 3] = [ratoon_core::state::DEFAULT_NAMESPACE, "lab", "old"];
+const NAMESPACES: [&str; 3] = [DEFAULT_NAMESPACE, "lab", "old"];
 const COLLECTIONS: [&str; 4] = ["a", "b", "c", "d"];
 /// The names of the clients. The first is the administrator that a cluster begins with.
 const CLIENTS: [&str; 4] = ["admin", "app", "ci", "shop"];

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use ratoon_core::state::plan_request;
+use ratoon_core::store::plan_request;
 use ratoon_model::codec::decode_request;
 use ratoon_model::proto::{DecodeError, collection_from, revision_from, v1};
 use ratoon_model::types::{CollectionName, Name, Request, Revision, Scope};

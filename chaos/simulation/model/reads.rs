@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::state::{RequestError, read};
+use ratoon_core::store::RequestError;
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::kv::View;
 use ratoon_model::proto::collection_from;
 use ratoon_model::types::{
@@ -154,7 +155,7 @@ fn same_list(records: &[Record], expected: &[Shown]) -> Result<()> {
 fn check_describe(view: &dyn View, model: &Reference, name: &CollectionName) -> Result<()> {
     let collection_id = model.find(name);
     let refused = collection_id.is_none().then_some(Code::CollectionNotFound);
-    let Some(info) = agreed(read::describe(view, name), refused)? else { return Ok(()) };
+    let Some(info) = agreed(describe::describe(view, name), refused)? else { return Ok(()) };
     let Some(collection_id) = collection_id else { return Ok(()) };
     let collection = &model.collections[&collection_id];
     let era = collection.era();

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ratoon_core::store::DEFAULT_NAMESPACE;
 use ratoon_model::limits::{HISTORY_MS_DEFAULT, HISTORY_MS_MAX, VALUE_BYTES_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
@@ -353,7 +354,7 @@ impl Reference {
     /// A new cluster.
     pub fn new(founded_ms: u64) -> Reference {
         let first = RegisteredClient::first([0; 32]);
-        let default = Name::parse("namespace", ratoon_core::state::DEFAULT_NAMESPACE);
+        let default = Name::parse("namespace", DEFAULT_NAMESPACE);
         Reference {
             times: vec![Time::new(founded_ms); 2],
             steps: Steps::default(),

@@ -5,11 +5,11 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
-use ratoon_core::backup::messages::BackupManifest;
-use ratoon_core::backup::{ObjectSnapshotStore, Restore, restore_points};
+use ratoon_core::features::backups::messages::BackupManifest;
+use ratoon_core::features::backups::{self, ObjectSnapshotStore, Restore, restore_points};
+use ratoon_core::features::integrity::content_digest;
 use ratoon_core::host::Priority;
 use ratoon_core::memory::Machine;
-use ratoon_core::state::{backups, content_digest};
 use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;

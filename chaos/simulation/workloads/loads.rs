@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use ratoon_core::state::read;
+use ratoon_core::features::branches;
+use ratoon_core::store::read;
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::cancel_merge_request::Which;
@@ -120,7 +121,7 @@ impl Workload for Loads {
         }
         let view = entry.state.view();
         self.open.retain(|(at, began_index), load| {
-            let status = || read::describe_merge(&*view, &load.namespace, *began_index);
+            let status = || branches::describe_merge(&*view, &load.namespace, *began_index);
             *at != site || status().is_ok_and(|status| status.failure.is_none())
         });
         Ok(())

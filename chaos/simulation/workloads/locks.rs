@@ -1,7 +1,7 @@
 //! Holders compete for one lock, while their commands are delayed and lost. A model predicts every response.
 
 use anyhow::{Result, ensure};
-use ratoon_core::state::read;
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, CollectionName, Command, Index, LockName, LockTtl, RunningTime};
 
@@ -72,7 +72,7 @@ impl Workload for Locks {
         let age = world.random.below(2) as usize;
         let command = if read::require_namespace(&*view, &lock.collection.namespace).is_err() {
             Command::create_namespace(lock.collection.namespace)
-        } else if read::describe(&*view, &lock.collection).is_err() {
+        } else if describe::describe(&*view, &lock.collection).is_err() {
             Command::create_collection(lock.collection)
         } else {
             match (world.random.below(6), self.fences.iter().nth_back(age)) {

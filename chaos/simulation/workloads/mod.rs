@@ -15,7 +15,7 @@ mod take_over;
 mod three_way;
 
 use anyhow::{Context, Result, bail};
-use ratoon_core::state::read;
+use ratoon_core::store::read::describe;
 
 use crate::cluster::{Cluster, Entry, collection};
 use crate::world::{Site, World};
@@ -175,5 +175,5 @@ fn is_set_up(world: &World, workloads: &[Box<dyn Workload>]) -> bool {
 /// first.
 fn has_collections_of_clients(world: &World) -> bool {
     let mut references = world.clusters.iter().map(|cluster| cluster.reference().newest());
-    references.all(|view| read::describe(&*view, &collection()).is_ok())
+    references.all(|view| describe::describe(&*view, &collection()).is_ok())
 }

@@ -2,8 +2,8 @@
 //! leave an object in the root that a collection hides.
 
 use anyhow::{Result, ensure};
-use ratoon_core::state::prefixes::{ROOT_COLLECTION, has_collection};
-use ratoon_core::state::read;
+use ratoon_core::features::files::prefixes::{ROOT_COLLECTION, has_collection};
+use ratoon_core::store::read;
 use ratoon_model::proto::internal::v1::PlacePrefix;
 use ratoon_model::types::{CollectionName, Command, FileCommand, Revision, Write};
 

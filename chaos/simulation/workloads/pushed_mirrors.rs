@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::{read, replication};
+use ratoon_core::features::mirrors;
+use ratoon_core::store::read::{self, describe};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, ReplicationState};
@@ -61,13 +62,13 @@ fn lasting(view: &dyn View, name: &str) -> Values {
 }
 
 fn replication(view: &dyn View, name: &str) -> Result<v1::Replication> {
-    let found = replication::next_request(view, &name.parse()?, read::time(view)?);
+    let found = mirrors::next_request(view, &name.parse()?, read::time(view)?);
     Ok(found.map(|(replication, _)| replication).unwrap_or_default())
 }
 
 fn pushes(world: &World) -> Result<Vec<v1::Replication>> {
     let view = world.clusters[SITE].reference().newest();
-    let mut pushes = replication::list_pushes(&*view, read::time(&*view)?)?;
+    let mut pushes = mirrors::list_pushes(&*view, read::time(&*view)?)?;
     pushes.retain(|push| push.source == SOURCE);
     Ok(pushes)
 }
@@ -103,7 +104,7 @@ fn set_up(world: &mut World) -> Result<bool> {
     let is_missing = |target: &&str| started.iter().all(|push| push.scope != *target);
     let Some(target) = [ARCHIVE, MIRROR].into_iter().find(is_missing) else { return Ok(true) };
     let site = &mut world.clusters[SITE];
-    if read::describe(&*site.reference().newest(), &source).is_ok() {
+    if describe::describe(&*site.reference().newest(), &source).is_ok() {
         site.propose(start(target, 0));
     } else {
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };

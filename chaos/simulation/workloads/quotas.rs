@@ -3,7 +3,8 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::read;
+use ratoon_core::features::quotas;
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Action, Code, CollectionName, Command, Dependants, Expiry, Name, SettingsChange, Write,
@@ -40,7 +41,8 @@ impl Workload for Quotas {
                 world.environment.lock().figures.quota_refusals += 1;
             }
             Ok(_) if adds => {
-                let quota = read::quota_of(&*entry.state.view(), &namespace())?.unwrap_or_default();
+                let quota =
+                    quotas::quota_of(&*entry.state.view(), &namespace())?.unwrap_or_default();
                 ensure!(quota.used_bytes <= QUOTA_BYTES, "a put has exceeded the quota: {quota:?}");
             }
             _ => {}
@@ -55,11 +57,11 @@ impl Workload for Quotas {
         let view = world.clusters[0].reference().newest();
         let random = &mut world.random;
         let key = Bytes::from(random.below(4).to_string());
-        let command = if read::quota_of(&*view, &namespace())?.is_none() {
+        let command = if quotas::quota_of(&*view, &namespace())?.is_none() {
             Command::set_quota(NAMESPACE, QUOTA_BYTES)
         } else if read::require_namespace(&*view, &namespace()).is_err() {
             Command::create_namespace(namespace())
-        } else if read::describe(&*view, &collection()).is_err() {
+        } else if describe::describe(&*view, &collection()).is_err() {
             Command::create_collection_with(
                 collection(),
                 SettingsChange { history_ms: Some(0), ..Default::default() },
@@ -82,12 +84,12 @@ impl Workload for Quotas {
             return Ok(None);
         }
         let view = world.clusters[0].reference().newest();
-        if read::describe(&*view, &collection()).is_ok() {
+        if describe::describe(&*view, &collection()).is_ok() {
             world.clusters[0]
                 .propose(Command::drop_collection_with(collection(), Dependants::Detach));
             return Ok(Some("the collection with a quota is not dropped".to_owned()));
         }
-        let used_bytes = read::quota_of(&*view, &namespace())?.unwrap_or_default().used_bytes;
+        let used_bytes = quotas::quota_of(&*view, &namespace())?.unwrap_or_default().used_bytes;
         Ok((used_bytes > 0).then(|| format!("{used_bytes} bytes still count against the quota")))
     }
 }

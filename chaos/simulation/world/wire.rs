@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ratoon_core::features::mirrors::{Call, Wire};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::replication::{Call, Wire};
 
 use super::{Environment, Site};
 

@@ -4,7 +4,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use anyhow::{Context, Result, ensure};
-use ratoon_core::state::{ContentDigest, DigestRun, Genesis, content_digest};
+use ratoon_core::features::integrity::{ContentDigest, DigestRun, content_digest};
+use ratoon_core::store::Genesis;
 use ratoon_history::random::Random;
 use ratoon_model::codec;
 use ratoon_model::kv::View;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use ratoon_core::state::{Genesis, Outcome, State, genesis};
+use ratoon_core::store::{Genesis, Outcome, State, genesis};
 use ratoon_history::random::Random;
 use ratoon_model::kv::{Batch, View};
 use ratoon_model::storage::StateStorage;

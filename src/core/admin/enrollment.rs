@@ -11,9 +11,10 @@ use ratoon_raft::{ClientRequest, Route};
 
 use super::issuing_keyring;
 use super::upgrade::ask_release;
+use crate::features::files;
 use crate::host::Host;
 use crate::replica::{StateView, refuse_loopback};
-use crate::state::{files, read};
+use crate::store::read;
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
 /// the token uses it immediately.

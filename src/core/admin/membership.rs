@@ -10,8 +10,9 @@ use ratoon_raft::{Answer, CheckedClient, ClientRequest, RaftStatus, Route};
 use slog::info;
 
 use super::within;
+use crate::features::files;
 use crate::host::Host;
-use crate::state::{files, read};
+use crate::store::read;
 
 /// The longest time that a shutdown waits for the next leader.
 const HANDOVER_MS_MAX: u64 = 2_000;

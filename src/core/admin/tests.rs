@@ -10,7 +10,7 @@ use ratoon_raft::RaftStatus;
 
 use super::*;
 use crate::memory::testing::{Cluster, noise};
-use crate::state::read;
+use crate::store::read;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const SECRET_HASH: [u8; 32] = [5; 32];

@@ -14,7 +14,7 @@ use ratoon_model::types::{
 };
 
 use crate::host::Host;
-use crate::state::read;
+use crate::store::read;
 
 /// What a node runs now.
 pub(super) struct Running {

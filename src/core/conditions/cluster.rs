@@ -7,7 +7,9 @@ use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{ConditionCode as Code, Node, NodeId, ShownSize, ShownTime};
 
 use super::{Finding, Observation, advice, node_name, seconds};
-use crate::state::{StateError, backups, files, read, replication, scrub};
+use crate::features::integrity::state;
+use crate::features::{backups, files, mirrors, quotas, watches};
+use crate::store::{StateError, read};
 
 const LAG_MS_MAX: u64 = 60_000;
 const QUOTA_PERCENT_MAX: u64 = 95;
@@ -29,18 +31,16 @@ pub(super) fn findings(
     if let Err(refusal) = read::cluster(view)?.1.require_no_rival() {
         found.push(Finding::new(Code::RivalTakeOver, "", refusal.message));
     }
-    found.extend(scrubs(&scrub::status(view)?, read::created_unix_ms(view)?, observation));
+    found.extend(scrubs(&state::status(view)?, read::created_unix_ms(view)?, observation));
     let backups = backups::list(view, now)?;
     found.extend(backups.iter().filter_map(backup));
     found.extend(backups.iter().filter_map(lost_points));
     found.extend(
-        replication::list_replications(view, now)?
-            .iter()
-            .filter_map(|(_, status)| replication(status)),
+        mirrors::list_replications(view, now)?.iter().filter_map(|(_, status)| replication(status)),
     );
-    found.extend(replication::list_pushes(view, now)?.into_iter().filter_map(push));
-    found.extend(read::list_slots(view, now, |_| true)?.iter().filter_map(slot));
-    for (pattern, quota) in read::list_quotas(view, QUOTA_PERCENT_MAX)? {
+    found.extend(mirrors::list_pushes(view, now)?.into_iter().filter_map(push));
+    found.extend(watches::list_slots(view, now, |_| true)?.iter().filter_map(slot));
+    for (pattern, quota) in quotas::list_quotas(view, QUOTA_PERCENT_MAX)? {
         let [used, limit] = [quota.used_bytes, quota.bytes_max].map(ShownSize);
         let message = format!("{} uses {used} of its quota of {limit}", pattern.described());
         found.push(Finding::new(Code::QuotaReached, pattern, message));
@@ -58,7 +58,7 @@ pub(super) fn is_undecided(
         // Only the leader reports it.
         Code::ScrubOverdue => {
             let created_unix_ms = read::created_unix_ms(view)?;
-            overdue_scrub_ms(&scrub::status(view)?, created_unix_ms, observation).is_some()
+            overdue_scrub_ms(&state::status(view)?, created_unix_ms, observation).is_some()
         }
         // Packs without an intact copy are not reported as missing.
         Code::PacksMissing => files::storage(view)?.lacking(NodeId(observation.status.id)) > 0,

@@ -23,7 +23,7 @@ use ratoon_model::types::{Code, Failure, Index, Now, Scope};
 use slog::{info, warn};
 
 use super::{Host, Priority};
-use crate::state::replication::PushTarget;
+use crate::features::mirrors::PushTarget;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -3,7 +3,7 @@
 use ratoon_model::limits::{MIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
 
 use crate::replica::RangeOptions;
-use crate::state::StepSizes;
+use crate::store::StepSizes;
 
 #[derive(Clone, Copy, Debug)]
 pub struct JobOptions {

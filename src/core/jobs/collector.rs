@@ -13,7 +13,7 @@ use ratoon_raft::{Answer, ClientRequest, Route};
 
 use super::pacer::{PAUSE_MS_MAX, Pacer, StepReport};
 use crate::host::{Host, Job, JobStep};
-use crate::state::{Planner, Step, read, stores_data};
+use crate::store::{Planner, Step, read, stores_data};
 
 /// Interval between checks for garbage, ms.
 const CHECK_MS: u64 = 1_000;
@@ -132,7 +132,7 @@ fn proposal(step: Step) -> ClientRequest {
 mod tests {
     use super::*;
     use crate::memory::testing::Cluster;
-    use crate::state::testing::put_to;
+    use crate::store::testing::put_to;
 
     /// Whether the collector would yield to busy readers, after a step that follows this refusal.
     fn yields_after(refused: Command) -> bool {

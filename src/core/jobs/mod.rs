@@ -28,14 +28,13 @@ use ratoon_model::types::Failure;
 
 use self::collector::Collector;
 use self::conditions::ConditionWatch;
-use crate::backup::{BackupJob, LogRetention};
-use crate::files::{StoreProbes, Upkeep};
+use crate::features::backups::{self, BackupJob, LogRetention};
+use crate::features::files::{StoreProbes, Upkeep};
+use crate::features::integrity::{ChainVote, HealthReport, OwnFiles, Repair, Scrubber, SelfCheck};
+use crate::features::mirrors::{self, Fetch, PushedMirror};
+use crate::features::recovery::{Announcer, RivalWatch};
 use crate::host::{Host, Job, JobId, Supervised, Task};
-use crate::integrity::{ChainVote, HealthReport, OwnFiles, Repair, Scrubber, SelfCheck};
 use crate::ranges::RangePull;
-use crate::recovery::{Announcer, RivalWatch};
-use crate::replication::{Fetch, PushedMirror};
-use crate::state::{backups, replication};
 
 /// Interval of the check whether this node leads.
 const CHECK_MS: u64 = 250;
@@ -110,8 +109,8 @@ fn listed_jobs(host: &Arc<dyn Host>) -> Result<Vec<JobId>, Failure> {
     let view = host.state()?;
     let destinations = backups::list(&*view, host.now())?.into_iter();
     let backups = destinations.map(|backup| JobId::Backup { url: backup.url });
-    let fetched = replication::active_replications(&*view)?.into_iter().map(JobId::Replication);
-    let pushed = replication::pushed_mirrors(&*view)?
+    let fetched = mirrors::active_replications(&*view)?.into_iter().map(JobId::Replication);
+    let pushed = mirrors::pushed_mirrors(&*view)?
         .into_iter()
         .map(|(target, started_index)| JobId::PushedMirror { target, started_index });
     Ok(backups.chain(fetched).chain(pushed).collect())

@@ -4,9 +4,9 @@ use ratoon_model::kv::Family;
 use ratoon_model::proto::v1::job::State;
 use ratoon_model::proto::v1::{BackupAction, SetBackupRequest};
 
-use crate::integrity::Cause;
+use crate::features::integrity::Cause;
 use crate::memory::testing::Cluster;
-use crate::state::testing::*;
+use crate::store::testing::*;
 
 fn names(cluster: &Cluster) -> String {
     let host = cluster.host();

@@ -37,13 +37,14 @@ use slog::Logger;
 use super::machine::Parts;
 use super::objects::Unreachable;
 use super::{Machine, MemoryObjects};
+use crate::features::integrity;
+use crate::features::recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use crate::host::{
     Clock, Disk, FileOptions, Host, JobOptions, JobState, PackSizes, Place, Priority, Remote,
     ReplicationOptions, ScrubOptions,
 };
 use crate::replica::{Live, LiveState, RangeOptions};
-use crate::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
-use crate::state::{Genesis, State, StepSizes, genesis, read};
+use crate::store::{Genesis, State, StepSizes, genesis, read};
 
 const FOUNDER: NodeId = NodeId(1);
 const CREATED_UNIX_MS: u64 = 1_700_000_000_000;
@@ -404,7 +405,7 @@ impl Host for MemoryHost {
         if let round_trip_ms @ 1.. = self.round_trip_ms.load(Ordering::Relaxed) {
             self.sleep(round_trip_ms).await;
         }
-        crate::integrity::answer(&self.reach(node)?.host(), call).await
+        integrity::answer(&self.reach(node)?.host(), call).await
     }
 
     async fn read_ranges(

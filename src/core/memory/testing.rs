@@ -8,21 +8,21 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::FutureExt;
 use ratoon_model::kv::View;
-use ratoon_model::pack::Pack;
-use ratoon_model::pack::PackId;
-use ratoon_model::proto::internal::v1::AddChunks;
-use ratoon_model::proto::internal::v1::NewPack;
+use ratoon_model::pack::{Pack, PackId};
+use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;
 
 use super::{Machine, MemoryHost};
-use crate::files::{Chunk, ChunkSource, File, FileReader, FileWriter, LocalChunks, Packs, User};
+use crate::features::files::messages::PackRow;
+use crate::features::files::{
+    self, Chunk, ChunkSource, File, FileReader, FileWriter, LocalChunks, Packs, User,
+};
+use crate::features::mirrors::Direct;
 use crate::host::{Host, Priority, Task};
 use crate::jobs::supervise;
-use crate::replication::Direct;
-use crate::state::files::messages::PackRow;
-use crate::state::testing::*;
-use crate::state::{State, files, read};
+use crate::store::testing::*;
+use crate::store::{State, read};
 
 /// The chunk size in tests. It is so small that files of a few hundred bytes have several chunks.
 const CHUNK_BYTES: usize = 256;

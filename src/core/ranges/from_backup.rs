@@ -20,9 +20,9 @@ use ratoon_snapshot::proto::receiver;
 use super::Stop;
 use super::job::Running;
 use super::progress::Progress;
-use crate::backup::Download;
+use crate::features::backups::Download;
 use crate::host::Host;
-use crate::state::read;
+use crate::store::read;
 
 /// The value of `Transfer::method` for a pull from a backup.
 pub(super) const METHOD: &str = "backup";

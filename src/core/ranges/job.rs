@@ -33,9 +33,9 @@ use super::plan::Plan;
 use super::progress::Progress;
 use super::pull::Pull;
 use super::{Stop, from_backup, views};
+use crate::features::integrity::staged::describe;
+use crate::features::integrity::{CallKind, ScrubCall};
 use crate::host::{Host, Job, JobStep};
-use crate::integrity::staged::describe;
-use crate::integrity::{CallKind, ScrubCall};
 use crate::replica::{Choice, Method};
 
 const IDLE_MS: u64 = 1_000;

@@ -14,7 +14,7 @@ use ratoon_snapshot::proto::RateMeter;
 use slog::warn;
 
 use super::plan::Plan;
-use crate::backup::Download;
+use crate::features::backups::Download;
 use crate::host::Host;
 
 /// A pull has stalled after this time without a received byte or a finished range.

@@ -20,7 +20,7 @@ use ratoon_model::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, KIB};
 use ratoon_model::proto::internal::v1::{PackedRows, RangeSummary, RowRange, StoredRows};
 use twox_hash::XxHash3_64;
 
-use crate::state::scrub::compared;
+use crate::store::sessions::compared;
 
 /// A source ends a range after this many rows, however small they are.
 pub const RANGE_ROWS_MAX: u64 = 8_192;

@@ -18,7 +18,7 @@ use ratoon_model::types::{Code, Failure};
 
 use super::rows::{self, BUCKETS_MAX, RANGE_ROWS_MAX, RowHashes, Summarizer};
 use crate::replica::LiveState;
-use crate::state::read;
+use crate::store::read;
 
 const OUTLINED_RANGES_MAX: usize = 16;
 /// The upper limit on the size of the ranges that a source outlines. A range exceeds its size by at

@@ -13,12 +13,13 @@ use ratoon_snapshot::{
 };
 
 use super::RangePull;
+use crate::features::integrity::state;
 use crate::host::{Host, JobId, Priority, Supervised, Task};
 use crate::memory::MemoryHost;
 use crate::memory::testing::{Cluster, noise};
 use crate::replica::{Method, RangeOptions};
-use crate::state::testing::*;
-use crate::state::{read, scrub};
+use crate::store::read;
+use crate::store::testing::*;
 
 const RECORDS: usize = 2_000;
 const VALUE_BYTES: usize = 200;
@@ -145,7 +146,7 @@ impl Return {
     }
 
     fn has_started_scrub(&self) -> bool {
-        !scrub::status(&*self.cluster.view()).unwrap().running.is_empty()
+        !state::status(&*self.cluster.view()).unwrap().running.is_empty()
     }
 }
 

@@ -14,8 +14,8 @@ use ratoon_raft::{Answer, Route};
 use ratoon_snapshot::SnapshotOffer;
 
 use super::Stop;
+use crate::features::integrity::{self, CallKind, ScrubCall};
 use crate::host::Host;
-use crate::integrity::{self, CallKind, ScrubCall};
 use crate::replica::calls;
 
 /// The time that a member gets to apply the entry.

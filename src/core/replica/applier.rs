@@ -10,7 +10,6 @@
 //! writes are not fsynced: the Raft log is the write-ahead log (WAL), and a node that has crashed
 //! replays its tail.
 
-use crate::state::to_committed;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ use ratoon_raft::{AppliedReply, Condition, Input, InstalledState, logged_entry};
 
 use super::meta_cache::MetaCache;
 use super::{Live, Prepared, ReplicaError};
-use crate::state::{State, require_supported};
+use crate::store::{State, require_supported, to_committed};
 
 /// Maximum number of `Output::Apply` in one group.
 const GROUP_MAX: usize = 64;

@@ -16,7 +16,7 @@ use ratoon_model::types::{
 use ratoon_raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
 
 use super::refuse_loopback;
-use crate::state::{plan_request, stores_data};
+use crate::store::{plan_request, stores_data};
 
 /// A call from another node.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use ratoon_model::types::Index;
 use ratoon_raft::Input;
 
 use super::{Live, ReplicaError};
-use crate::state::StateError;
-use crate::state::stored::{self, Applied};
+use crate::store::StateError;
+use crate::store::stored::{self, Applied};
 
 /// Makes the applied state durable, and returns `Input::Flushed`.
 pub fn flush<S: StateStorage>(live: &Live<S>) -> Result<Input, ReplicaError> {
@@ -87,7 +87,7 @@ mod tests {
     use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
-    use crate::state::testing::Replica;
+    use crate::store::testing::Replica;
 
     fn node() -> (Replica, Live<MemoryState>) {
         let replica = Replica::with_collection();

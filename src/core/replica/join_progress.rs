@@ -13,7 +13,8 @@ use ratoon_model::types::{Node, NodeId, Now, Pin, ShownDuration};
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::{PullCounters, RateMeter};
 
-use crate::state::{StateError, files, read};
+use crate::features::files;
+use crate::store::{StateError, read};
 
 /// The packs that this node has fetched to join.
 #[derive(Debug, Default)]

@@ -9,8 +9,9 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Code, Failure, Index, Register, Release, SnapshotId};
 
 use super::{ReplicaError, TransferChoice};
+use crate::features::integrity::state;
 use crate::health::Health;
-use crate::state::{State, StateError, scrub};
+use crate::store::{State, StateError};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
@@ -91,7 +92,7 @@ impl<S: StateStorage> Live<S> {
     pub fn doubt(&self) -> Option<String> {
         let own = self.health.status();
         let scrubbed = self.current().map(|(_, db)| {
-            scrub::status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
+            state::status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
         });
         [own.corruption, own.alarm].into_iter().chain(scrubbed).find(|it| !it.is_empty())
     }

@@ -59,7 +59,7 @@ use ratoon_model::kv::KvError;
 use ratoon_model::log::LogError;
 use ratoon_model::storage::StorageError;
 
-use crate::state::StateError;
+use crate::store::StateError;
 
 /// An error after which the node must stop.
 #[derive(Debug, Error)]

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
     use crate::memory::testing::Cluster;
     use crate::replica::Live;
-    use crate::state::read;
+    use crate::store::read;
 
     #[test]
     fn the_other_nodes_are_due_until_they_are_saved_and_again_when_they_change() {

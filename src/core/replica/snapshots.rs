@@ -14,7 +14,7 @@ use ratoon_snapshot::store::{Retained, SnapshotStore, StoreError};
 use slog::{Logger, debug, info};
 
 use super::{Live, Prepared};
-use crate::state::{StateError, load_supported};
+use crate::store::{StateError, load_supported};
 
 /// Why a pulled snapshot did not become a generation.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision};
 
-use crate::state::{epochs, read};
+use crate::store::{gaps, read};
 
 /// An immutable view of the state at one applied index.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ impl StateView {
         if let Consistency::Stale { min_index } = consistency
             && (1..index).contains(&min_index)
         {
-            epochs::require_kept(&*view, min_index)?;
+            gaps::require_kept(&*view, min_index)?;
         }
         let last_unix_ms = read::time(&*view)?.unix_ms;
         let quiet_until = match consistency {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::request::Parts;
-use ratoon_core::files::FILE_TYPE;
+use ratoon_core::features::files::FILE_TYPE;
 use ratoon_model::proto::v1::{self, condition};
 use ratoon_model::types::{CollectionName, Consistency, Index, Name, Scope, SessionSequence};
 

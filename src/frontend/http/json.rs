@@ -126,7 +126,7 @@ pub(super) fn parse_milliseconds(text: &str) -> Handled<u64> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use prost::Message;
-    use ratoon_core::files::{FILE_TYPE, File};
+    use ratoon_core::features::files::{FILE_TYPE, File};
     use serde_json::{json, to_value};
 
     use super::*;

@@ -6,7 +6,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use data_encoding::BASE64;
 use hyper::header::ETAG;
-use ratoon_core::files::{FILE_TYPE, File};
+use ratoon_core::features::files::{FILE_TYPE, File};
 use ratoon_model::proto::v1::write::Action;
 use ratoon_model::proto::v1::{self, condition};
 use ratoon_model::types::CollectionName;

@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use hyper::HeaderMap;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use ratoon_core::files::{FILE_TYPE, File};
-use ratoon_core::state::prefixes::{self, Place};
-use ratoon_core::state::{RequestError, read};
+use ratoon_core::features::files::prefixes::{self, Place};
+use ratoon_core::features::files::{FILE_TYPE, File};
+use ratoon_core::store::RequestError;
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::kv::View;
 use ratoon_model::limits::CLONES_PER_COMMAND_MAX;
 use ratoon_model::proto::internal::v1::{DropBucket, PlacePrefix};
@@ -203,7 +204,7 @@ impl Bucket {
     }
 
     pub async fn ensure_collection(&self, name: &CollectionName) -> Outcome<()> {
-        let exists = or_empty(read::describe(&*self.handle.state()?, name).map(|_| true))?;
+        let exists = or_empty(describe::describe(&*self.handle.state()?, name).map(|_| true))?;
         if exists {
             return Ok(());
         }

@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 use crc_fast::CrcAlgorithm;
 use data_encoding::BASE64;
 use hyper::HeaderMap;
-use ratoon_core::files::File;
+use ratoon_core::features::files::File;
 use ratoon_model::proto::v1::S3Checksum;
 use s3s::crypto::{Checksum as Digester, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
 use s3s::dto::{Checksum, ChecksumType};

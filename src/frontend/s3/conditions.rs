@@ -5,7 +5,7 @@ use std::ops::Range as Span;
 
 use hyper::HeaderMap;
 use hyper::header::{ETAG, HeaderValue};
-use ratoon_core::files::File;
+use ratoon_core::features::files::File;
 use ratoon_model::types::Condition;
 use s3s::dto::{ETagCondition, Range, Timestamp, TimestampFormat};
 

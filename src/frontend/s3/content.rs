@@ -12,6 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use hyper::http::Extensions;
+use ratoon_core::features::files::File;
 use s3s::dto::{Metadata, StreamingBlob};
 use s3s::{S3Request, TrailingHeaders};
 
@@ -21,7 +22,6 @@ use super::error::{Outcome, refusal};
 use super::guard::CONTENT_SHA256;
 use super::header_text;
 use crate::content::upload;
-use ratoon_core::files::File;
 
 /// The headers that are stored with an object. A download returns them as the upload has sent them.
 pub(super) const STORED_HEADERS: [&str; 5] =

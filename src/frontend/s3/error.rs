@@ -1,7 +1,7 @@
 //! The errors of the endpoint, and how the failures of a node appear to an S3 client.
 
 use hyper::StatusCode;
-use ratoon_core::state::{RequestError, StateError};
+use ratoon_core::store::{RequestError, StateError};
 use ratoon_model::types::{Code, Failure, Retry};
 use s3s::{S3Error, S3ErrorCode};
 

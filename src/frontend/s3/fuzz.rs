@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request};
-use ratoon_core::files::File;
+use ratoon_core::features::files::File;
 use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::types::Name;
 use s3s::dto::Range;

@@ -14,7 +14,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use ratoon_api::parse;
-use ratoon_core::state::{StateError, prefixes};
+use ratoon_core::features::files::{UPLOADS_COLLECTION, prefixes};
+use ratoon_core::store::StateError;
 use ratoon_model::kv::View;
 use ratoon_model::types::{Action, CollectionName, Index, Name, Revision, Write};
 
@@ -64,7 +65,7 @@ impl Reserved {
     fn name(self) -> &'static str {
         match self {
             Reserved::Root => prefixes::ROOT_COLLECTION,
-            Reserved::Uploads => ratoon_core::state::files::UPLOADS_COLLECTION,
+            Reserved::Uploads => UPLOADS_COLLECTION,
         }
     }
 }

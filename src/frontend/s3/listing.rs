@@ -24,8 +24,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
-use ratoon_core::files::File;
-use ratoon_core::state::read;
+use ratoon_core::features::files::File;
+use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::limits::MIB;
 use ratoon_model::types::{CollectionName, Index, Name, Record, Revision, ScanOptions, ScanPage};

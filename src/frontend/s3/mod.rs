@@ -33,8 +33,8 @@ mod writes;
 use std::sync::Arc;
 
 use hyper::HeaderMap;
-use ratoon_core::files::File;
-use ratoon_core::state::read;
+use ratoon_core::features::files::File;
+use ratoon_core::store::read;
 use ratoon_model::limits::MIB;
 use ratoon_model::types::{Name, Permission, RegisteredClient};
 use ratoon_node::Handle;

@@ -15,7 +15,7 @@
 use std::ops::Range as Span;
 
 use hyper::HeaderMap;
-use ratoon_core::files::{File, UPLOAD_ID_HEADER, concatenate};
+use ratoon_core::features::files::{File, UPLOAD_ID_HEADER, concatenate};
 use ratoon_model::limits::MIB;
 use ratoon_model::types::{Action, Consistency, Expiry, Index, Revision, Write};
 use s3s::S3Request;

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use ratoon_core::state::read::ROW_COST_BYTES;
+use ratoon_core::store::read::ROW_COST_BYTES;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 use ratoon_model::limits::SCAN_PAGE_READ_BYTES_MAX;
 use ratoon_model::types::RegisteredClient;

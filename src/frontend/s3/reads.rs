@@ -8,6 +8,7 @@ use std::ops::Range as Span;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use hyper::header::{HeaderName, HeaderValue};
+use ratoon_core::features::files::File;
 use s3s::S3Request;
 use s3s::dto::*;
 use sync_wrapper::SyncStream;
@@ -19,7 +20,6 @@ use super::error::Outcome;
 use super::listing::page_size;
 use super::{etag, owner, private_acl, timestamp};
 use crate::content::download;
-use ratoon_core::files::File;
 
 impl Bucket {
     pub async fn get_object(self, request: S3Request<GetObjectInput>) -> Outcome<GetObjectOutput> {

@@ -13,7 +13,8 @@
 //! So no tag hides an object, no write changes what a tag shows, and a misspelt tag is not an empty
 //! directory, from which `sync --delete` would delete everything.
 
-use ratoon_core::state::{RequestError, prefixes, read};
+use ratoon_core::features::files::prefixes;
+use ratoon_core::store::{RequestError, read};
 use ratoon_model::kv::View;
 use ratoon_model::types::{Code, CollectionName, Name, Revision};
 

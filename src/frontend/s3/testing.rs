@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hyper::HeaderMap;
-use ratoon_core::state::{Genesis, State, genesis};
+use ratoon_core::store::{Genesis, State, genesis};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Batch;
 use ratoon_model::storage::StateStorage;

@@ -14,7 +14,7 @@
 //! Deletions do not appear as delete markers. A deleted key is listed only if it is the whole
 //! prefix.
 
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::types::{HistoryOptions, Index, Name};
 use s3s::S3Request;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Range as Span;
 
 use hyper::HeaderMap;
-use ratoon_core::files::{FILE_TYPE, File, FileReader};
+use ratoon_core::features::files::{FILE_TYPE, File, FileReader};
 use ratoon_model::limits::{BATCH_READ_BYTES_MAX, CHUNKS_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use ratoon_model::types::{Action, Permission, Write};
 use s3s::S3Request;

@@ -1,7 +1,7 @@
 //! Change feeds, diffs and merges.
 
 use futures::{StreamExt, stream};
-use ratoon_core::state::read::{self, Against, DiffOptions, Direction};
+use ratoon_core::features::branches::{self, Against, DiffOptions, Direction};
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{
     bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
@@ -43,7 +43,7 @@ fn diff_options(
         Against::Revert(request.revert_index, rules_from(request.rules)?)
     } else if !has_from {
         let direction = Direction::of(request.update, &revision)?;
-        let source = read::source_of(&*state.view, &to)?;
+        let source = branches::source_of(&*state.view, &to)?;
         client.require_indirect(
             &source.namespace,
             Permission::Read,
@@ -97,7 +97,7 @@ impl Changes for Services {
         let consistency = request.consistency;
         self.reads
             .answer(client, request, consistency, |request, state, client| {
-                Ok(read::diff(&*state.view, &diff_options(request, state, client)?)?)
+                Ok(branches::diff(&*state.view, &diff_options(request, state, client)?)?)
             })
             .await
     }
@@ -109,13 +109,13 @@ impl Changes for Services {
                 let before = if request.before == 0 { Index::MAX } else { request.before };
                 if request.scope.is_empty() {
                     client.require_admin()?;
-                    let page = read::audit(&*state.view, before)?;
+                    let page = branches::audit(&*state.view, before)?;
                     return Ok(LogResponse { index: state.index, ..page });
                 }
 
                 let scope: Scope = request.scope.parse()?;
                 client.require(&scope.namespace, Permission::Read)?;
-                let mut page = read::log(&*state.view, &scope, before)?;
+                let mut page = branches::log(&*state.view, &scope, before)?;
                 for entry in &mut page.entries {
                     entry.from.take_if(|from| !may_read(client, &from.namespace));
                 }
@@ -133,7 +133,12 @@ impl Changes for Services {
         self.reads
             .answer(client, request, consistency, |request, state, client| {
                 let namespace = namespace_from(&request.namespace)?;
-                Ok(read::describe_merge_for(&*state.view, client, &namespace, request.began_index)?)
+                Ok(branches::describe_merge_for(
+                    &*state.view,
+                    client,
+                    &namespace,
+                    request.began_index,
+                )?)
             })
             .await
     }

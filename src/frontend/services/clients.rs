@@ -1,6 +1,7 @@
 //! The clients of the cluster and their permissions.
 
-use ratoon_core::state::read;
+use ratoon_core::features::access;
+use ratoon_core::store::read;
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{client_from, consistency_from};
 use ratoon_model::types::{self, BearerToken, Command, Failure, Grants, TokenId};
@@ -99,7 +100,7 @@ impl Clients for Services {
             .answer(caller, request, consistency, |request, state, caller| {
                 let client = own_or_named(caller, &request.client)?;
                 caller.require_self_or_admin(&client)?;
-                let mut tokens = read::access_tokens(&*state.view, &client)?;
+                let mut tokens = access::access_tokens(&*state.view, &client)?;
                 tokens.retain(|token| !token.has_expired(state.now));
                 let listed = tokens.iter().map(|token| AccessToken {
                     id: TokenId::of(&token.hash).to_string(),

@@ -2,7 +2,7 @@
 
 use data_encoding::HEXLOWER;
 use ratoon_core::admin;
-use ratoon_core::state::admit;
+use ratoon_core::store::admit;
 use ratoon_model::limits;
 use ratoon_model::proto::invalid;
 use ratoon_model::proto::v1::*;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_core::state::{RequestError, files, read};
+use ratoon_core::features::files::{self, state};
+use ratoon_core::features::quotas::{self, UsageOptions};
+use ratoon_core::store::{RequestError, read};
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{
     collection_from, consistency_from, cursor_from, namespace_from, scope_from,
@@ -114,8 +116,8 @@ impl Collections for Services {
             let mut stores = BTreeMap::new();
             let mut quotas = BTreeMap::new();
             if client.grants.admin {
-                stores = files::stores(view)?.current;
-                for (pattern, quota) in read::list_quotas(view, 0)? {
+                stores = state::stores(view)?.current;
+                for (pattern, quota) in quotas::list_quotas(view, 0)? {
                     quotas.insert(pattern.to_string(), quota);
                 }
             }
@@ -125,7 +127,7 @@ impl Collections for Services {
             for namespace in &mut namespaces {
                 namespace.source.take_if(|source| !may_read(client, source));
                 namespace.quota =
-                    read::quota_of(view, &Name::parse("namespace", &namespace.name)?)?;
+                    quotas::quota_of(view, &Name::parse("namespace", &namespace.name)?)?;
                 namespace.file_store = stores.remove(&namespace.name);
             }
             Ok((namespaces, quotas))
@@ -193,9 +195,9 @@ impl Collections for Services {
                 .iter()
                 .try_for_each(|name| read::require_namespace(&*state.view, name).map(drop))?;
             handle.flush_for_usage()?;
-            let mut usage = read::usage(
+            let mut usage = quotas::usage(
                 &*state.view,
-                &read::UsageOptions { client, namespace: namespace.as_ref() },
+                &UsageOptions { client, namespace: namespace.as_ref() },
             )?;
             handle.complete_usage(&mut usage);
             Ok(usage)

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use ratoon_core::recovery;
+use ratoon_core::features::recovery;
 use ratoon_model::limits;
 use ratoon_model::proto::addresses_from;
 use ratoon_model::proto::v1::*;

@@ -7,8 +7,11 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use ratoon_core::files::{Chunk, ChunkSink, FILE_TYPE, chunk_pieces, chunks_of, first_chunks};
-use ratoon_core::state::{backups, files, read};
+use ratoon_core::features::backups;
+use ratoon_core::features::files::{
+    self, Chunk, ChunkSink, FILE_TYPE, chunk_pieces, chunks_of, first_chunks,
+};
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
 };
@@ -130,7 +133,7 @@ impl Services {
         let chunks = self.chunks(client, name.namespace.as_str(), Permission::Write)?;
         validate_key(&put.key)?;
         self.handle.host().catch_up().await?;
-        read::describe(&*self.handle.state()?, &name)?;
+        describe::describe(&*self.handle.state()?, &name)?;
         let mut file = upload(&chunks, &client.budget, attributes, content).await?;
         // A retry is recognized only if its command equals the first.
         if client.session.is_some() {

@@ -4,7 +4,7 @@
 use prost::Message;
 use ratoon_api::rpc;
 use ratoon_client::status::{failure_in_status, failure_to_status};
-use ratoon_core::state::{Plan, plan_request};
+use ratoon_core::store::{Plan, plan_request};
 use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::codec::{decode_request, encode_request};
 use ratoon_model::proto::v1::*;

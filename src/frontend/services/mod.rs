@@ -20,7 +20,7 @@ mod snapshots;
 mod watch;
 
 use ratoon_api::rpc::WriteRequest;
-use ratoon_core::state::admit;
+use ratoon_core::store::admit;
 use ratoon_model::proto::v1::SessionSequence;
 use ratoon_model::proto::{invalid, session_from};
 use ratoon_model::types::{Code, Command, EncodedResponse, Failure, Index, Request};

@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use ratoon_core::files::{chunks_of_pages, corrupt_content, digest_from, pieces};
-use ratoon_core::replication::{
-    note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed,
+use ratoon_core::features::files::{chunks_of_pages, corrupt_content, digest_from, pieces};
+use ratoon_core::features::mirrors::messages::PageRequest;
+use ratoon_core::features::mirrors::{
+    self, note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed,
 };
-use ratoon_core::state::replication;
-use ratoon_core::state::replication::messages::PageRequest;
 use ratoon_model::limits::{
     ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX, PIECE_BYTES,
     REPLICATION_HEARTBEAT_MS,
@@ -191,7 +190,7 @@ impl Source {
             let Asked { request, answers_ahead } = asked.clone();
             let reading = move |state: &StateView, _: &RegisteredClient| {
                 let pages = read_pages(state, &request)?;
-                if !is_due && replication::is_idle(&request, &pages) {
+                if !is_due && mirrors::is_idle(&request, &pages) {
                     return Ok(None);
                 }
 
@@ -200,10 +199,7 @@ impl Source {
                 // The receiver fetches files before it reads on, and those need the bandwidth first.
                 let following = if roots.is_empty() { answers_ahead.checked_sub(1) } else { None };
                 let following = following.and_then(|answers_ahead| {
-                    Some(Asked {
-                        request: replication::request_after(request, &pages)?,
-                        answers_ahead,
-                    })
+                    Some(Asked { request: mirrors::request_after(request, &pages)?, answers_ahead })
                 });
                 Ok(Some((Digest::of(&bytes), bytes, roots, following)))
             };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_core::files::{Assembly, Chunk, Partials, Piece, digest_from};
+use ratoon_core::features::files::{Assembly, Chunk, Partials, Piece, digest_from};
 use ratoon_model::limits::{
     API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
 };

@@ -11,8 +11,8 @@
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
-use ratoon_core::files::{ChunkRef, ChunkWalk, FILE_TYPE};
-use ratoon_core::state::read;
+use ratoon_core::features::files::{ChunkRef, ChunkWalk, FILE_TYPE};
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::limits::{LIST_BYTES_MAX, MIB};
 use ratoon_model::proto::v1::{Collection, CollectionChunk, FileChunk, PullCollectionRequest};
 use ratoon_model::proto::{collection_from, consistency_from, cursor_from, revision_from};
@@ -71,7 +71,7 @@ pub(super) async fn start(
     let starting = move |state: &StateView, _: &RegisteredClient| {
         let page =
             selected.scan(state, ScanOptions { revision: state.resolve(revision), ..options })?;
-        Ok((read::describe(&*state.view, &selected.name)?, page))
+        Ok((describe::describe(&*state.view, &selected.name)?, page))
     };
     let ((collection, page), _) = reads.read(client.clone(), consistency, starting).await?;
     let metadata = CollectionChunk {

@@ -1,6 +1,7 @@
 //! Records: put, get, patch, delete, batch, scan, history, sessions, locks.
 
-use ratoon_core::state::{admit, read};
+use ratoon_core::features::locks;
+use ratoon_core::store::{admit, read};
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{collection_from, consistency_from, keys_from, revision_from};
 use ratoon_model::types::{
@@ -117,7 +118,7 @@ impl Records for Services {
             .answer(client, request, consistency, |request, state, client| {
                 let scope: types::Scope = request.scope.parse()?;
                 client.require(&scope.namespace, Permission::Read)?;
-                let page = read::list_locks(&*state.view, &scope, &request.cursor, state.now)?;
+                let page = locks::list_locks(&*state.view, &scope, &request.cursor, state.now)?;
                 Ok(ListLocksResponse { index: state.index, ..page })
             })
             .await

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::{TryStreamExt, stream};
 use prost::Message;
-use ratoon_core::files::Chunk;
-use ratoon_core::host::Priority;
-use ratoon_core::replication::{
-    SinglePush, drop_remote_slot, note_refused_start, replication_request,
+use ratoon_core::features::files::Chunk;
+use ratoon_core::features::mirrors::{
+    self, SinglePush, UploadPages, drop_remote_slot, note_refused_start, replication_request,
 };
-use ratoon_core::state::replication;
+use ratoon_core::features::watches;
+use ratoon_core::host::Priority;
 use ratoon_model::limits::{API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX};
 use ratoon_model::proto::collection_from;
 use ratoon_model::proto::internal::v1 as internal;
@@ -42,7 +42,7 @@ impl Services {
             Upload { handle: self.handle.clone(), client, scope: (&name).into(), step: 0 };
         let scope = upload.scope.to_string();
         upload.run(internal::Upload { scope: scope.clone(), end_step: None }.into()).await?;
-        let mut pages = replication::UploadPages::new(&name, settings);
+        let mut pages = UploadPages::new(&name, settings);
         loop {
             let is_last = chunk.last;
             let wire_bytes = chunk.encoded_len() as u64;
@@ -186,7 +186,7 @@ impl Replications for Services {
         self.reads
             .answer(client, request, consistency, |_, state, _| {
                 Ok(ListRemotesResponse {
-                    remotes: replication::list_remotes(&*state.view)?,
+                    remotes: mirrors::list_remotes(&*state.view)?,
                     index: state.index,
                 })
             })
@@ -202,25 +202,25 @@ impl Replications for Services {
         self.reads
             .answer(client, request, consistency, |request, state, client| {
                 let replications = if request.scope.is_empty() {
-                    let all = replication::list_replications(&*state.view, state.now)?.into_iter();
+                    let all = mirrors::list_replications(&*state.view, state.now)?.into_iter();
                     all.filter(|(scope, _)| client.may_monitor(&scope.namespace))
                         .map(|it| it.1)
                         .collect()
                 } else {
                     let scope: Scope = request.scope.parse()?;
                     client.require(&scope.namespace, Permission::Read)?;
-                    vec![replication::next_request(&*state.view, &scope, state.now)?.0]
+                    vec![mirrors::next_request(&*state.view, &scope, state.now)?.0]
                 };
 
                 let pushes = if request.scope.is_empty() && client.require_operate().is_ok() {
-                    replication::list_pushes(&*state.view, state.now)?
+                    mirrors::list_pushes(&*state.view, state.now)?
                 } else {
                     Vec::new()
                 };
 
                 let remote_mirrors = if request.scope.is_empty() {
                     let may_see = |namespace: &_| client.may_monitor(namespace);
-                    ratoon_core::state::read::list_remote_mirrors(&*state.view, state.now, may_see)?
+                    watches::list_remote_mirrors(&*state.view, state.now, may_see)?
                 } else {
                     Vec::new()
                 };

@@ -24,7 +24,7 @@ use content::Peer;
 pub use error::TransportError;
 use parking_lot::Mutex;
 use pool::{Patience, Pool};
-use ratoon_core::files::Partials;
+use ratoon_core::features::files::Partials;
 use ratoon_core::replica::{AddressBook, ChannelSample};
 use ratoon_model::types::NodeId;
 use ratoon_net::Endpoint;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use ratoon_core::files::Piece;
+use ratoon_core::features::files::Piece;
 use ratoon_model::codec::bulk::{
     BulkFile, BulkRequest, ContentResponse, ReadRequest, encode_bulk_request,
 };

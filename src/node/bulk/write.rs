@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ratoon_core::files::Piece;
+use ratoon_core::features::files::Piece;
 use ratoon_model::codec::bulk::{
     BulkRequest, ContentResponse, WriteRequest, encode_content_response,
 };

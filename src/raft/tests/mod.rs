@@ -24,7 +24,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
 };
-use ratoon_core::state::stored::{Applied, ClockSteps};
+use ratoon_core::store::stored::{Applied, ClockSteps};
 use ratoon_model::codec;
 use ratoon_model::log::{HardState, LogStart};
 use ratoon_model::storage::LogStorage as _;

@@ -20,12 +20,12 @@ use ratoon_cli::progress::Progress;
 use ratoon_cli::restore::{BackupPart, Restore};
 use ratoon_cli::{address, parse};
 use ratoon_client::Client;
-use ratoon_core::backup::{self, RestoredChunks};
-use ratoon_core::files::ChunkSource;
+use ratoon_core::features::backups::{self, RestoredChunks};
+use ratoon_core::features::files::ChunkSource;
+use ratoon_core::features::mirrors::messages::{Page, PageRequest};
+use ratoon_core::features::mirrors::{Push, PushSource, state};
 use ratoon_core::host::{Clock, Remote};
-use ratoon_core::replication::{Push, PushSource};
-use ratoon_core::state::replication::messages::{Page, PageRequest};
-use ratoon_core::state::{read, replication};
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, ConfigureNamespaceRequest, StartReplicationRequest};
 use ratoon_model::types::{
@@ -58,7 +58,7 @@ pub async fn run(
     // A refusal waits until the copy is complete, so that the same command can continue with it.
     let mut tags_checked = Ok(());
     let with_tags = restore.options.bounds == KeyBounds::default();
-    let push = async |plan: &backup::Restore, view: Arc<dyn View>, bar: &Progress| {
+    let push = async |plan: &backups::Restore, view: Arc<dyn View>, bar: &Progress| {
         let names = collections_in(&*view, &part, &key).await?;
         let namespace = staging.open(plan.point.index, &restore.target.namespace).await?;
         let remote = Arc::new(ClientRemote::of(namespace.clone(), client.clone(), reports.clone()));
@@ -140,7 +140,7 @@ async fn collections_in(
     key: &[u8],
 ) -> Result<Vec<CollectionName>, Failure> {
     let names = match scope.collection() {
-        Some(name) => read::describe(view, &name).map(|_| vec![name]),
+        Some(name) => describe::describe(view, &name).map(|_| vec![name]),
         None => read::collection_names(view, &scope.namespace),
     };
     let failure = match names.map_err(Failure::from) {
@@ -175,7 +175,7 @@ async fn require_same_tags(
         }
         found => found?.collection.unwrap_or_default().collection_id,
     };
-    let is_original = id == read::describe(view, source)?.collection_id;
+    let is_original = id == describe::describe(view, source)?.collection_id;
     let present = client.list_tags(target).await?;
 
     for wanted in lasting_tags(view, source)? {
@@ -392,7 +392,7 @@ impl PushSource for &Sender<'_> {
     }
 
     async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure> {
-        Ok(replication::read_pages(&*self.view, &request, 0)?)
+        Ok(state::read_pages(&*self.view, &request, 0)?)
     }
 
     fn chunks(&self) -> &dyn ChunkSource {

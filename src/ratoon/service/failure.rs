@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::io;
 
-use ratoon_core::state::StateError;
+use ratoon_core::store::StateError;
 use ratoon_frontend::ListenError;
 use ratoon_model::kv::StoreFault;
 use ratoon_model::storage::StorageError;

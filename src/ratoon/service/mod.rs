@@ -40,7 +40,7 @@ use ratoon_api::fault::{self, Point};
 use ratoon_client::{Client, ClientOptions, Profile};
 use ratoon_core::host::{FileOptions, JobOptions, PackSizes, ReplicationOptions, ScrubOptions};
 use ratoon_core::replica::{Method, RangeOptions};
-use ratoon_core::state::{Genesis, StepSizes};
+use ratoon_core::store::{Genesis, StepSizes};
 use ratoon_frontend::{Endpoint, Listeners};
 use ratoon_model::codec::keys::decode_join_register;
 use ratoon_model::proto::v1;

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use ratoon_client::Profile;
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{ClusterId, Code, Failure, Name, Node};
 use ratoon_net::{CertificateAuthority, Identity, PrivateKey};

@@ -15,15 +15,19 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_core::backup::messages::{BackupManifest, BackupPoint, ObjectRef, StoredPart};
-use ratoon_core::backup::{Download, Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
-use ratoon_core::files::digest_of;
+use ratoon_core::features::backups::messages::{
+    BackupManifest, BackupPoint, ObjectRef, StoredPart,
+};
+use ratoon_core::features::backups::{
+    Download, Manifests, ObjectSnapshotStore, Restore, RestoredPacks,
+};
+use ratoon_core::features::files::messages::PackRow;
+use ratoon_core::features::files::{self, digest_of, state};
+use ratoon_core::features::recovery::epochs::Tail;
+use ratoon_core::features::recovery::lost_time::LostTime;
 use ratoon_core::host::Host;
 use ratoon_core::ranges::BackupPull;
-use ratoon_core::state::epochs::Tail;
-use ratoon_core::state::files::messages::PackRow;
-use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::state::{State, StateError, files};
+use ratoon_core::store::{State, StateError};
 use ratoon_model::kv::View;
 use ratoon_model::log::{HardState, InstallPlan, LogStart};
 use ratoon_model::manifest::is_part_name;
@@ -262,7 +266,7 @@ impl<'a> BackupReader<'a> {
         let disk: Arc<dyn Objects> =
             Arc::new(PackDirectory::open(data.path()).map_err(unwritable(data.path()))?);
         let mut places = std::collections::BTreeMap::from([(String::new(), disk.clone())]);
-        for url in files::stores(&*db.view())?.used {
+        for url in state::stores(&*db.view())?.used {
             match mode {
                 StorePacks::Skip => None,
                 StorePacks::Download => places.insert(url, disk.clone()),

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use ratoon_client::Profile;
-use ratoon_core::recovery;
-use ratoon_core::state::epochs::{self, ClusterIdentity, NewEpoch, Tail};
-use ratoon_core::state::lost_time::LostTime;
-use ratoon_core::state::{Genesis, StateError, read};
+use ratoon_core::features::recovery;
+use ratoon_core::features::recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
+use ratoon_core::features::recovery::lost_time::LostTime;
+use ratoon_core::store::{Genesis, StateError, read};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Authority;
 use ratoon_model::storage::StateStorage;

@@ -5,7 +5,7 @@ mod staging;
 use std::fs;
 
 use bytes::Bytes;
-use ratoon_core::state::stored;
+use ratoon_core::store::stored;
 use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 use ratoon_model::codec::{encode_install_plan, frame, local};
 use ratoon_model::log::{HardState, InstallPlan, LogEntry, LogStart};

@@ -2,7 +2,8 @@
 //! live and retained versions.
 
 use bytes::Bytes;
-use ratoon_core::state::{Genesis, Planner, State, StepSizes, content_digest, genesis};
+use ratoon_core::features::integrity::content_digest;
+use ratoon_core::store::{Genesis, Planner, State, StepSizes, genesis};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Batch;
 use ratoon_model::storage::StateStorage;

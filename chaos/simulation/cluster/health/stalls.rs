@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ratoon_core::features::{backups, mirrors};
 use ratoon_core::host::Priority;
-use ratoon_core::state::{backups, read, replication};
+use ratoon_core::store::read;
 use ratoon_history::random::Random;
 use ratoon_model::proto::v1::{HealthCondition, ReplicationState};
 use ratoon_model::types::{Command, Index, NodeId, Severity};
@@ -172,7 +173,7 @@ impl Run {
         for node in cluster.members() {
             progress.insert(Activity::Replica(node), cluster.replica_progress(node));
         }
-        for (_, replication) in replication::list_replications(&*view, now).unwrap() {
+        for (_, replication) in mirrors::list_replications(&*view, now).unwrap() {
             let follows = !matches!(
                 replication.state(),
                 ReplicationState::Promoted | ReplicationState::Fenced
@@ -185,7 +186,7 @@ impl Run {
                 );
             }
         }
-        for push in replication::list_pushes(&*view, now).unwrap() {
+        for push in mirrors::list_pushes(&*view, now).unwrap() {
             if push.is_mirror {
                 let received = push.received.unwrap_or_default().wire_bytes;
                 let target = format!("{}:{}", push.remote, push.scope);

@@ -7,7 +7,7 @@ mod replacement;
 
 use anyhow::Result;
 use bytes::Bytes;
-use ratoon_core::state::read;
+use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{

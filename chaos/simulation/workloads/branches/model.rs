@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::read;
+use ratoon_core::features::branches;
+use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::proto::{collection_from, v1};
 use ratoon_model::types::{Code, CollectionName, Command, Index, Revision, ScanOptions};
@@ -137,7 +138,7 @@ impl Model {
         self.end_loads(view)?;
         for mut merge in std::mem::take(&mut self.running) {
             merge.has_seen_conflict |= merge.result(&self.now[merge.target()]).is_none();
-            let status = read::describe_merge(view, &name(CLONE), merge.began_index)?;
+            let status = branches::describe_merge(view, &name(CLONE), merge.began_index)?;
             match status.index {
                 0 => self.running.push(merge),
                 _ => self.end(
@@ -237,7 +238,7 @@ impl Model {
 
     fn end_loads(&mut self, view: &dyn View) -> Result<()> {
         for (began_index, load) in std::mem::take(&mut self.loads) {
-            let status = read::describe_merge(view, &load.target.namespace, began_index)?;
+            let status = branches::describe_merge(view, &load.target.namespace, began_index)?;
             if status.index == 0 {
                 self.loads.insert(began_index, load);
             } else if status.failure.is_none() {
@@ -331,8 +332,10 @@ impl Model {
     /// history says.
     fn check_log(&self, view: &dyn View) -> Result<()> {
         for namespace in self.now.keys() {
-            for entry in
-                read::log(view, &(&name(namespace)).into(), Index::MAX)?.entries.into_iter().take(4)
+            for entry in branches::log(view, &(&name(namespace)).into(), Index::MAX)?
+                .entries
+                .into_iter()
+                .take(4)
             {
                 let name = collection_from(entry.collection)?;
                 for index in entry.undo_index.into_iter().flat_map(|before| [before, entry.index]) {

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::read;
+use ratoon_core::features::branches;
+use ratoon_core::store::read;
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto::{collection_from, v1};
@@ -274,7 +275,8 @@ impl Workload for Rearranged {
         }
         for merge in std::mem::take(&mut self.running) {
             let named = if merge.reverted_index.is_some() { merge.target } else { CLONE };
-            let status = read::describe_merge(view, &name(NAMESPACES[named]), merge.began_index)?;
+            let status =
+                branches::describe_merge(view, &name(NAMESPACES[named]), merge.began_index)?;
             match status.index {
                 0 => self.running.push(merge),
                 _ => ended

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
-use ratoon_core::files::{File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of};
+use ratoon_core::features::files::{
+    self, File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of, state,
+};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::state::{files, read};
+use ratoon_core::store::read::{self, describe};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::types::{
@@ -48,7 +50,7 @@ impl Files {
         let environment = world.environment.clone();
         let cluster = &mut world.clusters[site];
         let view = cluster.reference().newest();
-        if read::describe(&*view, &collection("a")).is_err() {
+        if describe::describe(&*view, &collection("a")).is_err() {
             cluster.propose(Command::create_namespace(namespace()));
             let settings = settings(&mut random);
             cluster.propose(Command::create_collection_with(collection("a"), settings));
@@ -113,7 +115,7 @@ impl Files {
     /// notice that.
     fn lose_packs(&mut self, world: &mut World, site: Site, host: &Arc<dyn Host>) -> Result<()> {
         let view = world.clusters[site].reference().newest();
-        if files::stores(&*view)?.current.is_empty() {
+        if state::stores(&*view)?.current.is_empty() {
             world.clusters[site].propose(set_store(STORE));
         }
         self.losses[site].strike(world, site)?;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
+use ratoon_core::features::mirrors::SinglePush;
 use ratoon_core::host::Priority;
-use ratoon_core::replication::SinglePush;
-use ratoon_core::state::read;
+use ratoon_core::store::read::{self, describe};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{
@@ -253,7 +253,7 @@ impl Replications {
     fn start(&mut self, view: &dyn View, at: usize, overwrites: bool) -> Command {
         let scope = self.plan.scope.clone();
         let id = match scope.collection() {
-            Some(name) => read::describe(view, &name).ok().map(|it| it.collection_id),
+            Some(name) => describe::describe(view, &name).ok().map(|it| it.collection_id),
             None => read::list_namespaces(view)
                 .into_iter()
                 .flatten()

@@ -14,14 +14,14 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use oracle::Oracle;
 use prost::Message;
+use ratoon_core::features::mirrors;
+use ratoon_core::features::mirrors::messages::Page;
 use ratoon_core::host::Task;
-use ratoon_core::state::replication::messages::Page;
-use ratoon_core::state::{read, replication};
+use ratoon_core::store::read;
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto::failure_from_proto;
-use ratoon_model::proto::internal::v1::FeedCursor;
-use ratoon_model::proto::internal::v1::ReceivePage;
+use ratoon_model::proto::internal::v1::{FeedCursor, ReceivePage};
 use ratoon_model::proto::v1::ReplicationState;
 use ratoon_model::types::{Code, Command, Index, Scope};
 use watcher::Watcher;
@@ -151,8 +151,7 @@ impl Replications {
         let Some((page, previous)) = self.old_pages[site].take() else { return Ok(()) };
         let view = cluster.reference().newest();
         let scope = &self.plan.scope;
-        if let Ok((_, Some(request))) =
-            replication::next_request(&*view, scope, read::time(&*view)?)
+        if let Ok((_, Some(request))) = mirrors::next_request(&*view, scope, read::time(&*view)?)
             && !request.fence_only
             && request.cursor.is_some_and(|cursor| cursor != previous)
         {

@@ -9,9 +9,10 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::state::read::{self, Against, DiffOptions};
-use ratoon_core::state::replication;
-use ratoon_core::state::replication::messages::Page;
+use ratoon_core::features::branches::{self, Against, DiffOptions};
+use ratoon_core::features::mirrors;
+use ratoon_core::features::mirrors::messages::Page;
+use ratoon_core::store::read;
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto;
@@ -203,7 +204,7 @@ impl Oracle {
         let now = self.content(view, NAMESPACE)?;
         let now = if now == *before { before.clone() } else { Rc::new(now) };
         let replication =
-            replication::next_request(view, &self.plan.scope, read::time(view)?).map(|it| it.0);
+            mirrors::next_request(view, &self.plan.scope, read::time(view)?).map(|it| it.0);
         let cluster = &mut self.clusters[at];
         cluster.past.push(now.clone());
         let time = read::time(view)?;
@@ -425,7 +426,7 @@ impl Oracle {
         let (target, theirs, kind) = match own_command(entry)? {
             Command::Merge(merge) => {
                 let scope: Scope = merge.clone.parse().ok()?;
-                let target = read::source_of(view, &scope).ok()?.collection()?;
+                let target = branches::source_of(view, &scope).ok()?.collection()?;
                 let clone = &before[scope.name?.as_str()];
                 let bases = &mut self.clusters[at].bases;
                 if target.namespace.as_str() != NAMESPACE {
@@ -474,7 +475,7 @@ impl Oracle {
             let failure = if merge.began_index == entry.index && !is_running(&entry.reply) {
                 entry.reply.as_ref().err().map(|failure| failure.code)
             } else {
-                let status = read::describe_merge(view, &name(NAMESPACE), merge.began_index)?;
+                let status = branches::describe_merge(view, &name(NAMESPACE), merge.began_index)?;
                 match status {
                     v1::MergeResponse { index: 0, .. } => {
                         self.clusters[at].merges.insert(target, merge);
@@ -545,7 +546,7 @@ impl Oracle {
             keys_only: false,
         };
         let mut patched = old.clone();
-        for v1::Difference { key, from, to, .. } in read::diff(view, &options)?.differences {
+        for v1::Difference { key, from, to, .. } in branches::diff(view, &options)?.differences {
             let [from, to] = [from, to].map(|record| record.map(|it| entry_of(it).1));
             let differs = from != to || from.as_ref().is_some_and(|(_, expires)| *expires);
             ensure!(differs && patched.remove(&key) == from, "a diff invents {key:?}: {options:?}");
@@ -585,7 +586,7 @@ fn has_replaced_collection(entry: &Entry, view: &dyn View) -> bool {
     if !matches!(entry.command, Some(Command::Restore(_) | Command::AdvanceMerge(_))) {
         return false;
     }
-    let Ok(log) = read::log(view, &(&name(NAMESPACE)).into(), entry.index + 1) else {
+    let Ok(log) = branches::log(view, &(&name(NAMESPACE)).into(), entry.index + 1) else {
         return false;
     };
     log.entries.iter().any(|logged| {

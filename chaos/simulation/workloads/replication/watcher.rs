@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::read::{self, ScanBudget};
+use ratoon_core::features::watches;
+use ratoon_core::store::read::{self, ScanBudget};
 use ratoon_history::random::Random;
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
@@ -78,11 +79,11 @@ impl Watcher {
         }
         let Some(cursor) = &mut self.cursor else {
             if !self.is_latest
-                || read::list_slots(&*view, read::time(&*view)?, |_| true)?
+                || watches::list_slots(&*view, read::time(&*view)?, |_| true)?
                     .iter()
                     .any(|slot| slot.name == "watch")
             {
-                self.cursor = read::start_watch(&*view, &self.scope, &Revision::Now, true).ok();
+                self.cursor = watches::start_watch(&*view, &self.scope, &Revision::Now, true).ok();
                 self.content = Default::default();
                 self.index = Default::default();
                 self.vouched = Default::default();
@@ -91,7 +92,7 @@ impl Watcher {
             return Ok(());
         };
         let size = ScanBudget { rows: self.random.magnitude(1, 400) as usize, bytes: 4_000 };
-        let response = match read::watch(&*view, &self.scope, cursor, self.is_latest, size)
+        let response = match watches::watch(&*view, &self.scope, cursor, self.is_latest, size)
             .map_err(Failure::from)
         {
             Err(Failure { code: Code::Unavailable, .. }) => return Ok(()),

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use ratoon_core::state::{read, replication};
+use ratoon_core::features::mirrors;
+use ratoon_core::store::read::{self, describe};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
@@ -45,13 +46,13 @@ pub fn content(view: &dyn View, namespace: &str) -> Result<Content> {
 }
 
 pub fn replication(view: &dyn View) -> Option<v1::Replication> {
-    Some(replication::list_replications(view, read::time(view).ok()?).ok()?.pop()?.1)
+    Some(mirrors::list_replications(view, read::time(view).ok()?).ok()?.pop()?.1)
 }
 
 /// Sends the next command that the mirror still needs, if any.
 pub fn set_up(receiver: &mut Cluster) {
     let view = receiver.reference().newest();
-    if replication::remote(&*view, "centre").is_err() {
+    if mirrors::remote(&*view, "centre").is_err() {
         let name = "centre".into();
         let endpoints = "centre:1".into();
         receiver.propose(Command::set_remote(
@@ -79,7 +80,7 @@ pub fn write_something(source: &mut Cluster, random: &mut Random) {
         namespace: name(SOURCE),
         name: name(random.pick::<&str>(&["m", "m", "m", "n"])),
     };
-    if read::describe(&*source.reference().newest(), &collection).is_err() {
+    if describe::describe(&*source.reference().newest(), &collection).is_err() {
         source.propose(Command::create_namespace(name(SOURCE)));
         return source.propose(Command::create_collection(collection));
     }

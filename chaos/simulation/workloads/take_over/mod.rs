@@ -10,7 +10,8 @@ mod rivals;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
-use ratoon_core::state::{backups, epochs, files, read};
+use ratoon_core::features::{backups, files};
+use ratoon_core::store::{gaps, read};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::ReplicationState;
 use ratoon_model::types::{Action, Command, Condition, Index, Revision, Write};
@@ -223,7 +224,7 @@ impl TakeOver {
 
 /// Whether the successor has inherited the content that the old cluster had at an index.
 fn has_had(old: &Cluster, new: &Cluster, index: Index, had: &Content) -> bool {
-    let last_common = epochs::last_common_index(&*new.reference().first()).expect("it is intact");
+    let last_common = gaps::last_common_index(&*new.reference().first()).expect("it is intact");
     let common = old
         .reference()
         .entry(last_common)
@@ -261,7 +262,7 @@ fn versions_mean_one_thing(old: &Cluster, new: &Cluster) -> Result<()> {
     );
     let first = new.reference().first();
     // The old cluster rarely writes the same key at the same index, but it could have at any of these.
-    let uncommitted = epochs::last_common_index(&*first)? + 1..epoch;
+    let uncommitted = gaps::last_common_index(&*first)? + 1..epoch;
     for (collection, record) in mirror::records(&*first, SOURCE)? {
         let version = record.version;
         ensure!(

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ratoon_core::state::read::{self, ScanBudget};
+use ratoon_core::features::watches;
+use ratoon_core::store::read::ScanBudget;
 use ratoon_model::limits::{KEY_BYTES_MAX, KIB, REPLICATION_HEARTBEAT_MS};
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1::{WatchRequest, WatchResponse};
@@ -127,8 +128,8 @@ impl Watcher {
         let mut cursor = self.cursor.clone();
         let is_latest = self.is_latest;
         let watch = match self.progress {
-            Progress::Opening => read::open_watch,
-            _ => read::watch,
+            Progress::Opening => watches::open_watch,
+            _ => watches::watch,
         };
         let reading = move |state: &StateView, _: &RegisteredClient| {
             Ok((watch(&*state.view, &scope, &mut cursor, is_latest, PAGE_SIZE)?, cursor))
@@ -200,7 +201,7 @@ fn first_cursor(
     if request.cursor.is_empty() {
         let from = state.resolve(revision_from(request.from.clone())?);
         let is_initial = request.with_content && !request.has_content;
-        let cursor = read::start_watch(&*state.view, scope, &from, is_initial)?;
+        let cursor = watches::start_watch(&*state.view, scope, &from, is_initial)?;
         return Ok(FeedCursor {
             with_content: request.with_content,
             prefix,

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ratoon_core::state::read::{self, ScanBudget};
+use ratoon_core::features::watches;
+use ratoon_core::store::read::ScanBudget;
 use ratoon_model::limits::MIB;
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::types::{CollectionId, Consistency, Failure, Scope};
@@ -122,7 +123,7 @@ impl SharedFeeds {
         let _turn = self.rounds.acquire().await;
         let state = self.handle.current_view(next_entry)?;
         let reading = blocking(move || {
-            Ok((read::watch(&*state.view, &scope, &mut cursor, false, ROUND_SIZE)?, cursor))
+            Ok((watches::watch(&*state.view, &scope, &mut cursor, false, ROUND_SIZE)?, cursor))
         });
         let (page, next) = reading.await?;
         let woken = match page.caught_up {

@@ -1,0 +1,7 @@
+//! Tests that apply commands to a state in memory.
+#![allow(clippy::unwrap_used)]
+
+mod access_tokens;
+mod clients;
+mod credentials;
+mod isolation;

@@ -1,0 +1,16 @@
+//! Compares and combines revisions: diffs, merges, restores, reverts and atomic imports.
+//!
+//! `compare/` works out what has to change, and `merge/` changes it atomically.
+
+pub(crate) mod commands;
+pub mod compare;
+mod log;
+pub mod merge;
+#[cfg(test)]
+mod tests;
+
+pub use compare::branch::{Direction, source_of};
+pub use compare::diff_pages::{Against, DiffOptions, diff};
+pub use compare::restore::Restore;
+pub use log::{audit, log};
+pub use merge::{describe_merge, describe_merge_for, first_to_advance};

@@ -1,0 +1,54 @@
+//! Stores the content of files outside the Raft log. docs/internals/packs.md explains the design.
+//!
+//! `ratoon_api::files`, which is re-exported here, cuts a file into *chunks*. Nodes keep these in
+//! *packs*: immutable objects of several chunks.
+//!
+//! | to | see |
+//! |---|---|
+//! | store chunks | `replica.rs`, `replication.rs` |
+//! | read chunks | `reading.rs` |
+//! | make sure that reused chunks exist | `proof.rs` |
+//! | put lost chunks back | `repair.rs` |
+//! | notice that an object store is down | `stores.rs` |
+//! | fetch, repair and delete packs in the background | `upkeep/` |
+//! | upload or download within a node | `local.rs` |
+
+pub(crate) mod commands;
+mod local;
+#[cfg(test)]
+mod loss_tests;
+pub mod prefixes;
+mod proof;
+mod reading;
+mod repair;
+mod replica;
+mod replication;
+pub mod state;
+mod stores;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+pub use ratoon_api::files::*;
+
+pub use local::LocalChunks;
+pub use replica::{Packs, User};
+pub use state::*;
+pub use stores::StoreProbes;
+pub use upkeep::Upkeep;
+
+use ratoon_model::types::Failure;
+
+use super::mirrors::messages::Page;
+
+/// The chunks that the records in these pages refer to. A page is a batch of records from another
+/// cluster, and can only be applied once these chunks are stored here.
+pub fn chunks_of_pages(pages: &[Page]) -> Result<Vec<ChunkRef>, Failure> {
+    let mut chunks = Vec::new();
+    for row in pages.iter().flat_map(|page| &page.rows) {
+        if let Some(value) = &row.value {
+            chunks.extend(chunks_of(&row.content_type, value)?);
+        }
+    }
+    Ok(chunks)
+}

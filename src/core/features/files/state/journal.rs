@@ -1,0 +1,148 @@
+//! Two ways for a job to learn about *packs*, the objects with the content of files, without
+//! reading the rows of all packs in one go.
+//!
+//! - The *journal* names the packs whose rows were last written or deleted. Changes are numbered,
+//!   and each new one displaces the oldest. So the journal is a ring buffer of fixed size, and
+//!   nothing has to trim it.
+//! - A *walk* visits all packs, one page at a time.
+
+use std::collections::BTreeSet;
+
+use ratoon_model::kv::View;
+use ratoon_model::limits::PACK_JOURNAL_ROWS;
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::v1::FileStorage;
+
+use super::messages::PackRow;
+use super::storage;
+use crate::store::error::StateError;
+use crate::store::key::Key;
+use crate::store::rows;
+use crate::store::stored::Encoded;
+use crate::store::transaction::Transaction;
+
+/// Appends a pack to the journal. The caller stores `totals`.
+pub(super) fn note_pack_change(tx: &mut Transaction<'_>, id: PackId, totals: &mut FileStorage) {
+    let number = totals.pack_changes;
+    tx.put(&Key::PackChange(number), &Encoded(id.to_bytes().into()));
+    if let Some(displaced) = number.checked_sub(PACK_JOURNAL_ROWS) {
+        tx.delete(&Key::PackChange(displaced));
+    }
+    totals.pack_changes += 1;
+}
+
+/// The packs that were added, changed or deleted since `FileStorage::pack_changes` was `seen`. None: the
+/// journal does not reach back so far.
+pub fn changed_packs(view: &dyn View, seen: u64) -> Result<Option<BTreeSet<PackId>>, StateError> {
+    match storage(view)?.pack_changes.checked_sub(seen) {
+        Some(0) => Ok(Some(BTreeSet::new())),
+        Some(1..=PACK_JOURNAL_ROWS) => {
+            let changes = rows::pack_changes().starting_at(&Key::PackChange(seen));
+            let ids = changes.rows(view).map(|row| {
+                let (_, Encoded(id)) = row?;
+                PackId::from_bytes(&id)
+                    .ok_or_else(|| StateError::corrupt("the journal of packs has an invalid id"))
+            });
+            ids.collect::<Result<_, _>>().map(Some)
+        }
+        Some(_) | None => Ok(None),
+    }
+}
+
+/// Visits the packs, the newest first, because these are the most likely to be missing or corrupt.
+/// Each page may be read from a newer state. A pack that exists during the whole walk is visited
+/// once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum PackWalk {
+    #[default]
+    AtStart,
+    Before(PackId),
+    Ended,
+}
+
+impl PackWalk {
+    /// The next packs, at most `count`.
+    pub fn next_page(
+        &mut self,
+        view: &dyn View,
+        count: usize,
+    ) -> Result<Vec<(PackId, PackRow)>, StateError> {
+        let left = match *self {
+            PackWalk::AtStart => rows::packs(),
+            PackWalk::Before(id) => rows::packs().before(&Key::Pack(id)),
+            PackWalk::Ended => return Ok(Vec::new()),
+        };
+        let decode = |(id, row)| Ok((id, rows::decode_message(row)?));
+        let page = left.last_rows(view, count)?.into_iter().map(decode);
+        let page = page.collect::<Result<Vec<(PackId, PackRow)>, StateError>>()?;
+        *self = match page.last() {
+            Some((oldest, _)) if page.len() == count => PackWalk::Before(*oldest),
+            _ => PackWalk::Ended,
+        };
+        Ok(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ratoon_model::proto::internal::v1::HoldPacks;
+    use ratoon_model::types::{Command, FileCommand};
+
+    use super::*;
+    use crate::memory::testing::{Cluster, noise};
+
+    fn with_packs(count: u8) -> (Cluster, Vec<PackId>) {
+        let cluster = Cluster::of(1);
+        for seed in 0..count {
+            cluster.machine.pass(1);
+            cluster.upload(&noise(seed, 600)).unwrap();
+        }
+        let ids = cluster.packs().into_iter().map(|(id, _)| id).collect();
+        (cluster, ids)
+    }
+
+    #[test]
+    fn the_journal_names_the_packs_that_were_added_or_deleted_since_a_change() {
+        let (cluster, ids) = with_packs(3);
+        let since = |cluster: &Cluster, seen| {
+            changed_packs(&*cluster.view(), seen).unwrap().map(Vec::from_iter)
+        };
+        assert_eq!(since(&cluster, 1), Some(ids[1..].to_vec()));
+        assert_eq!(since(&cluster, 3), Some(Vec::new()));
+        assert_eq!(since(&cluster, 4), None, "this state is older than the reader's");
+        let cluster = cluster.with_jobs();
+        cluster.until(|| cluster.packs().is_empty());
+        assert_eq!(since(&cluster, 3), Some(ids));
+    }
+
+    #[test]
+    #[ignore = "slow: make test-all"]
+    fn the_journal_keeps_its_size_and_admits_what_it_has_forgotten() {
+        let (cluster, ids) = with_packs(2);
+        let held = vec![ids[1].to_bytes(); 1_000];
+        for _ in 0..PACK_JOURNAL_ROWS / 1_000 {
+            let hold = HoldPacks { node: 1, held: held.clone(), ..HoldPacks::default() };
+            cluster.run(Command::from(FileCommand::Hold(hold))).unwrap();
+        }
+        let view = cluster.view();
+        assert_eq!(rows::pack_changes().rows(&*view).count() as u64, PACK_JOURNAL_ROWS);
+        assert_eq!(changed_packs(&*view, 1).unwrap(), None);
+        assert_eq!(changed_packs(&*view, 2).unwrap(), Some([ids[1]].into()));
+    }
+
+    #[test]
+    fn a_walk_visits_each_pack_once_and_the_newest_first() {
+        let (cluster, mut ids) = with_packs(4);
+        ids.reverse();
+        for count in 1..=5 {
+            let mut walk = PackWalk::default();
+            let mut visited = Vec::new();
+            while walk != PackWalk::Ended {
+                let page = walk.next_page(&*cluster.view(), count).unwrap();
+                assert!(page.len() <= count);
+                visited.extend(page.into_iter().map(|(id, _)| id));
+            }
+            assert_eq!(visited, ids);
+        }
+    }
+}

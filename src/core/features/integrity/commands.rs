@@ -1,0 +1,30 @@
+//! The commands that make replicas compare their states.
+
+use ratoon_model::proto::internal::v1 as internal;
+
+use super::state;
+use crate::store::audit::{self, Audit};
+use crate::store::commands::cluster::describe_scrub;
+use crate::store::commands::known;
+use crate::store::commands::plan::{Planned, Rules};
+use crate::store::key::AuditPart;
+
+/// Changes nothing, but fixes the index at which replicas compute a content digest.
+pub fn compute_digest(_: internal::ComputeDigest) -> Planned<()> {
+    Ok(Rules::operator().call(|tx| {
+        tx.digest_due = true;
+        Ok(())
+    }))
+}
+
+pub fn scrub(message: internal::ScrubCommand) -> Planned<()> {
+    let command = known(message.kind)?;
+    Ok(Rules::operator().call(move |tx| {
+        let is_event = state::scrub_command(tx, &command)?;
+        if is_event && let Some((action, object)) = describe_scrub(&command) {
+            // An operator must not be able to displace changes of access.
+            audit::audit(tx, Audit { part: AuditPart::Data, ..Audit::access(action, object) })?;
+        }
+        Ok(())
+    }))
+}

@@ -1,0 +1,25 @@
+//! The features, on top of the store. Each has one folder with its commands, reads, jobs and tests.
+//!
+//! | feature | what users know it as |
+//! |---|---|
+//! | `access` | clients, their grants, access tokens and S3 keys |
+//! | `backups` | backups, and restores from them |
+//! | `branches` | diffs, merges, restores, reverts and atomic imports |
+//! | `files` | files, their chunks, and the packs that store them |
+//! | `integrity` | scrubs, digests and repairs |
+//! | `locks` | locks with fencing tokens |
+//! | `mirrors` | fetches, pushes and mirrors between clusters |
+//! | `quotas` | quotas, and `du` |
+//! | `recovery` | the takeover of a cluster after quorum loss |
+//! | `watches` | change feeds and named watches |
+
+pub mod access;
+pub mod backups;
+pub mod branches;
+pub mod files;
+pub mod integrity;
+pub mod locks;
+pub mod mirrors;
+pub mod quotas;
+pub mod recovery;
+pub mod watches;

@@ -1,0 +1,10 @@
+//! Change feeds, and the named watches that retain changes for their readers.
+
+pub(crate) mod commands;
+pub mod feed;
+pub mod slots;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use feed::{open_watch, start_watch, watch};
+pub use slots::{list_remote_mirrors, list_slots};

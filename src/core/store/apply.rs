@@ -1,0 +1,170 @@
+//! Applies one committed entry: its time, its command, and the rows that every entry changes.
+//!
+//! If a command is refused, its writes are rolled back. The entry then stores only the applied
+//! index, the time, and the refusal in the client's session.
+
+use bytes::Bytes;
+use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
+use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
+use ratoon_model::types::{
+    Code, Command, Committed, ConfState, EncodedResponse, Failure, Payload, TEST_LEVEL,
+};
+
+use super::commands::{Effect, Plan, PlannedRequest, plan_request};
+use super::commits::time_row;
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::overlay::Overlay;
+use super::transaction::Transaction;
+use super::{Outcome, State, audit, membership, protection, sessions, stored, work, write};
+use crate::features::quotas;
+
+/// Applies the entry that follows the last applied one.
+pub fn apply(
+    state: &mut State,
+    rows: Overlay<'_>,
+    committed: &Committed,
+) -> Result<Outcome, StateError> {
+    let applied = &mut state.applied;
+    if committed.index != applied.index.saturating_add(1) || committed.term < applied.term {
+        return Err(StateError::OutOfOrder {
+            index: committed.index,
+            term: committed.term,
+            applied: applied.index,
+            applied_term: applied.term,
+        });
+    }
+
+    applied.term = committed.term;
+    let counters = state.counters.clone();
+    let tx = &mut Transaction::at(state, rows, committed.index);
+
+    let (index, reply) = match &committed.payload {
+        Payload::Empty => (committed.index, Ok(EncodedResponse::default())),
+        Payload::Command(entry) => match open(tx, entry)? {
+            Ok(Some((request, bytes))) => {
+                let executed = sessions::admit_and_execute(tx, request, &bytes)?;
+                work::charge_work(tx, bytes.len());
+                executed
+            }
+            // The only purpose of an entry without a request is to expire records.
+            Ok(None) => (committed.index, Ok(EncodedResponse::default())),
+            Err(failure) => (committed.index, Err(failure)),
+        },
+        Payload::ConfChange { context, conf_state } => {
+            let result = membership::change_membership(tx, context, conf_state)?;
+            (committed.index, result.map(|()| EncodedResponse::default()))
+        }
+    };
+
+    close(tx, &counters);
+    let Transaction { pins_changed, nodes_changed, digest_due, starts_work, purged, .. } = *tx;
+    Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due, starts_work, purged })
+}
+
+/// Sets the commit time, and returns the entry's request, planned and encoded; None if the
+/// entry only advances the time.
+///
+/// Every replica refuses malformed bytes in the same way. If only a newer release can read the
+/// bytes, this node halts, because other nodes may have executed them.
+pub fn open(
+    tx: &mut Transaction<'_>,
+    entry: &Bytes,
+) -> Result<Result<Option<(PlannedRequest, Bytes)>, Failure>, StateError> {
+    let (monotonic_ms, request) = match decode_entry(entry.clone()) {
+        Ok(entry) => entry,
+        Err(error) => return refuse(tx, error),
+    };
+    tx.state.applied.pass_time(monotonic_ms);
+    if request.is_empty() {
+        return Ok(Ok(None));
+    }
+    match plan_request(request.clone()) {
+        Ok(planned) => Ok(Ok(Some((planned, request)))),
+        Err(error) => refuse(tx, error),
+    }
+}
+
+fn refuse<T>(tx: &Transaction<'_>, error: DecodeError) -> Result<Result<T, Failure>, StateError> {
+    match error {
+        DecodeError::Unknown { .. } => {
+            Err(StateError::TooOld { problem: format!("entry {}: {error}", tx.index()) })
+        }
+        DecodeError::Malformed { .. } | DecodeError::Refused(_) => Ok(Err(error.into())),
+    }
+}
+
+/// Executes a command, regardless of its session.
+pub fn execute(
+    tx: &mut Transaction<'_>,
+    plan: Plan,
+) -> Result<Result<EncodedResponse, Failure>, StateError> {
+    if let Err(refusal) = protection::check_protection(tx, &plan)? {
+        return Ok(Err(refusal));
+    }
+    let Plan { rules, effect, .. } = plan;
+    let audit = rules.audit.map(|audit| audit::classify(tx, audit)).transpose()?;
+    let result = tx.attempt(|tx| {
+        let reply = perform(tx, effect)?;
+        quotas::settle(tx, rules.may_overdraw_quota).map(|()| reply)
+    })?;
+    if let (Ok(_), Some(audit)) = (&result, audit) {
+        audit::audit(tx, audit)?;
+    }
+    Ok(result)
+}
+
+fn perform(tx: &mut Transaction<'_>, effect: Effect) -> Result<EncodedResponse, RequestError> {
+    match effect {
+        Effect::Write(batch) => Ok(EncodedResponse::of(&write::write(tx, &batch)?)),
+        Effect::Call(call) => call(tx),
+        Effect::Membership(_) => {
+            // An ordinary command would change this state, but not Raft's membership.
+            let message = "a membership change must be in a conf change entry";
+            Err(Failure::new(Code::InvalidArgument, message).into())
+        }
+    }
+}
+
+/// Writes the rows that every entry changes.
+pub fn close(tx: &mut Transaction<'_>, counters_before: &stored::Counters) {
+    let has_test_level = tx.state.feature_level() >= TEST_LEVEL;
+    if tx.state.counters != *counters_before || has_test_level {
+        tx.rows.put(&Key::Counters, &tx.state.counters);
+    }
+    let (key, row) = time_row(&tx.state.applied);
+    tx.put(&key, &row);
+    tx.state.applied.chain = tx.rows.chain;
+    tx.rows.put(&Key::Applied, &tx.state.applied);
+}
+
+/// Converts an entry of a log to the form in which it is applied to `state`.
+pub fn to_committed(entry: LoggedEntry, state: &State) -> Committed {
+    let payload = if entry.is_conf_change {
+        let conf_state = members_after(&entry, state.conf_state().clone());
+        Payload::ConfChange { context: entry.data, conf_state }
+    } else if entry.data.is_empty() {
+        Payload::Empty
+    } else {
+        Payload::Command(entry.data)
+    };
+    Committed { index: entry.index, term: entry.term, payload }
+}
+
+/// The membership after an entry. A replay runs without Raft, which would normally compute
+/// it.
+fn members_after(entry: &LoggedEntry, mut members: ConfState) -> ConfState {
+    let request = decode_entry(entry.data.clone()).and_then(|(_, request)| decode_request(request));
+    let Ok(Command::ChangeMembership(change)) = request.map(|request| request.command) else {
+        return members;
+    };
+
+    members.voters.retain(|id| *id != change.node);
+    members.learners.retain(|id| *id != change.node);
+    match change.kind() {
+        change_membership::Kind::AddLearner => members.learners.push(change.node),
+        change_membership::Kind::Promote => members.voters.push(change.node),
+        change_membership::Kind::Remove => {}
+    }
+    members
+}

@@ -1,0 +1,466 @@
+//! The *change log* of a layer: which keys each version has written, in the order of version and key.
+//!
+//! A batch, a load, a merge or a replication writes many keys in one version. These keys share
+//! rows, because the store's overhead per row far exceeds the cost of the bytes. The keys that share
+//! a row are a *group*. A group is stored under its last key, so a seek to any of its keys finds it.
+//! The groups of one version never overlap:
+//!
+//! | step | rows of the version |
+//! |---|---|
+//! | add `a b d e` | `e: [a b d]` |
+//! | add `c` | `b: [a]`, `c`, `e: [d]` |
+//! | remove `e` | `b: [a]`, `c`, `d` |
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use ratoon_model::kv::{Family, View};
+use ratoon_model::limits::KIB;
+use ratoon_model::types::{Index, LayerId};
+
+use super::error::StateError;
+use super::key::{Key, split_change};
+use super::rows::KeyRange;
+use super::stored::{self, Change, ChangeGroup, ChangeLog, Layer};
+use super::transaction::Transaction;
+
+/// The maximum number of keys in a group. It is small, because removing one key rewrites its group.
+const GROUP_KEYS_MAX: usize = 32;
+const GROUP_BYTES_MAX: usize = KIB;
+
+/// What one version has done to one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Changed {
+    pub version: Index,
+    pub key: Bytes,
+    pub change: Change,
+}
+
+/// One row of the change log: keys to which one version has made the same change.
+struct Group {
+    version: Index,
+    /// The keys, sorted. There is at least one.
+    keys: Vec<Bytes>,
+    change: Change,
+}
+
+impl Group {
+    fn decode(row: &[u8], value: &[u8]) -> Result<Group, StateError> {
+        let (version, change, keys) = decode_row(row, value)?;
+        Ok(Group { version, keys: keys.map(Bytes::copy_from_slice).collect(), change })
+    }
+
+    fn row(&self, id: LayerId) -> Vec<u8> {
+        row_of(id, self.version, self.keys.last().expect("a group has a key"))
+    }
+}
+
+/// What trimming must know of a group. It has no copies of the keys, because every write is trimmed once.
+pub struct GroupSummary {
+    pub version: Index,
+    pub changes: usize,
+    /// The size of the row's encoded key and value.
+    pub row_bytes: u64,
+    /// The sum of `change_bytes` over the keys of the group.
+    changes_bytes: u64,
+    end_bytes: usize,
+    row: Vec<u8>,
+}
+
+impl GroupSummary {
+    fn decode(row: &[u8], value: &[u8]) -> Result<GroupSummary, StateError> {
+        let (version, change, keys) = decode_row(row, value)?;
+        let (changes, changes_bytes) =
+            keys.fold((0, 0), |(changes, bytes), key| (changes + 1, bytes + change_bytes(key)));
+        let row_bytes = (row.len() + value.len()) as u64;
+        let end_bytes = end_bytes(&change);
+        Ok(GroupSummary {
+            version,
+            changes,
+            row_bytes,
+            changes_bytes,
+            end_bytes,
+            row: row.to_vec(),
+        })
+    }
+}
+
+/// The version, the change and the keys of a group.
+fn decode_row<'a>(
+    row: &'a [u8],
+    value: &'a [u8],
+) -> Result<(Index, Change, impl Iterator<Item = &'a [u8]>), StateError> {
+    let (_, version, last) = split_change(row)
+        .ok_or_else(|| StateError::corrupt("the change log has a row with too short a key"))?;
+    let ChangeGroup { change, earlier_keys } =
+        stored::decode(value).map_err(|error| StateError::row(Family::Changes, error))?;
+    Ok((version, change, earlier_keys.into_iter().chain([last])))
+}
+
+fn row_of(layer: LayerId, index: Index, key: &[u8]) -> Vec<u8> {
+    Key::Change { layer, index, key: Bytes::copy_from_slice(key) }.encode()
+}
+
+/// The size of a change as slots count it, whether or not it is in a group.
+pub fn change_bytes(key: &[u8]) -> u64 {
+    (size_of::<(LayerId, Index)>() + key.len()) as u64
+}
+
+/// The length of a range deletion's end key; 0 for other changes. It counts toward the size of the
+/// change. A range deletion never shares a row.
+fn end_bytes(change: &Change) -> usize {
+    match change {
+        Change::DeleteRange { end } => end.as_ref().map_or(0, Vec::len),
+        Change::Put | Change::Delete => 0,
+    }
+}
+
+fn total_bytes(changes: &[(&[u8], Change)]) -> u64 {
+    changes.iter().map(|(key, _)| change_bytes(key)).sum()
+}
+
+/// The rows of a layer up to a version, inclusive.
+pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
+    let mut range = KeyRange::of_prefix(Family::Changes, id.to_be_bytes().to_vec());
+    if let Some(after) = to.checked_add(1) {
+        range.end = row_of(id, after, &[]);
+    }
+    range
+}
+
+/// A version below which a layer has no changes. Seek the oldest change from here: a seek from 0
+/// steps over every tombstone that the store has not compacted yet.
+///
+/// Changes are trimmed oldest first, and `trimmed_to` is usually the version of the last trimmed
+/// change. But after a staged version, `trimmed_to` is the index that has published that version,
+/// and changes between these two indexes may be left.
+pub fn version_floor(layer: &Layer) -> Index {
+    let ChangeLog { trimmed_to, first_watermark, last_window_end, .. } = layer.changes;
+    let may_follow_staged = first_watermark > 0 || trimmed_to <= last_window_end;
+    if may_follow_staged || trimmed_to == Index::MAX { 0 } else { trimmed_to }
+}
+
+/// The first groups among these versions, until they have `changes_max` changes.
+pub fn oldest_groups(
+    view: &dyn View,
+    id: LayerId,
+    versions: RangeInclusive<Index>,
+    changes_max: usize,
+) -> Result<Vec<GroupSummary>, StateError> {
+    if versions.is_empty() {
+        return Ok(Vec::new());
+    }
+    let start = row_of(id, *versions.start(), &[]);
+    let range = KeyRange { start, ..rows_to(id, *versions.end()) };
+    let mut rows = range.map(view, GroupSummary::decode);
+    let mut groups = Vec::new();
+    let mut changes = 0;
+    while changes < changes_max
+        && let Some(group) = rows.next().transpose()?
+    {
+        changes += group.changes;
+        groups.push(group);
+    }
+    Ok(groups)
+}
+
+/// The changes from a version and a key on.
+pub fn changes_from(
+    view: &dyn View,
+    id: LayerId,
+    version: Index,
+    key: Bytes,
+) -> impl Iterator<Item = Result<Changed, StateError>> {
+    let range = KeyRange { start: row_of(id, version, &key), ..rows_to(id, Index::MAX) };
+    let changes = range.map(view, Group::decode).flat_map(|group| match group {
+        Ok(Group { version, keys, change }) => keys
+            .into_iter()
+            .map(|key| Ok(Changed { version, key, change: change.clone() }))
+            .collect(),
+        Err(error) => vec![Err(error)],
+    });
+    changes.skip_while(move |next| {
+        next.as_ref().is_ok_and(|next| next.version == version && next.key < key)
+    })
+}
+
+/// The first version from `from` on that has changes.
+pub fn first_version(
+    view: &dyn View,
+    id: LayerId,
+    from: Index,
+) -> Result<Option<Index>, StateError> {
+    let first = changes_from(view, id, from, Bytes::new()).next().transpose()?;
+    Ok(first.map(|first| first.version))
+}
+
+/// How many of the first changes share a row.
+fn group_length(changes: &[(&[u8], Change)]) -> usize {
+    let mut bytes = 0;
+    let fitting = changes.iter().take(GROUP_KEYS_MAX).take_while(|(key, change)| {
+        bytes += key.len();
+        bytes <= GROUP_BYTES_MAX && *change == changes[0].1
+    });
+    fitting.count().max(1)
+}
+
+/// These methods change the layer's row in memory, and the caller stores it.
+/// Adds a change of this entry. Unlike `log_sorted_changes`, it reads nothing, so the entry must not
+/// use both for one layer.
+pub fn log_change(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    key: &[u8],
+    change: Change,
+) {
+    layer.changes.bytes += change_bytes(key) + end_bytes(&change) as u64;
+    put_group(tx, id, tx.index(), [key].into_iter(), change);
+}
+
+/// Adds all changes that this entry makes to a layer. Their keys are distinct, and in any order.
+pub fn log_all_changes(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    mut changes: Vec<(&[u8], Change)>,
+) {
+    changes.sort_unstable_by_key(|(key, _)| *key);
+    layer.changes.bytes += total_bytes(&changes);
+    put_groups(tx, id, tx.index(), &changes);
+}
+
+/// Adds changes whose keys are in ascending order, and are new in this version.
+pub fn log_sorted_changes(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    version: Index,
+    changes: &[(&[u8], Change)],
+) -> Result<(), StateError> {
+    let Some(((first, _), (last, _))) = changes.first().zip(changes.last()) else {
+        return Ok(());
+    };
+    // No watch reads the changes of a collection from before it had a name.
+    if version <= layer.changes.trimmed_to {
+        return Ok(());
+    }
+    layer.changes.bytes += total_bytes(changes);
+    let is_among_others =
+        next_group(tx, id, version, first)?.is_some_and(|next| next.keys[0] <= **last);
+    if is_among_others {
+        for key in keys_within_groups(tx, id, version, changes)? {
+            split_group(tx, id, version, key)?;
+        }
+        for (key, change) in changes {
+            put_group(tx, id, version, [*key].into_iter(), change.clone());
+        }
+    } else {
+        put_groups(tx, id, version, changes);
+    }
+    Ok(())
+}
+
+pub fn remove_change(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    version: Index,
+    key: &[u8],
+) -> Result<(), StateError> {
+    layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(key));
+    split_group(tx, id, version, key)
+}
+
+pub fn remove_group(tx: &mut Transaction<'_>, layer: &mut Layer, group: GroupSummary) {
+    let bytes = group.changes_bytes + group.end_bytes as u64;
+    layer.changes.bytes = layer.changes.bytes.saturating_sub(bytes);
+    tx.rows.single_delete(Family::Changes, group.row);
+}
+
+/// The first group of a version that ends at this key or later.
+fn next_group(
+    tx: &Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    key: &[u8],
+) -> Result<Option<Group>, StateError> {
+    let range = KeyRange { start: row_of(id, version, key), ..rows_to(id, version) };
+    range.map(tx, Group::decode).next().transpose()
+}
+
+/// Returns the keys of `changes` that lie within an existing group. This is like `next_group`
+/// for each key, but uses one cursor, and at most one seek for each group.
+fn keys_within_groups<'k>(
+    tx: &Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    changes: &[(&'k [u8], Change)],
+) -> Result<Vec<&'k [u8]>, StateError> {
+    let end = rows_to(id, version).end;
+    let mut cursor = tx.rows.cursor_before(Family::Changes, &end);
+    let mut keys = changes.iter().map(|(key, _)| *key).peekable();
+    let mut within = Vec::new();
+    while let Some(key) = keys.peek() {
+        cursor.seek(&row_of(id, version, key));
+        let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
+        let group = Group::decode(row, value)?;
+        while let Some(key) = keys.next_if(|key| group.keys.last().is_some_and(|last| last >= key))
+        {
+            within.extend((*key >= group.keys[0]).then_some(key));
+        }
+    }
+    Ok(cursor.status().map(|()| within)?)
+}
+
+/// Replaces the group that has or surrounds a key with two groups, of the keys before and after
+/// it.
+fn split_group(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    key: &[u8],
+) -> Result<(), StateError> {
+    let Some(group) = next_group(tx, id, version, key)?.filter(|next| next.keys[0] <= *key) else {
+        return Ok(());
+    };
+    tx.rows.single_delete(Family::Changes, group.row(id));
+    let Group { keys, change, .. } = group;
+    let keys = keys.iter().map(|other| &other[..]);
+    put_group(tx, id, version, keys.clone().filter(|other| *other < key), change.clone());
+    put_group(tx, id, version, keys.filter(|other| *other > key), change);
+    Ok(())
+}
+
+/// Stores changes as groups. Their keys must ascend, and the version must have no other change
+/// between the first key and the last.
+fn put_groups(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    mut changes: &[(&[u8], Change)],
+) {
+    while !changes.is_empty() {
+        let (group, rest) = changes.split_at(group_length(changes));
+        put_group(tx, id, version, group.iter().map(|(key, _)| *key), group[0].1.clone());
+        changes = rest;
+    }
+}
+
+/// Stores one group. Does nothing if there are no keys.
+fn put_group<'k>(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    version: Index,
+    mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
+    change: Change,
+) {
+    let Some(last) = keys.next_back() else { return };
+    let group = ChangeGroup { change, earlier_keys: keys.collect() };
+    let key = Bytes::copy_from_slice(last);
+    tx.put(&Key::Change { layer: id, index: version, key }, &group);
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+    use ratoon_model::kv::Batch;
+    use ratoon_model::storage::StateStorage;
+    use ratoon_model::storage::memory::MemoryState;
+
+    use super::*;
+    use crate::store::overlay::Overlay;
+    use crate::store::testing::Replica;
+    use crate::store::{State, catalog};
+
+    const LAYER: LayerId = 7;
+
+    struct Log {
+        store: MemoryState,
+        state: State,
+        layer: Layer,
+    }
+
+    impl Log {
+        fn new() -> Log {
+            let replica = Replica::with_collection();
+            let layer = catalog::layer(&replica.view(), replica.layer_of("c")).unwrap();
+            Log { store: MemoryState::new(), state: replica.state.clone(), layer }
+        }
+
+        fn edit(&mut self, edit: impl FnOnce(&mut Transaction<'_>, &mut Layer)) {
+            let view = self.store.latest();
+            let mut batch = Batch::default();
+            let transaction = Overlay::new(&view, &mut batch);
+            edit(&mut Transaction::at(&mut self.state, transaction, 100), &mut self.layer);
+            self.store.write(&batch).unwrap();
+        }
+
+        fn add(&mut self, version: Index, keys: &[Bytes]) {
+            let changes: Vec<_> = keys.iter().map(|key| (&key[..], change_of(key))).collect();
+            self.edit(|log, layer| {
+                log_sorted_changes(log, LAYER, layer, version, &changes).unwrap()
+            });
+        }
+
+        fn group_lengths(&self) -> Vec<usize> {
+            let view = self.store.latest();
+            oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX)
+                .unwrap()
+                .iter()
+                .map(|group| group.changes)
+                .collect()
+        }
+    }
+
+    fn change_of(key: &Bytes) -> Change {
+        if key[0] == 50 { Change::Delete } else { Change::Put }
+    }
+
+    fn keys(numbers: impl IntoIterator<Item = u8>, bytes: usize) -> Vec<Bytes> {
+        numbers.into_iter().map(|number| vec![number; bytes].into()).collect()
+    }
+
+    #[test]
+    fn sorted_keys_share_a_row_until_it_is_full_or_the_change_differs() {
+        let mut log = Log::new();
+        log.add(1, &keys(0..53, 1));
+        log.add(2, &keys(0..3, GROUP_BYTES_MAX / 2));
+        log.add(3, &keys(0..2, GROUP_BYTES_MAX + 1));
+        assert_eq!(log.group_lengths(), [32, 18, 1, 2, 2, 1, 1, 1]);
+    }
+
+    proptest! {
+        #[test]
+        fn readers_see_a_sorted_list_however_it_is_grouped(
+            steps in prop::collection::vec((1..3_u64, prop::collection::btree_set(30..70_u8, 0..20)), 1..8),
+            from in (1..3_u64, 29..71_u8),
+        ) {
+            let mut log = Log::new();
+            let mut model = BTreeMap::new();
+            // A step removes those of its keys that the version has, and adds the others.
+            for (version, numbers) in steps {
+                let (removed, added): (Vec<_>, Vec<_>) = keys(numbers, 1)
+                    .into_iter()
+                    .partition(|key| model.remove(&(version, key.clone())).is_some());
+                log.edit(|log, layer| {
+                    removed.iter().for_each(|key| remove_change(log, LAYER, layer, version, key).unwrap());
+                });
+                log.add(version, &added);
+                model.extend(added.iter().map(|key| ((version, key.clone()), change_of(key))));
+            }
+            prop_assert_eq!(log.layer.changes.bytes, model.len() as u64 * change_bytes(b"k"));
+            let view = log.store.latest();
+            let from = (from.0, Bytes::from(vec![from.1]));
+            let read = changes_from(&view, LAYER, from.0, from.1.clone()).map(Result::unwrap);
+            let read: Vec<_> = read.map(|Changed { version, key, change }| ((version, key), change)).collect();
+            prop_assert_eq!(read, Vec::from_iter(model.split_off(&from)));
+            let groups = oldest_groups(&view, LAYER, 0..=Index::MAX, usize::MAX).unwrap();
+            log.edit(|log, layer| groups.into_iter().for_each(|group| remove_group(log, layer, group)));
+            prop_assert_eq!((log.layer.changes.bytes, log.group_lengths().len()), (0, 0));
+        }
+    }
+}

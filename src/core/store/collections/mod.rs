@@ -1,0 +1,535 @@
+//! Commands on namespaces and collections.
+//!
+//! Dropping a collection frees its name immediately. Garbage collection removes its records later;
+//! until then the collection can be restored. A new collection under the same name has another id
+//! and another layer, and sees none of the old records. Deleting all records *truncates* a
+//! collection: it gets a new layer.
+//!
+//! Decoding has already checked lengths and names in commands.
+
+pub mod clones;
+pub mod disposal;
+pub mod log;
+pub mod materialize;
+pub mod retention;
+
+use ratoon_api::limits::EVENTS_MAX;
+use ratoon_model::limits::{
+    COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
+    RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
+};
+use ratoon_model::proto::v1;
+use ratoon_model::proto::v1::log_entry::Kind;
+use ratoon_model::types::{
+    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, SettingsChange,
+};
+
+use self::log::{append_to_log, log_entry, shorten_undo};
+use super::audit::shown_range;
+use super::error::{RequestError, StateError};
+use super::key::{Expiring, Key};
+use super::read::range_deletions::RangeDeletion;
+use super::stored::{
+    AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Copies, Counts, Descriptor,
+    Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings, SourceNamespace,
+};
+use super::transaction::Transaction;
+use super::visibility::{require_idle, times};
+use super::{catalog, change_log, deadlines, protection, rows};
+use crate::features::access::guests;
+use crate::features::branches::merge::rearrange;
+use crate::features::files::{self, prefixes};
+use crate::features::locks;
+use crate::features::mirrors::{archive, reservations};
+use crate::features::watches::slots;
+
+pub use disposal::Disposal;
+pub use log::count_all;
+pub use materialize::next_step;
+
+pub fn create_namespace(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
+    add_namespace(tx, name, None)
+}
+
+fn add_namespace(
+    tx: &mut Transaction<'_>,
+    name: &Name,
+    source: Option<SourceNamespace>,
+) -> Result<(), RequestError> {
+    let key = Key::Namespace(name.clone());
+    if tx.find::<Namespace>(&key)?.is_some() {
+        let message = format!("namespace {name} exists already");
+        return Err(Failure::new(Code::AlreadyExists, message).into());
+    }
+    if tx.state.counters.namespaces >= NAMESPACES_MAX as u64 {
+        return Err(limit_reached("namespaces", NAMESPACES_MAX as u64).into());
+    }
+    let created_index = tx.index();
+    let created_unix_ms = tx.time().unix_ms;
+    let row = Namespace { created_index, created_unix_ms, source, ..Namespace::default() };
+    tx.put(&key, &row);
+    tx.state.counters.namespaces += 1;
+    Ok(())
+}
+
+pub fn drop_namespace(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
+    let row = catalog::require_namespace(tx, name)?;
+    if rows::collections(Some(name)).first(tx)?.is_some() {
+        let message = format!("namespace {name} has collections");
+        return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
+    }
+    reservations::unlink_namespace(tx, name)?;
+    rearrange::forget_merges_of(tx, name)?;
+    files::set_file_store(tx, name, "")?;
+    slots::remove_slots(tx, |namespace, _| namespace == name)?;
+    locks::remove_locks_in(tx, &name.into())?;
+    tx.delete(&Key::Namespace(name.clone()));
+    deadlines::set_deadline(tx, Expiring::Namespace(name.clone()), None)?;
+    decrement("namespaces", &mut tx.state.counters.namespaces)?;
+    guests::dismiss_guests(tx, name, &row)?;
+    prefixes::leave_family(tx, name, &row)?;
+    Ok(())
+}
+
+pub fn create_collection(
+    tx: &mut Transaction<'_>,
+    name: &CollectionName,
+    change: &SettingsChange,
+) -> Result<v1::Collection, RequestError> {
+    let settings = updated_settings(default_settings(), change);
+    require_free(tx, name)?;
+    protection::require_unprotected(tx, &name.namespace)?;
+    require_capacity(tx, 1)?;
+    require_room_in(tx, &name.namespace)?;
+    let id = new_id(tx)?;
+    let layer = new_layer(tx, id, settings);
+    put_collection(tx, name, id, &layer, None)?;
+    prefixes::require_one_place(tx, &name.into())?;
+    Ok(v1::Collection {
+        name: Some(name.into()),
+        collection_id: id,
+        created_index: tx.index(),
+        created_unix_ms: tx.time().unix_ms,
+        ..Default::default()
+    })
+}
+
+pub fn configure_collection(
+    tx: &mut Transaction<'_>,
+    name: &CollectionName,
+    change: &SettingsChange,
+) -> Result<(), RequestError> {
+    let CollectionEntry { collection_id, layer, .. } = tx.collection(name)?;
+    let mut row = tx.layer(layer)?;
+    // A mirror takes all other settings from its source.
+    let SettingsChange { history_ms, undo_ms, .. } = *change;
+    if *change != (SettingsChange { history_ms, undo_ms, ..Default::default() }) {
+        require_idle(name, &row)?;
+    }
+    put_event(tx, collection_id, catalog::placement(tx, collection_id)?)?;
+    row.settings = updated_settings(row.settings, change);
+    tx.put(&Key::Layer(layer), &row);
+    if let Some(undo_ms) = undo_ms {
+        shorten_undo(tx, collection_id, undo_ms)?;
+    }
+    let Some(history_ms) = history_ms else { return Ok(()) };
+    // Truncated content is kept as long as the rest of the history.
+    for older in catalog::layers_of(tx, collection_id)? {
+        if older != layer
+            && let Some(mut row) = tx.find::<Layer>(&Key::Layer(older))?
+        {
+            row.settings.history_ms = history_ms;
+            tx.put(&Key::Layer(older), &row);
+        }
+    }
+    Ok(())
+}
+
+pub fn rename_collection(
+    tx: &mut Transaction<'_>,
+    from: &CollectionName,
+    to: &CollectionName,
+) -> Result<(), RequestError> {
+    let entry = tx.collection(from)?;
+    require_free(tx, to)?;
+    if to.namespace != from.namespace {
+        require_room_in(tx, &to.namespace)?;
+    }
+    require_idle(from, &tx.layer(entry.layer)?)?;
+    archive::require_no_archive(tx, from, entry.collection_id)?;
+    move_collection(tx, from, to, &entry)?;
+    prefixes::require_one_place(tx, &to.into())?;
+    Ok(())
+}
+
+/// Renames a collection without the checks of a rename. The name `to` must be free.
+pub fn move_collection(
+    tx: &mut Transaction<'_>,
+    from: &CollectionName,
+    to: &CollectionName,
+    entry: &CollectionEntry,
+) -> Result<(), StateError> {
+    reservations::move_replication(tx, from, Some(to))?;
+    tx.delete(&Key::Collection(from.clone()));
+    mark_rearranged(tx, from)?;
+    put_name(tx, to, entry)?;
+    // A clone that takes the place of its source must not expire later.
+    deadlines::set_deadline(tx, Expiring::Collection(entry.collection_id), None)
+}
+
+/// Gives a collection another name, after its old name was deleted.
+pub fn put_name(
+    tx: &mut Transaction<'_>,
+    to: &CollectionName,
+    entry: &CollectionEntry,
+) -> Result<(), StateError> {
+    let descriptor = Descriptor {
+        namespace: to.namespace.to_string(),
+        name: to.name.to_string(),
+        ..tx.descriptor(entry.collection_id)?
+    };
+    tx.put(&Key::Collection(to.clone()), entry);
+    times::put_arrival(tx, entry.layer)?;
+    mark_rearranged(tx, to)?;
+    put_descriptor(tx, entry.collection_id, &descriptor)
+}
+
+/// Records that the current names in its namespace no longer tell which collections it had at
+/// an earlier revision.
+fn mark_rearranged(tx: &mut Transaction<'_>, name: &CollectionName) -> Result<(), StateError> {
+    let key = Key::Namespace(name.namespace.clone());
+    if let Some(row) = tx.find::<Namespace>(&key)? {
+        tx.put(&key, &Namespace { rearranged_index: tx.index(), ..row });
+    }
+    Ok(())
+}
+
+/// Drops one collection, even if it has clones. Garbage collection removes its records later.
+pub fn drop_one(
+    tx: &mut Transaction<'_>,
+    name: &CollectionName,
+    entry: CollectionEntry,
+) -> Result<(), StateError> {
+    let CollectionEntry { collection_id, layer, .. } = entry;
+    let descriptor = tx.descriptor(collection_id)?;
+    let index = tx.index();
+    tx.delete(&Key::Collection(name.clone()));
+    mark_rearranged(tx, name)?;
+    put_descriptor(tx, collection_id, &Descriptor { dropped: true, ..descriptor })?;
+    let dropped = Key::Dropped { name: name.clone(), collection_id };
+    tx.put(&dropped, &AtIndex { index });
+    close_layer(tx, layer)?;
+    reservations::move_replication(tx, name, None)?;
+    deadlines::set_deadline(tx, Expiring::Collection(collection_id), None)?;
+    decrement("collections", &mut tx.state.counters.collections)
+}
+
+/// Gives a dropped collection a name again.
+pub fn undrop(
+    tx: &mut Transaction<'_>,
+    id: CollectionId,
+    name: &CollectionName,
+) -> Result<(), RequestError> {
+    require_free(tx, name)?;
+    require_capacity(tx, 1)?;
+    require_room_in(tx, &name.namespace)?;
+    let layer_id = restorable_layer(tx, id, name)?;
+    let layer = Layer { closed_at: None, ..tx.layer(layer_id)? };
+
+    let dropped = tx.descriptor(id)?;
+    let last_name = catalog::name_in(&dropped)?;
+    tx.delete(&Key::Dropped { name: last_name, collection_id: id });
+    times::put_arrival(tx, layer_id)?;
+    mark_rearranged(tx, name)?;
+    tx.put(&Key::Layer(layer_id), &layer);
+    put_entry(tx, name, layer_id, &layer);
+    let descriptor = Descriptor { name: name.name.to_string(), dropped: false, ..dropped };
+    put_descriptor(tx, id, &descriptor)?;
+    tx.state.counters.collections += 1;
+    prefixes::require_one_place(tx, &name.into())
+}
+
+/// The last layer of a dropped collection. Fails unless it still has its content, and no other
+/// restore writes to it.
+pub fn restorable_layer(
+    tx: &Transaction<'_>,
+    id: CollectionId,
+    name: &CollectionName,
+) -> Result<LayerId, RequestError> {
+    let layer_id = catalog::require_restorable(tx, id, name)?;
+    require_idle(name, &tx.layer(layer_id)?)?;
+    Ok(layer_id)
+}
+
+/// Ends all writes to a layer. Once the layer's GC horizon has reached this entry's index, only
+/// retention references keep the content of the layer.
+pub fn close_layer(tx: &mut Transaction<'_>, id: LayerId) -> Result<(), StateError> {
+    let mut layer = tx.layer(id)?;
+    layer.closed_at = Some(tx.index());
+    let stored = &mut layer.stored;
+    stored.superseded = stored.versions.saturating_sub(stored.retained);
+    tx.put(&Key::Layer(id), &layer);
+    Ok(())
+}
+
+pub fn delete_range(tx: &mut Transaction<'_>, range: &DeleteRange) -> Result<(), RequestError> {
+    let layer_id = tx.collection(&range.collection)?.layer;
+    let layer = tx.layer(layer_id)?;
+    require_idle(&range.collection, &layer)?;
+    slots::require_writable(tx, &range.collection, &layer)?;
+
+    let collection_id = layer.collection_id;
+    let mut entry = log_entry(tx, Kind::Delete, Note::default());
+    if range.start.is_empty() && range.end.is_empty() {
+        count_all(&mut entry, &layer);
+        truncate(tx, &range.collection, layer_id, layer)?;
+    } else {
+        entry.object = shown_range(&range.start, &range.end);
+        add_range_deletion(tx, range, layer_id, layer)?;
+    }
+    // People delete to free space, so the log retains nothing beyond the history.
+    append_to_log(tx, collection_id, entry, None)?;
+    Ok(())
+}
+
+/// Empties a collection: it continues in a new layer. The old layer is kept as long as the
+/// history.
+fn truncate(
+    tx: &mut Transaction<'_>,
+    name: &CollectionName,
+    old_id: LayerId,
+    Layer { collection_id, settings, .. }: Layer,
+) -> Result<(), StateError> {
+    let descriptor = tx.descriptor(collection_id)?;
+    let id = new_id(tx)?;
+    let new = new_layer(tx, collection_id, settings);
+    close_layer(tx, old_id)?;
+    tx.put(&Key::Layer(id), &new);
+    put_entry(tx, name, id, &new);
+    put_descriptor(tx, collection_id, &Descriptor { layer: id, ..descriptor })
+}
+
+fn add_range_deletion(
+    tx: &mut Transaction<'_>,
+    range: &DeleteRange,
+    layer: LayerId,
+    mut row: Layer,
+) -> Result<(), RequestError> {
+    require_room_for_range(tx, layer, &row, range)?;
+    let index = tx.index();
+    let end = (!range.end.is_empty()).then(|| range.end.to_vec());
+    let key = Key::Range { layer, start: range.start.clone(), index };
+    tx.put(&key, &RangeEnd { key: end.clone() });
+    change_log::log_change(tx, layer, &mut row, &range.start, Change::DeleteRange { end });
+    let stored = &mut row.stored;
+    stored.ranges += 1;
+    if stored.first_write == 0 {
+        stored.first_write = index;
+    }
+    // The number of versions in the range is unknown. This estimate makes a pass likely.
+    stored.superseded += 1 + stored.versions / 4;
+    row.counts.inexact = true;
+    tx.put(&Key::Layer(layer), &row);
+    put_entry(tx, &range.collection, layer, &row);
+    Ok(())
+}
+
+fn require_room_for_range(
+    tx: &Transaction<'_>,
+    id: LayerId,
+    layer: &Layer,
+    range: &DeleteRange,
+) -> Result<(), RequestError> {
+    let hint = "delete all records, or wait: garbage collection removes deleted ranges \
+                that are older than the history, unless a tag or a clone needs them; \
+                if the collection is itself a clone, materialize it first";
+    if layer.stored.ranges >= RANGES_PER_LAYER_MAX {
+        let what = "deleted ranges in one collection";
+        return Err(limit_reached(what, RANGES_PER_LAYER_MAX).hint(hint).into());
+    }
+    let stored = RangeDeletion::all(tx, id)?;
+    tx.count_metadata(stored.iter().map(RangeDeletion::cost_bytes).sum());
+    let stored_bytes: usize = stored.iter().map(RangeDeletion::bounds_bytes).sum();
+    if stored_bytes + range.start.len() + range.end.len() > RANGE_BOUNDS_BYTES_MAX {
+        let what = "bytes in the bounds of one collection's deleted ranges";
+        return Err(limit_reached(what, RANGE_BOUNDS_BYTES_MAX as u64).hint(hint).into());
+    }
+    Ok(())
+}
+
+/// Fails if the collection exists, or its namespace does not.
+pub fn require_free(tx: &Transaction<'_>, name: &CollectionName) -> Result<(), RequestError> {
+    catalog::require_namespace(tx, &name.namespace)?;
+    if tx.find::<CollectionEntry>(&Key::Collection(name.clone()))?.is_some() {
+        let message = format!("collection {name} exists already");
+        return Err(Failure::new(Code::AlreadyExists, message).into());
+    }
+    reservations::require_unreserved(tx, name)
+}
+
+pub fn require_capacity(tx: &Transaction<'_>, more: u64) -> Result<(), Failure> {
+    match tx.state.counters.collections + more > COLLECTIONS_MAX as u64 {
+        true => Err(limit_reached("collections", COLLECTIONS_MAX as u64)),
+        false => Ok(()),
+    }
+}
+
+/// Fails if one more collection would exceed the limit up to which a namespace supports clones,
+/// tags, merges and mirrors.
+pub fn require_room_in(tx: &Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {
+    let limit = NAMESPACE_COLLECTIONS_MAX;
+    let may_be_full = tx.state.counters.collections >= limit as u64;
+    if may_be_full && catalog::count_collections(tx, namespace, limit)? == limit {
+        let message = format!("namespace {namespace} has its limit of {limit} collections");
+        let hint = "drop some, use another namespace, or use prefixes of keys in one collection";
+        return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
+    }
+    Ok(())
+}
+
+/// Allocates the next id for a collection or a layer. A collection and its first layer have the
+/// same id.
+pub fn new_id(tx: &mut Transaction<'_>) -> Result<u64, StateError> {
+    let id = tx.state.counters.next_layer;
+    let next = id.checked_add(1);
+    tx.state.counters.next_layer =
+        next.ok_or_else(|| StateError::corrupt("the counter of layers overflows"))?;
+    Ok(id)
+}
+
+/// Creates a collection and its first layer.
+pub fn put_collection(
+    tx: &mut Transaction<'_>,
+    name: &CollectionName,
+    id: CollectionId,
+    layer: &Layer,
+    origin: Option<Origin>,
+) -> Result<(), StateError> {
+    tx.put(&Key::Layer(id), layer);
+    put_entry(tx, name, id, layer);
+    let descriptor = Descriptor {
+        namespace: name.namespace.to_string(),
+        name: name.name.to_string(),
+        layer: id,
+        created: tx.commit(),
+        dropped: false,
+        origin,
+    };
+    put_descriptor(tx, id, &descriptor)?;
+    tx.state.counters.collections += 1;
+    Ok(())
+}
+
+/// Writes a layer's row, and the copy of some of its fields in the row of the live collection.
+pub fn put_layer(tx: &mut Transaction<'_>, id: LayerId, layer: &Layer) -> Result<(), StateError> {
+    tx.put(&Key::Layer(id), layer);
+    if layer.closed_at.is_none()
+        && let Some(name) = catalog::current_name(tx, layer.collection_id)?
+    {
+        put_entry(tx, &name, id, layer);
+    }
+    Ok(())
+}
+
+fn put_entry(tx: &mut Transaction<'_>, name: &CollectionName, id: LayerId, layer: &Layer) {
+    let entry = CollectionEntry {
+        collection_id: layer.collection_id,
+        layer: id,
+        ranges: layer.stored.ranges > 0,
+        below: layer.below.clone(),
+        watermark: layer.frozen.map(|frozen| frozen.watermark),
+        staged: layer.staging.map(|staging| staging.version),
+    };
+    tx.put(&Key::Collection(name.clone()), &entry);
+}
+
+fn put_descriptor(
+    tx: &mut Transaction<'_>,
+    collection_id: CollectionId,
+    descriptor: &Descriptor,
+) -> Result<(), StateError> {
+    let index = tx.index();
+    let before = catalog::placement(tx, collection_id)?;
+    tx.put(&Key::Descriptor { collection_id, index }, descriptor);
+    put_event(tx, collection_id, before)
+}
+
+/// Records for change feeds that this entry has changed a collection as a whole.
+pub fn put_event(
+    tx: &mut Transaction<'_>,
+    collection_id: CollectionId,
+    before: Option<Placement>,
+) -> Result<(), StateError> {
+    let key = Key::Event { index: tx.index(), collection_id };
+    let counters = &mut tx.state.counters;
+    if rows::find::<CollectionEvent>(&tx.rows, &key)?.is_none() {
+        counters.events += 1;
+    }
+    let oldest = Key::Event { index: counters.events_trimmed_to, collection_id: 0 };
+    if counters.events > EVENTS_MAX
+        && let Some(((index, collection_id), _)) =
+            rows::events().starting_at(&oldest).first(&tx.rows)?
+    {
+        tx.rows.delete(&Key::Event { index, collection_id });
+        counters.events = EVENTS_MAX;
+        counters.events_trimmed_to = index;
+    }
+    let after = catalog::placement(tx, collection_id)?;
+    let layer = after.as_ref().map(|after| tx.layer(after.layer)).transpose()?;
+    let is_empty = layer.is_some_and(|layer| {
+        layer.below.is_empty() && layer.stored.first_write == 0 && layer.changes.trimmed_to == 0
+    });
+    tx.put(&key, &CollectionEvent { before, after, is_empty, is_purged: false });
+    Ok(())
+}
+
+pub fn new_layer(tx: &Transaction<'_>, collection_id: CollectionId, settings: Settings) -> Layer {
+    Layer {
+        collection_id,
+        below: Vec::new(),
+        closed_at: None,
+        settings,
+        counts: Counts::default(),
+        stored: LayerStored::default(),
+        gc_horizon: tx.commit(),
+        passed_ms: 0,
+        pass: None,
+        copies: Copies::default(),
+        retentions: 0,
+        changes: ChangeLog::default(),
+        frozen: None,
+        staging: None,
+        type_bytes: 0,
+    }
+}
+
+pub fn default_settings() -> Settings {
+    Settings {
+        history_ms: HISTORY_MS_DEFAULT,
+        undo_ms: UNDO_MS_DEFAULT,
+        value_bytes_max: VALUE_BYTES_MAX as u64,
+        schema_label: String::new(),
+        content_type: String::new(),
+    }
+}
+
+pub fn updated_settings(settings: Settings, change: &SettingsChange) -> Settings {
+    Settings {
+        history_ms: change.history_ms.unwrap_or(settings.history_ms),
+        undo_ms: change.undo_ms.unwrap_or(settings.undo_ms),
+        value_bytes_max: change.value_bytes_max.unwrap_or(settings.value_bytes_max),
+        schema_label: change.schema_label.clone().unwrap_or(settings.schema_label),
+        content_type: change.content_type.clone().unwrap_or(settings.content_type),
+    }
+}
+
+pub fn limit_reached(what: &str, limit: u64) -> Failure {
+    Failure::new(Code::LimitReached, format!("the cluster has reached its limit of {limit} {what}"))
+}
+
+fn decrement(what: &str, counter: &mut u64) -> Result<(), StateError> {
+    *counter = counter
+        .checked_sub(1)
+        .ok_or_else(|| StateError::corrupt(format!("fewer {what} are counted than exist")))?;
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! Membership changes, and the pins of snapshot receivers.
+//!
+//! Raft decides who is a member. The state stores the membership with the applied index, for
+//! snapshots. The state machine cannot refuse a change, because Raft has adopted it already.
+
+use bytes::Bytes;
+use ratoon_model::types::{
+    Code, ConfState, Failure, Index, MembershipChange, Node, NodeId, Pin, SnapshotId,
+};
+
+use super::commands::{Effect, PlannedRequest};
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::stored::{self, AtIndex};
+use super::transaction::Transaction;
+use super::{apply, audit, keyring, tokens};
+use crate::features::files;
+use crate::features::integrity::state;
+
+/// Stores Raft's new membership, and executes the command in the change's context. The session
+/// of such a request is ignored: Raft has made the change anyway, and the command is
+/// idempotent.
+pub fn change_membership(
+    tx: &mut Transaction<'_>,
+    context: &Bytes,
+    conf_state: &ConfState,
+) -> Result<Result<(), Failure>, StateError> {
+    let before = take_conf_state(tx, conf_state);
+    if context.is_empty() {
+        return Ok(Ok(()));
+    }
+    let request = match apply::open(tx, context)? {
+        Ok(Some((request, _))) => request,
+        Ok(None) => return Ok(Ok(())),
+        Err(failure) => return Ok(Err(failure)),
+    };
+    let PlannedRequest { client, plan, .. } = request;
+    let changed = match plan.effect {
+        Effect::Membership(MembershipChange::AddLearner(node)) => {
+            let has_packs = files::storage(tx)?.packs > 0;
+            if has_packs && let Some(joining) = tx.state.nodes.get(&node) {
+                tokens::put_node(tx, Node { lacks_packs: true, ..joining.clone() });
+            }
+            state::note_uncompared(tx, node)?;
+            add_learner(tx, node, &before)
+        }
+        Effect::Membership(MembershipChange::Promote(node)) => {
+            match tx.state.nodes.contains_key(&node) {
+                true => Ok(()),
+                false => Err(node_not_found(node)),
+            }
+        }
+        Effect::Membership(MembershipChange::Remove(node)) => {
+            keyring::remove_node_keys(tx, node)?;
+            remove_node(tx, node)
+        }
+        _ => Err(Failure::new(
+            Code::InvalidArgument,
+            "a conf change contains a command that is not a membership change",
+        )),
+    };
+    if let (Ok(()), Some(audit)) = (&changed, plan.rules.audit) {
+        // The node that received the request has checked the permissions. Raft has made the
+        // change anyway.
+        tx.client = client.and_then(|it| tx.state.register.clients.get(&it.name).cloned());
+        audit::audit(tx, audit)?;
+    }
+    Ok(changed)
+}
+
+fn take_conf_state(tx: &mut Transaction<'_>, conf_state: &ConfState) -> ConfState {
+    let mut after = conf_state.clone();
+    let ConfState { voters, learners, voters_outgoing, learners_next, auto_leave: _ } = &mut after;
+    // Raft's lists are unordered; replicas must store equal rows.
+    for list in [voters, learners, voters_outgoing, learners_next] {
+        list.sort_unstable();
+    }
+    if after != tx.state.conf_state {
+        tx.put(&Key::ConfState, &stored::ConfState::from(&after));
+    }
+    std::mem::replace(&mut tx.state.conf_state, after)
+}
+
+/// Pins the Raft log for a new member, but only the entries after this one, because every
+/// snapshot that the member can receive includes this entry.
+fn add_learner(tx: &mut Transaction<'_>, node: NodeId, before: &ConfState) -> Result<(), Failure> {
+    if !tx.state.nodes.contains_key(&node) {
+        return Err(node_not_found(node));
+    }
+    if !before.contains(node) {
+        put_pin(
+            tx,
+            Pin {
+                receiver: node,
+                index: tx.index(),
+                snapshot: None,
+                renewed_ms: tx.time().monotonic_ms,
+            },
+        );
+    }
+    Ok(())
+}
+
+fn remove_node(tx: &mut Transaction<'_>, node: NodeId) -> Result<(), Failure> {
+    let removed = tx.state.nodes.remove(&node).ok_or_else(|| node_not_found(node))?;
+    if removed.priority != 0 {
+        tx.delete(&Key::Priority(node));
+    }
+    tx.nodes_changed = true;
+    tx.delete(&Key::Node(node));
+    let index = tx.index();
+    tx.put(&Key::RemovedNode(node), &AtIndex { index });
+    release_pin(tx, node);
+    Ok(())
+}
+
+pub fn set_priority(
+    tx: &mut Transaction<'_>,
+    id: NodeId,
+    priority: i32,
+) -> Result<(), RequestError> {
+    let node = tx.state.nodes.get_mut(&id).ok_or_else(|| node_not_found(id))?;
+    node.priority = priority;
+    tx.nodes_changed = true;
+    match priority {
+        0 => tx.delete(&Key::Priority(id)),
+        _ => tx.put(&Key::Priority(id), &stored::Priority(priority)),
+    }
+    Ok(())
+}
+
+/// Sets or renews a pin. For the same snapshot it only moves forward, so that a delayed renewal
+/// has no effect. A renewal without a snapshot keeps the previous snapshot.
+pub fn set_pin(
+    tx: &mut Transaction<'_>,
+    receiver: NodeId,
+    index: Index,
+    snapshot: Option<(SnapshotId, NodeId)>,
+) -> Result<(), RequestError> {
+    if !tx.state.nodes.contains_key(&receiver) {
+        return Err(node_not_found(receiver).into());
+    }
+    if index > tx.index() {
+        let message = format!("a pin at {index} is ahead of the log, which is at {}", tx.index());
+        return Err(Failure::new(Code::InvalidArgument, message).into());
+    }
+    state::note_uncompared(tx, receiver)?;
+    let pinned = tx.state.pins.get(&receiver);
+    let (index, snapshot) = match pinned {
+        None => (index, snapshot),
+        Some(pin) => {
+            let id = |snapshot: Option<(SnapshotId, NodeId)>| snapshot.map(|(id, _)| id);
+            let another = snapshot.is_some() && id(snapshot) != id(pin.snapshot);
+            let index = if another { index } else { index.max(pin.index) };
+            (index, snapshot.or(pin.snapshot))
+        }
+    };
+    put_pin(tx, Pin { receiver, index, snapshot, renewed_ms: tx.time().monotonic_ms });
+    Ok(())
+}
+
+pub fn release_pin(tx: &mut Transaction<'_>, receiver: NodeId) {
+    if tx.state.pins.remove(&receiver).is_some() {
+        tx.delete(&Key::Pin(receiver));
+        tx.pins_changed = true;
+    }
+}
+
+fn put_pin(tx: &mut Transaction<'_>, pin: Pin) {
+    tx.put(&Key::Pin(pin.receiver), &stored::Pin::from(&pin));
+    tx.state.pins.insert(pin.receiver, pin);
+    tx.pins_changed = true;
+}
+
+pub fn node_not_found(node: NodeId) -> Failure {
+    Failure::new(Code::NodeNotFound, format!("node {node} is not enrolled, or was removed"))
+}

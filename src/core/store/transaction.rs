@@ -1,0 +1,188 @@
+//! The transaction of one log entry: all that the function of a command receives.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ratoon_model::kv::{Cursor, Family, KvError, View};
+use ratoon_model::types::{
+    CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Purged, RegisteredClient,
+    Revision,
+};
+
+use super::error::{RequestError, StateError};
+use super::key::Key;
+use super::overlay::Overlay;
+use super::stored::{Applied, CollectionEntry, Commit, Descriptor, Layer, OwnedRow, Row};
+use super::work::WorkBytes;
+use super::{State, catalog, rows};
+use crate::features::quotas::Ledger;
+
+/// The entry being applied. As a [`View`], it shows the rows after all earlier writes, including its
+/// own.
+pub struct Transaction<'a> {
+    /// The state machine. Its `applied` already refers to this entry.
+    pub state: &'a mut State,
+    pub rows: Overlay<'a>,
+    pub pins_changed: bool,
+    pub nodes_changed: bool,
+    /// Whether the entry asks for a content digest.
+    pub digest_due: bool,
+    /// Whether the entry gives the jobs of the leader new work.
+    pub starts_work: bool,
+    /// The garbage that the entry has deleted.
+    pub purged: Purged,
+    /// The client whose command is executed; None: a node's own command, which has all permissions.
+    pub client: Option<Arc<RegisteredClient>>,
+    /// Bytes of old values that the entry has read and parsed.
+    pub work_bytes: WorkBytes,
+    pub ledger: Ledger,
+}
+
+impl<'a> Transaction<'a> {
+    /// Begins the entry with this index. It must end with `close`.
+    pub fn at(state: &'a mut State, mut rows: Overlay<'a>, index: Index) -> Self {
+        rows.chain = state.applied.chain;
+        state.applied.index = index;
+        Transaction {
+            state,
+            rows,
+            pins_changed: false,
+            nodes_changed: false,
+            digest_due: false,
+            starts_work: false,
+            purged: Purged::default(),
+            client: None,
+            work_bytes: WorkBytes::default(),
+            ledger: Ledger::default(),
+        }
+    }
+
+    /// This entry's index.
+    pub fn index(&self) -> Index {
+        self.state.applied.index
+    }
+
+    /// This entry's commit time.
+    pub fn time(&self) -> CommitTime {
+        self.state.applied.time
+    }
+
+    /// Resolves the revisions that depend on the time of this entry, which the rows of the state do
+    /// not contain yet. A duration before now becomes a time, and a time since the previous entry
+    /// becomes the index of that entry.
+    pub fn earlier(&self, revision: &Revision) -> Result<Revision, StateError> {
+        let now_unix_ms = self.time().unix_ms;
+        let unix_ms = match revision {
+            Revision::Time(time) if *time <= now_unix_ms => *time,
+            Revision::Ago(ms) => now_unix_ms.saturating_sub(*ms),
+            Revision::Within(ms) => {
+                let passed = self.time().since(super::read::time(&self.rows)?);
+                return Ok(Revision::Within(ms.saturating_sub(passed.ms)));
+            }
+            other => return Ok(other.clone()),
+        };
+        let previous: Applied = rows::required(&self.rows, &Key::Applied)?;
+        Ok(match unix_ms >= previous.time.unix_ms {
+            true => Revision::Index(previous.index),
+            false => Revision::Time(unix_ms),
+        })
+    }
+
+    /// The row after all earlier writes, including those of this entry.
+    pub fn find<T: OwnedRow>(&self, key: &Key) -> Result<Option<T>, StateError> {
+        rows::find(&self.rows, key)
+    }
+
+    pub fn put<T: Row>(&mut self, key: &Key, row: &T) {
+        self.rows.put(key, row);
+    }
+
+    pub fn put_message(&mut self, key: &Key, message: &impl prost::Message) {
+        self.rows.put_message(key, message);
+    }
+
+    /// Deletes a row that may have been written more than once.
+    pub fn delete(&mut self, key: &Key) {
+        self.rows.delete(key);
+    }
+
+    /// Runs the work atomically: if it is refused, its writes are rolled back.
+    pub fn attempt<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, RequestError>,
+    ) -> Result<Result<T, Failure>, StateError> {
+        let savepoint = self.rows.savepoint();
+        let counters = self.state.counters.clone();
+        let register = self.state.register.clone();
+        match work(self) {
+            Ok(done) => Ok(Ok(done)),
+            Err(RequestError::State(error)) => Err(error),
+            Err(refusal) => {
+                self.rows.roll_back(savepoint);
+                self.state.counters = counters;
+                self.state.register = register;
+                self.ledger = Ledger::default();
+                Ok(Err(refusal.into()))
+            }
+        }
+    }
+
+    pub fn collection(&self, name: &CollectionName) -> Result<CollectionEntry, RequestError> {
+        catalog::collection(&self.rows, name)
+    }
+
+    pub fn layer(&self, id: LayerId) -> Result<Layer, StateError> {
+        catalog::layer(&self.rows, id)
+    }
+
+    pub fn descriptor(&self, id: CollectionId) -> Result<Descriptor, StateError> {
+        catalog::newest_descriptor(&self.rows, id)
+    }
+
+    pub fn commit(&self) -> Commit {
+        Commit { index: self.index(), time: self.time() }
+    }
+
+    /// The name of the client whose command is executed; empty for a node.
+    pub fn client_name(&self) -> &str {
+        self.client.as_ref().map_or("", |client| client.name.as_str())
+    }
+
+    /// Counts work on range deletions, tags or the rows of merges. Returns `bytes`, for the
+    /// budget of the caller.
+    pub fn count_metadata(&self, bytes: u64) -> u64 {
+        self.work_bytes.add(bytes as usize);
+        bytes
+    }
+
+    pub fn has_accounts(&self) -> bool {
+        self.state.counters.quotas > 0
+    }
+
+    /// Lets this entry exceed each quota by `bytes`, but at most by the size of that quota.
+    pub fn allow_overdraft(&mut self, bytes: u64) {
+        self.ledger.overdraft_bytes = bytes;
+    }
+}
+
+impl View for Transaction<'_> {
+    fn reader(&self) -> Option<&RegisteredClient> {
+        self.rows.reader()
+    }
+
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
+        self.rows.get(family, key)
+    }
+
+    fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
+        self.rows.cursor(family)
+    }
+
+    fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
+        self.rows.cursor_before(family, end)
+    }
+
+    fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
+        self.rows.version_cursor()
+    }
+}
