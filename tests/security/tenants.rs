@@ -72,16 +72,16 @@ fn the_token_of_the_console_and_one_with_a_grant_to_read_can_only_read_and_revok
     let (_, of_console) = console["link"].as_str().unwrap().split_once("#token=").unwrap();
     let of_console = of_console.strip_suffix("&revoke").unwrap();
     let created = cluster.ok(&["client", "token", "create", "admin", "--grant", "default=read"]);
-    let url = format!("http://{}/v1", cluster.node(1).addresses.http);
-    let record = format!("{url}/records/default/c/k");
+    let url = format!("http://{}", cluster.node(1).addresses.http);
+    let record = format!("{url}/v1/records/default/c/k");
     runtime().block_on(async {
         let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
         for (token, of_status) in [(of_console, 200), (created["token"].as_str().unwrap(), 403)] {
             for (request, status) in [
                 (http.get(&record), 200),
                 (http.delete(&record), 403),
-                (http.get(format!("{url}/status")), of_status),
-                (http.delete(format!("{url}/token")), 200),
+                (http.post(format!("{url}/ratoon.v1.Cluster/Status")), of_status),
+                (http.post(format!("{url}/ratoon.v1.Clients/RevokeAccessToken")), 200),
                 (http.get(&record), 401),
             ] {
                 assert_eq!(request.bearer_auth(token).send().await.unwrap().status(), status);
