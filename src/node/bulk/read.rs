@@ -31,6 +31,14 @@ struct Resumable<'a> {
     content: Arriving,
 }
 
+/// A guard that reports the bytes that were added to the content. A read that is dropped within a
+/// piece keeps them, and the next read does not receive them again.
+struct Counted<'a, F: Fn(usize)> {
+    bytes: &'a mut BytesMut,
+    before: usize,
+    on_progress: &'a F,
+}
+
 impl Transport {
     /// Reads a range, or its part before the end of the file. None: the node lacks the file. The caller
     /// verifies the bytes. `on_progress` gets the number of bytes of each piece that arrives.
@@ -102,9 +110,8 @@ impl Transport {
         content.bytes.truncate(offset);
         content.bytes.reserve(size - offset);
         while let missing @ 1.. = size - content.bytes.len() {
-            let result = self.receive_piece(peer, &mut stream, &mut content.bytes, missing).await;
-            on_progress(content.bytes.len() + missing - size);
-            result?;
+            let piece = Counted { before: size - missing, bytes: &mut content.bytes, on_progress };
+            self.receive_piece(peer, &mut stream, piece.bytes, missing).await?;
         }
         Ok(Some(std::mem::take(&mut content.bytes).freeze()))
     }
@@ -140,5 +147,11 @@ impl Drop for Resumable<'_> {
         let piece = Piece { digest: self.key, size, offset: 0, bytes: bytes.freeze() };
         // If it is refused, the next read starts at the beginning.
         let _kept = partials.lock().add(node, piece, self.transport.elapsed_ms());
+    }
+}
+
+impl<F: Fn(usize)> Drop for Counted<'_, F> {
+    fn drop(&mut self) {
+        (self.on_progress)(self.bytes.len() - self.before);
     }
 }
