@@ -230,6 +230,8 @@ pub const KNOWN_NODES_MAX: usize = 2 * NODES_MAX;
 pub const SHARED_EVENTS_MAX: usize = 25;
 /// Length of `host:port`.
 pub const ADDRESS_BYTES_MAX: usize = 255;
+/// Length of the name of a node, as of a host name in Linux.
+pub const NODE_NAME_BYTES_MAX: usize = 64;
 
 // Files and backups.
 

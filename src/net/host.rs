@@ -40,7 +40,7 @@ pub fn advertised(
         raft: host(addresses.raft, last.map(|last| &last.raft)),
         bulk: host(addresses.bulk, last.map(|last| &last.bulk)),
         api: host(addresses.api, last.map(|last| &last.api)),
-        version: addresses.version,
+        ..addresses
     }
 }
 
@@ -124,7 +124,13 @@ mod tests {
 
     fn at(host: &str) -> Addresses {
         let address = |port: u16| format!("{host}:{port}");
-        Addresses { raft: address(1), bulk: address(2), api: address(3), version: 4 }
+        Addresses {
+            raft: address(1),
+            bulk: address(2),
+            api: address(3),
+            version: 4,
+            ..Default::default()
+        }
     }
 
     #[test]

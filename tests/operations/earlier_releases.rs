@@ -84,7 +84,7 @@ fn a_joining_node_and_a_mirror_are_refused() {
     let join = v1::JoinRequest {
         secret: token.secret.to_vec().into(),
         cluster_id: token.cluster.to_string(),
-        addresses: Some(v1::Addresses { raft, bulk, api, version: 0 }),
+        addresses: Some(v1::Addresses { raft, bulk, api, ..Default::default() }),
         certificate_request: PrivateKey::generate().unwrap().request().unwrap().into(),
         encryption_key: vec![9; 32].into(),
         supported_levels: Some(FeatureLevels { lowest: 1, highest: 3 }),

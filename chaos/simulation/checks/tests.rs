@@ -309,7 +309,8 @@ fn a_transfer_that_does_not_end_is_detected_on_both_sides() {
 fn a_pin_that_remains_or_has_no_known_receiver_is_detected() {
     let pin = |receiver| Pin { receiver, index: 7, snapshot: None, renewed_ms: 0 };
     let address = String::new;
-    let addresses = Addresses { raft: address(), bulk: address(), api: address(), version: 0 };
+    let addresses =
+        Addresses { raft: address(), bulk: address(), api: address(), ..Default::default() };
     let nodes = [Node { id: TWO, addresses, learner: false, lacks_packs: false, priority: 0 }];
     pins::check(ONE, &[pin(TWO)], &nodes).unwrap();
     pins::check(ONE, &[pin(TWO), pin(TWO)], &nodes).unwrap_err();

@@ -41,7 +41,7 @@ pub const FOUNDER: NodeId = NodeId(1);
 /// The addresses of a node that has moved this many times.
 pub fn addresses(node: NodeId, moves: u64) -> Addresses {
     let at = |port: u16| format!("node{node}-{moves}:{port}");
-    Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 }
+    Addresses { raft: at(1), bulk: at(2), api: at(3), ..Default::default() }
 }
 
 impl Cluster {

@@ -141,8 +141,12 @@ struct Stage {
 
 impl Stage {
     fn new(sequence: Sequence) -> Result<Stage> {
-        let addresses =
-            Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
+        let addresses = Addresses {
+            raft: "a:1".into(),
+            bulk: "a:2".into(),
+            api: "a:3".into(),
+            ..Default::default()
+        };
         let founded = Genesis {
             cluster: ClusterId([7; 16]),
             node: Node {

@@ -200,6 +200,19 @@ pub fn node_id(id: u64) -> Result<NodeId, Failure> {
     }
 }
 
+/// Checks the name of a node, which may be empty. It has the letters of a host name, so it is safe to print.
+pub fn check_node_name(name: &str) -> Result<(), String> {
+    let bytes_max = limits::NODE_NAME_BYTES_MAX;
+    if name.len() > bytes_max || !name.chars().all(is_of_host_name) {
+        return Err(format!("expected at most {bytes_max} letters, digits, '.', '-' or '_'"));
+    }
+    Ok(())
+}
+
+fn is_of_host_name(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_')
+}
+
 /// Checks that `address` is `host:port` with a host and a port other than 0. The error continues a
 /// sentence that begins with the address's name.
 pub fn check_address(address: &str) -> Result<(), String> {
@@ -214,11 +227,10 @@ pub fn check_address(address: &str) -> Result<(), String> {
         return Err(format!("{address:?} is not host:port"));
     };
     let bracketed = host.starts_with('[') && host.ends_with(']');
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let host_ok = if bracketed {
         host[1..host.len() - 1].parse::<std::net::Ipv6Addr>().is_ok()
     } else {
-        !host.is_empty() && host.chars().all(plain)
+        !host.is_empty() && host.chars().all(is_of_host_name)
     };
     if !host_ok {
         return Err(format!("{address:?} has no valid host (write IPv6 addresses in brackets)"));

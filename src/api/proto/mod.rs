@@ -11,8 +11,9 @@ mod requests;
 
 pub use crate::v1;
 pub use common::{
-    check_address, collection_from, consistency_from, cursor_from, invalid, node_id, note_from,
-    revision_from, rules_from, scope_fields, scope_from, session_from, settings_from,
+    check_address, check_node_name, collection_from, consistency_from, cursor_from, invalid,
+    node_id, note_from, revision_from, rules_from, scope_fields, scope_from, session_from,
+    settings_from,
 };
 pub use error::DecodeError;
 pub use failure::{failure_from_proto, failure_to_proto};

@@ -40,7 +40,7 @@ fn with_token() -> Cluster {
 
 fn join(cluster: &Cluster, secret_hash: [u8; 32], host: &str) -> Result<Enrolled, Failure> {
     let at = |port: u16| format!("{host}:{port}");
-    let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 };
+    let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), ..Default::default() };
     let enrollment = Enrollment {
         secret_hash,
         key_hash: KEY,

@@ -12,7 +12,7 @@ fn collection() -> CollectionName {
 }
 
 fn addresses() -> Addresses {
-    Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 }
+    Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), ..Default::default() }
 }
 
 fn client() -> Name {

@@ -214,8 +214,13 @@ fn envelopes() {
 }
 
 fn known_addresses() -> wire::KnownAddresses {
-    let addresses =
-        Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 5 };
+    let addresses = Addresses {
+        raft: "a:1".into(),
+        bulk: "a:2".into(),
+        api: "a:3".into(),
+        version: 5,
+        ..Default::default()
+    };
     wire::KnownAddresses {
         nodes: vec![wire::NodeAddresses { node: 2, addresses: Some(addresses) }],
         commit_index: 5,
@@ -292,8 +297,13 @@ fn answers() {
 fn commands() -> Vec<(&'static str, Command)> {
     let namespace = Name::parse("namespace", "n").unwrap();
     let collection = CollectionName::parse("default", "c").unwrap();
-    let addresses =
-        Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 5 };
+    let addresses = Addresses {
+        raft: "a:1".into(),
+        bulk: "a:2".into(),
+        api: "a:3".into(),
+        version: 5,
+        ..Default::default()
+    };
     let write = |key: &'static str, condition, action| Write {
         collection: collection.clone(),
         key: Bytes::from(key),

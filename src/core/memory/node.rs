@@ -84,7 +84,7 @@ impl Machine {
     /// The initial state of a cluster whose id consists of this byte.
     pub fn genesis(cluster: u8) -> Genesis {
         let at = |port: u16| format!("cluster{cluster}:{port}");
-        let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), version: 0 };
+        let addresses = Addresses { raft: at(1), bulk: at(2), api: at(3), ..Default::default() };
         Genesis {
             cluster: ClusterId([cluster; 16]),
             node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false, priority: 0 },

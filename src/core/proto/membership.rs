@@ -2,7 +2,7 @@
 
 use super::internal::v1::{ChangeMembership, change_membership::Kind};
 use super::invalid;
-use super::{DecodeError, check_address, internal, node_id};
+use super::{DecodeError, check_address, check_node_name, internal, node_id};
 use crate::limits::NODES_MAX;
 use crate::types::{Addresses, ConfState, Failure, MembershipChange};
 
@@ -14,6 +14,8 @@ pub fn addresses_from(message: Option<Addresses>) -> Result<Addresses, Failure> 
         check_address(address)
             .map_err(|problem| invalid(format!("addresses.{name}: {problem}")))?;
     }
+    check_node_name(&addresses.name)
+        .map_err(|problem| invalid(format!("addresses.name: {problem}")))?;
     Ok(addresses)
 }
 
@@ -108,9 +110,16 @@ mod tests {
 
     #[test]
     fn an_address_over_the_limit_is_refused() {
-        let good =
-            Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
+        let good = Addresses {
+            raft: "a:1".into(),
+            bulk: "a:2".into(),
+            api: "a:3".into(),
+            ..Default::default()
+        };
         assert_eq!(addresses_from(Some(good.clone())), Ok(good.clone()));
+        assert!(
+            addresses_from(Some(Addresses { name: "\x1b[2J".into(), ..good.clone() })).is_err()
+        );
         let bulk = format!("{}:1", "a".repeat(crate::limits::ADDRESS_BYTES_MAX));
         assert!(addresses_from(Some(Addresses { bulk, ..good })).is_err());
     }

@@ -243,7 +243,13 @@ mod tests {
 
     fn at(host: &str, version: u64) -> Addresses {
         let address = |port: u16| format!("{host}:{port}");
-        Addresses { raft: address(1), bulk: address(2), api: address(3), version }
+        Addresses {
+            raft: address(1),
+            bulk: address(2),
+            api: address(3),
+            version,
+            ..Default::default()
+        }
     }
 
     fn node(id: NodeId, host: &str, version: u64) -> Node {

@@ -450,7 +450,7 @@ pub fn join_keys() -> JoinKeys {
 
 pub fn addresses(host: &str) -> Addresses {
     let [raft, bulk, api] = [7400, 7401, 7402].map(|port| format!("{host}:{port}"));
-    Addresses { raft, bulk, api, version: 0 }
+    Addresses { raft, bulk, api, ..Default::default() }
 }
 
 pub fn members(voters: &[u64], learners: &[u64]) -> ConfState {

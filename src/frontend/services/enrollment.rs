@@ -95,7 +95,7 @@ mod tests {
                 raft: address(7400),
                 bulk: address(7401),
                 api: address(7402),
-                version: 0,
+                ..Addresses::default()
             }),
             certificate_request: vec![0x30; 200].into(),
             encryption_key: vec![9; 32].into(),

@@ -166,8 +166,12 @@ fn other_examples() -> Vec<(&'static str, Vec<u8>)> {
         revision: revision(revision::Kind::Tag("t".into())),
     };
     let address = |port: u16| format!("10.0.0.2:{port}");
-    let addresses =
-        Addresses { raft: address(1), bulk: address(2), api: "[::1]:3".into(), version: 0 };
+    let addresses = Addresses {
+        raft: address(1),
+        bulk: address(2),
+        api: "[::1]:3".into(),
+        ..Default::default()
+    };
     let join = JoinRequest {
         encryption_key: vec![9; 32].into(),
         secret: vec![1; 32].into(),

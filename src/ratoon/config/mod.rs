@@ -82,7 +82,7 @@ impl Config {
             raft: or_listen(&advertise.raft, listen.raft),
             bulk: or_listen(&advertise.bulk, listen.bulk),
             api: or_listen(&advertise.api, listen.api),
-            version: 0,
+            ..Addresses::default()
         }
     }
 }

@@ -61,7 +61,8 @@ fn files_of_the_data_directory() {
         let raft = raft.to_owned();
         let bulk = "a:7401".to_owned();
         let api = "a:7402".to_owned();
-        (id, stored::Node { raft, bulk, api, version: 3, learner: false, lacks_packs: false })
+        let name = "a".to_owned();
+        (id, stored::Node { raft, bulk, api, name, version: 3, learner: false, lacks_packs: false })
     };
     let seeds = vec![seed(1, "a:7400"), seed(2, "b:7400")];
     let examples = vec![

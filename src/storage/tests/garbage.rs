@@ -35,8 +35,12 @@ impl Replica {
     fn new() -> Replica {
         let root = tempfile::tempdir().unwrap();
         let db = StateDb::create(&root.path().join("state"), &shared(), &options()).unwrap();
-        let addresses =
-            || Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 0 };
+        let addresses = || Addresses {
+            raft: "a:1".into(),
+            bulk: "a:2".into(),
+            api: "a:3".into(),
+            ..Default::default()
+        };
         db.write(&genesis(&Genesis {
             cluster: ClusterId([7; 16]),
             node: Node {

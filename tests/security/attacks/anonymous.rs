@@ -147,7 +147,7 @@ fn used_and_expired_tokens_cost_no_log_entries() {
         v1::JoinRequest {
             secret: token.secret.to_vec().into(),
             cluster_id: token.cluster.to_string(),
-            addresses: Some(v1::Addresses { raft, bulk, api, version: 0 }),
+            addresses: Some(v1::Addresses { raft, bulk, api, ..Default::default() }),
             certificate_request: PrivateKey::generate().unwrap().request().unwrap().into(),
             encryption_key: vec![9; 32].into(),
             supported_levels: Some(ratoon_core::types::Release::THIS.levels),

@@ -36,6 +36,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     let raft = "a:1".to_owned();
     let bulk = "a:2".to_owned();
     let api = "a:3".to_owned();
+    let name = "a".to_owned();
     let deadline = RunningTime { ms: 6, assumed_ahead_ms: -7 };
     let applied = Applied {
         index: 300,
@@ -71,7 +72,10 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
             "counters",
             encode(&Counters { busy_until_ms: vec![("a".into(), 3)], ..Counters::default() }),
         ),
-        ("node", encode(&Node { raft, bulk, api, version: 5, learner: true, lacks_packs: false })),
+        (
+            "node",
+            encode(&Node { raft, bulk, api, name, version: 5, learner: true, lacks_packs: false }),
+        ),
         ("pin", encode(&Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_ms: 7 })),
         ("token", encode(&token)),
         ("session", session(Outcome::Succeeded(vec![8, 7]))),

@@ -150,7 +150,8 @@ pub struct Node {
     pub bulk: String,
     /// Client API.
     pub api: String,
-    /// Version of the three addresses.
+    pub name: String,
+    /// Version of the three addresses and the name.
     pub version: u64,
     /// Whether the node stays a learner until an operator promotes it.
     pub learner: bool,
@@ -159,18 +160,26 @@ pub struct Node {
 
 impl From<&types::Node> for Node {
     fn from(node: &types::Node) -> Self {
-        let types::Addresses { raft, bulk, api, version } = node.addresses.clone();
-        Node { raft, bulk, api, version, learner: node.learner, lacks_packs: node.lacks_packs }
+        let types::Addresses { raft, bulk, api, name, version } = node.addresses.clone();
+        Node {
+            raft,
+            bulk,
+            api,
+            name,
+            version,
+            learner: node.learner,
+            lacks_packs: node.lacks_packs,
+        }
     }
 }
 
 impl Node {
     /// Converts the row whose key is `id`. The priority has a row of its own.
     pub fn into_node(self, id: NodeId) -> types::Node {
-        let Node { raft, bulk, api, version, learner, lacks_packs } = self;
+        let Node { raft, bulk, api, name, version, learner, lacks_packs } = self;
         types::Node {
             id,
-            addresses: types::Addresses { raft, bulk, api, version },
+            addresses: types::Addresses { raft, bulk, api, name, version },
             learner,
             lacks_packs,
             priority: 0,

@@ -93,11 +93,12 @@ fn the_encoding_of_cluster_rows_is_stable() {
             raft: "a:1".into(),
             bulk: "a:2".into(),
             api: "a:3".into(),
+            name: "a".into(),
             version: 5,
             learner: true,
             lacks_packs: false,
         },
-        "0303613a3103613a3203613a33050100",
+        "0303613a3103613a3203613a330161050100",
         &mut Vec::new(),
     );
     golden(&AtIndex { index: 251 }, "01fbfb00", &mut Vec::new());
