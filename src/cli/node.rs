@@ -240,6 +240,7 @@ fn nodes_text(nodes: &[v1::Node]) -> String {
         let addresses = node.addresses.clone().unwrap_or_default();
         vec![
             node.id.to_string(),
+            addresses.name,
             role_text(node.role(), node.reachable),
             addresses.api,
             addresses.raft,
@@ -247,7 +248,8 @@ fn nodes_text(nodes: &[v1::Node]) -> String {
             node.priority.to_string(),
         ]
     });
-    text::table(&["NODE", "ROLE", "API", "RAFT", "BULK", "PRIORITY"], &[0, 5], rows.collect())
+    let header = ["NODE", "NAME", "ROLE", "API", "RAFT", "BULK", "PRIORITY"];
+    text::table(&header, &[0, 6], rows.collect())
 }
 
 /// A second table, unless there are no tokens.

@@ -182,10 +182,10 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
 }
 
 fn nodes_table(status: &v1::StatusResponse) -> String {
-    let header = ["NODE", "ROLE", "API", "APPLIED", "LOG", "UP", "VERSION"];
+    let header = ["NODE", "NAME", "ROLE", "API", "APPLIED", "LOG", "UP", "VERSION"];
     let rows = status.nodes.iter().map(|node| {
-        let address = node.addresses.clone().unwrap_or_default().api;
-        let mut row = vec![node.id.to_string(), role_text(node.role(), node.reachable), address];
+        let v1::Addresses { name, api, .. } = node.addresses.clone().unwrap_or_default();
+        let mut row = vec![node.id.to_string(), name, role_text(node.role(), node.reachable), api];
         if !node.reachable {
             return row;
         }

@@ -51,6 +51,33 @@ fn nodes_that_all_moved_at_once_find_each_other() {
 }
 
 #[test]
+fn a_node_has_the_name_of_its_setting_or_its_machine_and_keeps_it_when_it_is_dead() {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let mut cluster = Cluster::of_three(&[]);
+    cluster.stop(3);
+    cluster.node_mut(3).settings.push("advertise.name=rack-7".to_owned());
+    cluster.start(3);
+    let names = |cluster: &Cluster, command: &[&str]| {
+        let nodes = cluster.try_ok(command)?["nodes"].as_array()?.clone();
+        let mut names = Vec::from_iter(nodes.iter().map(|node| node["addresses"]["name"].clone()));
+        names.retain(|name| name != host.trim());
+        (nodes.len() == 3 && names == ["rack-7"]).then_some(())
+    };
+    cluster.wait_for("the new name", |cluster| names(cluster, &["node", "list"]));
+    cluster.wait_until_equal();
+
+    // After a restart, the others know only what is in their state.
+    (1..=3).for_each(|number| cluster.kill(number));
+    (1..=2).for_each(|number| cluster.launch(number));
+    for command in [&["status"][..], &["node", "list"]] {
+        cluster.wait_for("the name of the dead node", |cluster| names(cluster, command));
+        let shown = cluster.script(&format!("ratoon {}", command.join(" "))).stdout;
+        let is_its_row = |line: &str| line.contains("rack-7") && line.contains("no answer");
+        assert!(shown.lines().any(is_its_row), "{shown}");
+    }
+}
+
+#[test]
 fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
     let mut cluster = Cluster::of_one(&[]);
     let second = cluster.join(&[]);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use ratoon_api::parse;
 use ratoon_core::limits;
-use ratoon_core::proto::check_address;
+use ratoon_core::proto::{check_address, check_node_name};
 use toml::{Table, Value};
 
 use super::settings::{SETTINGS, Setting};
@@ -137,10 +137,12 @@ impl Config {
             return Err(bad(format!("expected {} to {}", range.start(), range.end())));
         }
         if setting.key.starts_with("advertise.")
-            && let Some(address) = value.as_str()
-            && !address.is_empty()
+            && let Some(text) = value.as_str()
+            && !text.is_empty()
         {
-            check_address(address).map_err(bad)?;
+            let check =
+                if setting.key == "advertise.name" { check_node_name } else { check_address };
+            check(text).map_err(bad)?;
         }
 
         let mut table = self.table();

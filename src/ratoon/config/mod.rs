@@ -12,6 +12,7 @@ mod tests;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ratoon_core::proto::check_node_name;
 use ratoon_core::types::Addresses;
 use ratoon_node::MemoryPlan;
 use thiserror::Error;
@@ -82,7 +83,15 @@ impl Config {
             raft: or_listen(&advertise.raft, listen.raft),
             bulk: or_listen(&advertise.bulk, listen.bulk),
             api: or_listen(&advertise.api, listen.api),
-            ..Addresses::default()
+            name: if advertise.name.is_empty() { host_name() } else { advertise.name.clone() },
+            version: 0,
         }
     }
+}
+
+/// Empty if the machine has no valid name. A node needs none.
+fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = name.trim();
+    check_node_name(name).map(|()| name.to_owned()).unwrap_or_default()
 }

@@ -84,7 +84,7 @@ settings! {
         http: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 7403));
     }
 
-    /// Addresses at which others reach the node, `host:port` each. An empty one is detected.
+    /// The node's name, and the addresses at which others reach it. What is empty is detected.
     advertise: Advertise {
         /// host:port at which other nodes reach listen.raft.
         raft: String = String::new();
@@ -92,6 +92,8 @@ settings! {
         bulk: String = String::new();
         /// host:port at which clients reach listen.api.
         api: String = String::new();
+        /// The name that `status` shows beside the node's number; empty: the host name.
+        name: String = String::new();
     }
 
     /// The server log.

@@ -135,6 +135,7 @@ fn malformed_and_out_of_range_values_are_refused_with_their_origin() {
         "[listen]\napi = 7402\n",
         "[listen]\napi = \"7402\"\n",
         "[advertise]\nraft = \"nohost\"\n",
+        "[advertise]\nname = \"two words\"\n",
         "[log]\nlevel = \"loud\"\n",
         "[snapshot]\nchunk_bytes = 5000000\n",
         "[snapshot]\nchunk_bytes = 99999999999\n",

@@ -217,6 +217,11 @@ def test_a_condition_appears_and_ends_without_disturbing_the_reader(page, admin,
     assert page.evaluate("getSelection().toString()") == "node 1"
 
 
+def test_a_node_is_shown_with_its_name(page, admin):
+    sign_in(page, admin)
+    expect(rows(page, "Nodes").first).to_contain_text(socket.gethostname())
+
+
 def test_the_page_does_not_look_healthy_while_its_node_is_unreachable(page, admin):
     sign_in(page, admin)
     expect(rows(page, "Nodes").first).to_be_visible()

@@ -67,7 +67,7 @@ function nodeTable({ nodes, leader }) {
         bar([["series-1", node.resident_bytes]], node.memory_bytes_max),
     ];
     return table("Nodes", nodes, [
-        ["Node", (node) => [h("b", `node ${node.id}`), detail(node.addresses?.api)]],
+        ["Node", (node) => [h("b", `node ${node.id}`), detail(node.addresses?.name), detail(node.addresses?.api)]],
         ["Role", role],
         ["Entries behind", behind, "number"],
         ["Data age", measured((node) => format.duration(node.data_age_ms)), "number"],
