@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use ratoon_client::{Client, v1};
@@ -68,7 +68,21 @@ impl Audit {
             "they need the namespace {NAMESPACE}, which has collections of yours"
         );
         Audit::clean_up(admin).await?;
-        admin.create_namespace(&namespace()).await?;
+
+        // As a clone, the namespace is disposable: what the clients do in it goes to the part of the
+        // audit log for clones, and displaces none of the user's entries.
+        let empty = format!("{NAMESPACE}-{}", UNIX_EPOCH.elapsed()?.as_millis());
+        let empty = Name::parse("namespace", &empty)?;
+        let clone = v1::CreateCloneRequest {
+            source: empty.to_string(),
+            target: NAMESPACE.to_owned(),
+            ..Default::default()
+        };
+        admin.create_namespace(&empty).await?;
+        let cloned = admin.call(clone).await;
+        admin.drop_namespace(&empty).await?;
+        cloned?;
+
         admin.create_collection(&COLLECTION.parse()?).await?;
         Ok(())
     }
@@ -176,7 +190,7 @@ impl Audit {
         let repaired = cluster.repair();
         cluster.note_error("repair the cluster", repaired);
         cluster.timeline.end_all(cluster.fault_totals());
-        cluster.timeline.note("all faults are repaired; the checks begin");
+        cluster.timeline.note("all faults are repaired; waiting until the cluster is healthy");
         let healthy = cluster.wait_until_healthy().await;
         // An unhealthy cluster fails the checks anyway, so the remaining requests get short timeouts.
         let is_healthy = healthy.is_ok();
@@ -186,13 +200,17 @@ impl Audit {
                 tokio::join!(wait_for_transfers(cluster), tokio::time::sleep(HEALTHY_LOAD_MIN));
             cluster.note_error("at the end", ended);
         }
+
+        cluster.timeline.note("stopping the test clients, and reading back what they have written");
         let clones = self.clones.finish().await;
         let acknowledged = self.load.acknowledged();
         let timeout = Duration::from_secs(if is_healthy { 300 } else { 3 });
         let load = self.load.finish(&cluster.client().with_timeout(timeout)).await;
         let dataset = dataset::read(cluster, timeout).await;
+
         let mut pins = None;
         if is_healthy {
+            cluster.timeline.note("comparing the replicas");
             let compared = cluster.compare_digests().await;
             cluster.note_error("compare digests", compared);
             let left = wait_for_pins(cluster).await.err();
@@ -228,10 +246,6 @@ impl Audit {
             minimum: scope.minimum,
         }
     }
-}
-
-fn namespace() -> Name {
-    Name::parse("namespace", NAMESPACE).expect("the name is a valid constant")
 }
 
 fn inapplicable(cluster: &ChaosCluster, has_user: bool) -> Vec<Unchecked> {

@@ -173,6 +173,23 @@ def test_a_check_that_nobody_has_heard_is_not_lost_and_no_old_timer_ends_a_new_f
         assert done.returncode == 1 and "node 1" in done.stdout, done
 
 
+def test_the_test_clients_work_in_a_clone_for_the_audit_log(user):
+    def objects(*flags):
+        return [entry["object"] for entry in json.loads(user.run(PROGRAM, "--json", "log", "--since=1d", *flags).stdout)["entries"]]
+
+    with user.dev():
+        assert user.run(PROGRAM, "dev", "link", "1", "--delay=1ms").returncode == 0
+        wait_for(lambda: "ratoon-chaos/sibling-2" in objects())
+        assert [name for name in objects("--no-clones") if "ratoon-chaos/" in name] == []
+
+
+def test_a_check_reports_its_steps(user):
+    with user.dev():
+        done = user.run(PROGRAM, "dev", "check", timeout=RUN_SECONDS_MAX)
+    # The other steps can be too short to be seen.
+    assert done.returncode == 0 and done.stderr.count("waiting until the cluster is healthy") == 1, done
+
+
 def test_the_test_clients_leave_a_namespace_of_the_user_alone(user):
     with user.dev():
         for line in "namespace create ratoon-chaos", "collection create ratoon-chaos/mine", "put ratoon-chaos/mine k 1":
@@ -206,7 +223,7 @@ def test_a_revoked_token_takes_no_steps_even_while_no_node_runs(user):
         wait_for(lambda: console("POST /dev/step", "wait 1ms").status == 403)
 
         assert user.run(PROGRAM, "dev", "kill", "all").returncode == 0
-        for request in "POST /dev/step", "POST /dev/check", "GET /dev/nodes":
+        for request in "POST /dev/step", "POST /dev/check", "GET /dev/check", "GET /dev/nodes":
             assert console(request, "heal").status == 403
         assert user.run(PROGRAM, "dev", "heal").returncode == 0
     with user.dev(data) as (_, printed):

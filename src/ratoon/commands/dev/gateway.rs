@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `POST /dev/step`, with the words of a step | when it is done: `message`, `node` and `nodes` |
 //! | `POST /dev/check` | the report |
+//! | `GET /dev/check` | `steps`: what the running check has done so far |
 //! | `GET /dev/nodes` | `nodes`: what was done to each |
 //! | `GET /v1/...`, `POST /ratoon.v1.SERVICE/METHOD` | that of a node which runs, with the header `Ratoon-Dev` |
 //! | any other `GET` | the console |
@@ -54,6 +55,7 @@ pub struct Request {
 pub struct Gateway {
     pub address: SocketAddr,
     nodes: watch::Sender<Vec<DevNode>>,
+    check_steps: watch::Sender<Vec<String>>,
     _tasks: JoinSet<()>,
 }
 
@@ -63,6 +65,7 @@ struct Shared {
     /// The administrator's access tokens, as the cluster has last listed them.
     listed: watch::Receiver<Vec<AccessToken>>,
     nodes: watch::Receiver<Vec<DevNode>>,
+    check_steps: watch::Receiver<Vec<String>>,
     requests: mpsc::Sender<Request>,
     client: reqwest::Client,
 }
@@ -77,10 +80,12 @@ impl Gateway {
         let listed = watch::Sender::new(list_tokens(&admin).await?);
         let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let nodes = watch::Sender::default();
+        let check_steps = watch::Sender::default();
         let shared = Arc::new(Shared {
             printed: tokens.map(|token| blake3::hash(token.as_bytes())).collect(),
             listed: listed.subscribe(),
             nodes: nodes.subscribe(),
+            check_steps: check_steps.subscribe(),
             requests,
             client: local_client()
                 .read_timeout(NODE_SILENCE_MAX)
@@ -90,7 +95,7 @@ impl Gateway {
 
         let routes = Router::new()
             .route("/dev/step", post(step))
-            .route("/dev/check", post(check))
+            .route("/dev/check", post(check).get(list_check_steps))
             .route("/dev/nodes", get(list_nodes))
             .route("/v1/{*path}", get(forward))
             .route("/ratoon.v1.{service}/{method}", post(forward))
@@ -110,11 +115,15 @@ impl Gateway {
         let mut tasks = JoinSet::new();
         tasks.spawn(serving.map_err(|error| failed(error.cause))?);
         tasks.spawn(follow_tokens(admin, listed));
-        Ok((Gateway { address, nodes, _tasks: tasks }, queue))
+        Ok((Gateway { address, nodes, check_steps, _tasks: tasks }, queue))
     }
 
     pub fn publish(&self, nodes: Vec<DevNode>) {
         self.nodes.send_replace(nodes);
+    }
+
+    pub fn publish_check_steps(&self, steps: Vec<String>) {
+        self.check_steps.send_replace(steps);
     }
 }
 
@@ -216,6 +225,14 @@ async fn step(
 async fn check(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<Response, Problem> {
     shared.authenticate(&headers)?;
     shared.ask(None).await
+}
+
+async fn list_check_steps(
+    State(shared): State<Arc<Shared>>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    shared.authenticate(&headers)?;
+    Ok(document(&json!({"steps": *shared.check_steps.borrow()})))
 }
 
 async fn list_nodes(

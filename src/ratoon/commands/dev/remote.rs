@@ -1,6 +1,8 @@
 //! The subcommands of `dev`: each sends one request to the gateway of the running cluster.
 
+use std::convert::Infallible;
 use std::path::Path;
+use std::time::Duration;
 
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
@@ -8,11 +10,14 @@ use ratoon_cli::node_commands::steps::Step;
 use ratoon_client::Profile;
 use ratoon_core::types::{Code, Failure};
 use ratoon_runner::Report;
+use reqwest::Method;
 use serde_json::Value;
 
 use super::directory::{Credentials, credentials_of};
 use super::gateway::local_client;
 use crate::commands::chaos::{present, require_writable};
+
+const STEPS_EVERY: Duration = Duration::from_millis(200);
 
 pub async fn step(context: &Context, step: Step) -> Result<(), CliError> {
     let credentials = find_cluster(context)?;
@@ -20,7 +25,7 @@ pub async fn step(context: &Context, step: Step) -> Result<(), CliError> {
         context.output.note(&format!("waiting until a transfer is at {percent}%"));
     }
 
-    let done = post(context, &credentials, "step", step.to_string()).await?;
+    let done = ask(context, &credentials, Method::POST, "step", step.to_string()).await?;
     let message = done["message"].as_str().unwrap_or_default().to_owned();
     context.output.result(done, &message)
 }
@@ -28,11 +33,28 @@ pub async fn step(context: &Context, step: Step) -> Result<(), CliError> {
 pub async fn check(context: &Context, page: Option<&Path>) -> Result<(), CliError> {
     let credentials = find_cluster(context)?;
     page.map_or(Ok(()), require_writable)?;
-    context.output.note("healing all nodes, waiting for their transfers, and checking");
+    context.output.note("healing all nodes, and waiting for their transfers");
 
-    let answer = post(context, &credentials, "check", String::new()).await?;
+    let answer = tokio::select! {
+        answer = ask(context, &credentials, Method::POST, "check", String::new()) => answer?,
+        never = print_steps(context, &credentials) => match never {},
+    };
     let report: Report = serde_json::from_value(answer).map_err(CliError::defect)?;
     present(context, &report, report.summary(), page)
+}
+
+async fn print_steps(context: &Context, credentials: &Credentials) -> Infallible {
+    let mut printed = 0;
+    loop {
+        tokio::time::sleep(STEPS_EVERY).await;
+        // If the gateway fails, the check itself reports that.
+        let running = ask(context, credentials, Method::GET, "check", String::new()).await;
+        let running = running.unwrap_or_default();
+        for step in running["steps"].as_array().into_iter().flatten().skip(printed) {
+            context.output.note(step.as_str().unwrap_or_default());
+            printed += 1;
+        }
+    }
 }
 
 /// Finds the credentials of the running `ratoon dev`. The profile `default` may belong to a real
@@ -53,9 +75,10 @@ fn find_cluster(context: &Context) -> Result<Credentials, CliError> {
     ))
 }
 
-async fn post(
+async fn ask(
     context: &Context,
     credentials: &Credentials,
+    method: Method,
     path: &str,
     body: String,
 ) -> Result<Value, CliError> {
@@ -67,7 +90,7 @@ async fn post(
     let address = credentials.gateway.ok_or_else(|| silent("it has no gateway"))?;
     let client = local_client().build().map_err(CliError::defect)?;
     let mut request = client
-        .post(format!("http://{address}/dev/{path}"))
+        .request(method, format!("http://{address}/dev/{path}"))
         .bearer_auth(&credentials.token)
         .body(body);
     if let Some(timeout) = context.global.timeout {

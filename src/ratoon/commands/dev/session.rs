@@ -179,10 +179,33 @@ impl<'a> Session<'a> {
 
     async fn check(&self, gateway: &Gateway) -> Result<Report, StepError> {
         let mut audit = self.audit.lock().await;
+        let timeline = self.controls.cluster().await.timeline.clone();
+        let earlier = timeline.events().len();
+        let publishing = async {
+            loop {
+                let steps = timeline.events().into_iter().skip(earlier).map(|event| event.text);
+                gateway.publish_check_steps(steps.collect());
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+
+        let report = tokio::select! {
+            report = self.heal_and_check(gateway, &mut audit) => report,
+            never = publishing => never,
+        };
+        gateway.publish_check_steps(Vec::new());
+        report
+    }
+
+    async fn heal_and_check(
+        &self,
+        gateway: &Gateway,
+        audit: &mut Option<Audit>,
+    ) -> Result<Report, StepError> {
         self.controls.heal().await?;
         // The console must find a node for as long as the check takes.
         gateway.publish(self.nodes().await.map_err(anyhow::Error::from)?);
-        self.start_clients(&mut audit).await?;
+        self.start_clients(audit).await?;
         let settled = self.controls.settle().await;
         let mut cluster = self.controls.cluster().await;
         cluster.note_error("wait for the transfers", settled);
