@@ -3,12 +3,14 @@
 //! The connection stalls just before that poll. The same client then writes over another connection, and only
 //! afterwards does the node get the stalled request. It must change nothing, and nothing may stay held.
 
+mod connect;
 mod methods;
 mod order;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -43,7 +45,12 @@ struct Trial {
     has_finished: Cell<bool>,
     proxy: Arc<TcpProxy>,
     client: Client,
-    /// A copy of `client` that bypasses the proxy.
+    scene: Scene,
+}
+
+/// What a cancelled call works on.
+struct Scene {
+    /// It bypasses the proxy. In a trial, it is a copy of `client`.
     direct: Client,
     namespace: Name,
     /// Has the record `k` and the tag `v1`.
@@ -79,18 +86,15 @@ fn cloning(source: &CollectionName, target: &CollectionName) -> CloneCollection 
     }
 }
 
-impl Trial {
-    async fn prepare(&self) {
-        self.client.create_namespace(&self.namespace).await.unwrap();
-        self.client.create_collection(&self.items).await.unwrap();
-        self.client.put(&self.items, "k", "1").await.unwrap();
-        let tag =
-            CreateTag { collection: self.items.clone(), tag: name("v1"), revision: Revision::Now };
-        self.client.create_tag(&tag).await.unwrap();
-        self.client.clone_collection(&cloning(&self.items, &self.clone)).await.unwrap();
-        self.client.put(&self.clone, "k", "2").await.unwrap();
-    }
+impl Deref for Trial {
+    type Target = Scene;
 
+    fn deref(&self) -> &Scene {
+        &self.scene
+    }
+}
+
+impl Trial {
     /// Cancels a future, and checks the order of writes. Returns its output if it has finished before.
     async fn cancel<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut output = None;
@@ -132,6 +136,24 @@ impl Trial {
         self.proxy.deliver_up_to(u64::MAX);
         self.client.list_nodes().await.unwrap();
         assert_eq!(self.observe().await, expected, "{} after poll {polls}", self.method);
+    }
+}
+
+impl Scene {
+    async fn prepare(client: &Client, direct: &Client, namespace: &str) -> Scene {
+        let collection = |name| CollectionName::parse(namespace, name).unwrap();
+        let items = collection(ratoon_api::testing::COLLECTION);
+        let clone = collection("clone");
+        let namespace = name(namespace);
+
+        client.create_namespace(&namespace).await.unwrap();
+        client.create_collection(&items).await.unwrap();
+        client.put(&items, "k", "1").await.unwrap();
+        let tag = CreateTag { collection: items.clone(), tag: name("v1"), revision: Revision::Now };
+        client.create_tag(&tag).await.unwrap();
+        client.clone_collection(&cloning(&items, &clone)).await.unwrap();
+        client.put(&clone, "k", "2").await.unwrap();
+        Scene { direct: direct.clone(), namespace, items, clone, vacant: collection("vacant") }
     }
 
     async fn observe(&self) -> String {
@@ -190,21 +212,14 @@ async fn cancel_every_method(cluster: &Cluster) {
         let direct = client.pinned(&node).unwrap();
         for polls in 1.. {
             println!("{method}, poll {polls}");
-            let namespace = format!("trial-{number}-{polls}");
-            let collection = |name| CollectionName::parse(&namespace, name).unwrap();
             let trial = Trial {
                 method,
                 polls,
                 has_finished: Cell::new(false),
                 proxy: proxy.clone(),
                 client: client.clone(),
-                direct: direct.clone(),
-                namespace: name(&namespace),
-                items: collection(ratoon_api::testing::COLLECTION),
-                clone: collection("clone"),
-                vacant: collection("vacant"),
+                scene: Scene::prepare(&client, &direct, &format!("trial-{number}-{polls}")).await,
             };
-            trial.prepare().await;
             timeout(PATIENCE, run(&trial)).await.expect("it hangs");
             timeout(PATIENCE, trial.wait_until_nothing_is_held())
                 .await
