@@ -16,6 +16,22 @@ from proxies import chromium_page, nginx_certificate, start_nginx
 
 EXAMPLE = "docs/examples/typescript"
 DEMO = "default/demo"
+# It runs before the example. Before each of its calls, another holder tries to get the lock, and returns it at once.
+CONTENDER = """{
+    const send = fetch;
+    const lock = `${process.env.URL}/v1/locks/default/demo/alice`;
+    const headers = { Authorization: `Bearer ${process.env.TOKEN}` };
+    globalThis.fetch = async (url, request) => {
+        const method = url.split("/").at(-1);
+        if (method === "Watch") return send(url, request);
+
+        const answer = await send(lock, { method: "POST", headers });
+        if (answer.ok) await send(`${lock}?fence=${(await answer.json()).fence}`, { method: "DELETE", headers });
+        console.log({ 200: "free", 412: "held" }[answer.status] ?? answer.status, "before", method);
+        return send(url, request);
+    };
+}"""
+LOCKED = ["free before AcquireLock", "held before Put", "held before AcquireLock", "held before ReleaseLock", "free before Scan"]
 
 
 def run(directory: Path, *line: str) -> None:
@@ -42,7 +58,7 @@ class Writer:
         self.cluster = cluster
         self.printed = printed
         self.numbers = itertools.count()
-        self.expected = ["scanned alice"]
+        self.expected = [*LOCKED, "scanned alice"]
         self.assert_caught_up()
 
     def write(self) -> None:
@@ -68,10 +84,10 @@ def test_the_example_gets_every_event_once_and_in_order_through_a_rolling_restar
     url = start_nginx(lab, cluster.nodes)
     environment = {"URL": f"{url}/ratoon", "TOKEN": cluster.token, "NODE_EXTRA_CA_CERTS": str(nginx_certificate(lab))}
     output = cluster.directory / "example.log"
-    lab.spawn(["node", "--no-warnings", directory / "dist/example.js"], output, environment)
+    (directory / "contender.cjs").write_text(CONTENDER)
+    lab.spawn(["node", "--no-warnings", "--require", directory / "contender.cjs", directory / "dist/example.js"], output, environment)
     writer = Writer(cluster, lambda: output.read_text().split("\n")[:-1])
     assert json.loads(cluster.ok(f"get {DEMO} alice")) == {"age": 33}
-    assert json.loads(cluster.nodes[0].call(f"GET /v1/locks/{DEMO}"))["locks"] == []
 
     for node in cluster.nodes:
         node.signal(signal.SIGTERM)
@@ -101,6 +117,7 @@ def test_the_example_follows_the_watch_in_chromium_through_a_restart_of_all_node
             addEventListener("error", (event) => printed.push(event.message));
         }"""
         page.evaluate(prepare, {"URL": url, "TOKEN": cluster.token})
+        page.add_script_tag(content=CONTENDER)
         page.add_script_tag(path=directory / "bundle.js", type="module")
         writer = Writer(cluster, lambda: page.evaluate("printed"))
         writer.write()
@@ -109,8 +126,21 @@ def test_the_example_follows_the_watch_in_chromium_through_a_restart_of_all_node
         with page.expect_response(lambda response: response.status == 503):
             for node in cluster.nodes:
                 node.stop()
+
+        # The browser is cut off during these writes, so only its cursor can bring them.
+        page.route("**/Watch", lambda route: route.abort())
         for node in cluster.nodes:
             node.launch()
         for _ in range(3):
             writer.write()
+        assert writer.printed() == writer.expected[:-3]
+        page.unroute("**/Watch")
         writer.assert_caught_up()
+
+        # The stream is open again, and nginx must pass each event on at once.
+        requests = []
+        page.on("request", lambda request: requests.append(request.url))
+        for _ in range(3):
+            writer.write()
+            writer.assert_caught_up()
+        assert requests == []
