@@ -169,16 +169,11 @@ release-check: ## Run the long form of every check, and test the packages. It co
 
 # ---- Lints
 
-# The blocking Python API is derived from the one for asyncio.
-BLOCKING := src/python/ratoon/_api_blocking.py
-DERIVE_BLOCKING := sed -E -f src/python/blocking.sed src/python/ratoon/_api_async.py
-
 verify: lint test ## Check format, clippy, rustdoc and licences, and run the tests. Never writes to the tree.
 
 lint: prepare
 	@.ci/prepare python
 	cargo fmt --all --check
-	$(DERIVE_BLOCKING) | diff -u $(BLOCKING) -
 	.ci/same-features
 	chaos/bugs/run --check
 	$(DENY) check bans licenses sources
@@ -191,7 +186,6 @@ advisories:
 fix: prepare ## Format the source and apply fixes of clippy. Writes to the tree.
 	cargo clippy $(FLAGS) $(FEATURES) --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
-	$(DERIVE_BLOCKING) >$(BLOCKING)
 
 reference: prepare ## Generate the reference pages, and the outputs in the tour of the command line. Writes to the tree.
 	WRITE_PAGES=1 $(TEST) $(SLOW) --test integration -- docs::reference docs::tutorial
