@@ -145,8 +145,12 @@ impl Lock {
         self.holder.target.name.guard(self.holder.fence)
     }
 
-    /// Whether the lock was released or could not be renewed in time. This becomes true before another
-    /// process can acquire the lock, and stays true.
+    /// Whether the lock was released, or a renewal was refused or came too late. It then stays true.
+    ///
+    /// If the lock expires, this becomes true before another process can acquire it. But the lock is
+    /// free at once if an owner breaks it, its collection is dropped, or its client is disabled. This
+    /// then stays false until the next renewal, usually for up to a quarter of the TTL. Meanwhile only
+    /// [`guard`](Lock::guard) and [`fence`](Lock::fence) exclude this holder.
     pub fn is_lost(&self) -> bool {
         // After a pause of the process, the task that renews the lock may not have run yet.
         if self.holder.time_left().is_zero() {

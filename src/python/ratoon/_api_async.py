@@ -839,7 +839,12 @@ class AsyncLock:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was released or not renewed in time. This is true before another process can acquire it."""
+        """Whether it was released, or a renewal was refused or came too late.
+
+        If the lock expires, this is true before another process can acquire it. But the lock is free at once if
+        an owner breaks it, its collection is dropped, or its client is disabled. This then stays false until the
+        next renewal, usually for up to a quarter of the TTL. Meanwhile only `guard` and `fence` exclude this holder.
+        """
         return self._lock.is_lost()
 
     async def release(self) -> bool:
