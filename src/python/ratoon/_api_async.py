@@ -624,6 +624,10 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
     ) -> AsyncWatch[V]:
         """Every change from now on, once and in order, across node failures (change data capture).
 
+        A record that is removed with others has no event of its own. So whoever keeps a copy must handle
+        ``"delete_range"``, ``"truncate"`` and ``"drop"``, too; see `Event`. After the event ``"drop"``, the watch
+        raises `NotFound`.
+
         Args:
             prefix: Only keys that begin with this.
             cursor: Resume an earlier watch of this prefix, from `Event.cursor` or from its own `cursor`.

@@ -1,6 +1,7 @@
 """Runs the programs of docs/examples."""
 
 import contextlib
+import functools
 import itertools
 import os
 import re
@@ -19,6 +20,8 @@ from support import DEADLINE_SECONDS, PROGRAM, ROOT, Http, command, wait_for
 import ratoon.dev
 
 EXAMPLES = ROOT / "docs/examples"
+TUTORIAL = (ROOT / "docs/tutorials/python.md").read_text()
+TUTORIAL_CODE = re.findall("```python\n(.*?)```", TUTORIAL, re.DOTALL)
 
 
 def output_of(*line, **variables):
@@ -31,15 +34,52 @@ def output_of(*line, **variables):
 
 def test_the_dataset_example_prints_what_its_page_shows(ratoon_cluster):
     printed = output_of(sys.executable, EXAMPLES / "dataset.py", RATOON_CONFIG_DIR=ratoon_cluster.config_dir)
-    assert printed.count("\n") == 3 and printed in (ROOT / "docs/tutorials/python.md").read_text()
+    assert printed.count("\n") == 3 and printed in (ROOT / "docs/guides/branches.md").read_text()
 
 
-def test_the_python_tutorial_runs_and_prints_what_it_shows():
-    page = (ROOT / "docs/tutorials/python.md").read_text()
-    program = "".join(re.findall("```python\n(.*?)```", page, re.DOTALL))
-    shown = "".join(re.findall("```\n\n```\n(.*?)```", page, re.DOTALL))
+@pytest.mark.parametrize("profile", ["default", "app"])
+def test_the_python_tutorial_prints_what_it_shows_to_an_administrator_and_with_the_grant_write(profile):
+    program = "".join(TUTORIAL_CODE)
+    shown = "".join(re.findall("```\n\n```\n(.*?)```", TUTORIAL, re.DOTALL))
     with ratoon.dev.cluster() as cluster:
-        assert output_of(sys.executable, "-c", program, RATOON_CONFIG_DIR=cluster.config_dir) == shown != ""
+        if profile == "app":
+            command(cluster, "client", "create", "app", "--grant=default=write")
+            [listed] = re.findall(r"With the grant `write`, an owner must first create the collections:(.*?)\.", TUTORIAL, re.DOTALL)
+            for name in re.findall("`(.*?)`", listed):
+                cluster.connect()[name].create()
+        printed = output_of(sys.executable, "-c", program, RATOON_CONFIG_DIR=cluster.config_dir, RATOON_PROFILE=profile)
+        assert printed == shown != ""
+
+
+def test_the_cache_of_the_tutorial_follows_every_kind_of_deletion(db, items):
+    recipe, cache = {}, {}
+    exec(next(code for code in TUTORIAL_CODE if "def apply(" in code).partition("\n\n")[0], recipe)
+    first = items.put("a", 0)
+    watch = items.watch(content=True)
+
+    def follow_until(is_last):
+        while True:
+            recipe["apply"](cache, event := watch.poll(DEADLINE_SECONDS))
+            if is_last(event):
+                return
+
+    deletions = [
+        lambda: items.delete("a"),
+        *(functools.partial(db.api.delete_range, collection=items.name, start=start, end=end)
+          for start, end in [(b"b", b"d"), (b"", b"b"), (b"c", b""), (b"", b"")]),
+        lambda: items.restore(first),
+    ]  # fmt: skip
+    for delete in deletions:
+        items.load((key, 1) for key in "abcd")
+        delete()
+        version = items.put("marker", 1)
+        follow_until(lambda event: event.index == version)
+        assert cache == dict(items) and len(cache) < 5
+
+    items.drop()
+    with pytest.raises(ratoon.NotFound):
+        follow_until(lambda event: False)
+    assert cache == {}
 
 
 def test_the_plugin_gives_each_test_a_clone_and_leaves_none(ratoon_cluster, admin):
