@@ -356,7 +356,7 @@ pub(super) struct VersionPage {
     cursor: Option<String>,
 }
 
-pub(super) async fn history(
+pub(super) async fn log(
     call: Call,
     options: v1::HistoryRequest,
     (): (),

@@ -35,8 +35,8 @@ pub(super) fn all() -> Vec<Route> {
 
         Route::new("GET /v1/records/{namespace}/{collection}", ScanRequest::METHOD, records::scan)
             .named("scan", "One page of records, in key order."),
-        Route::new("GET /v1/history/{namespace}/{collection}/{key}", HistoryRequest::METHOD, records::history)
-            .named("history", "One page of the versions of a record."),
+        Route::new("GET /v1/log/{namespace}/{collection}/{key}", HistoryRequest::METHOD, records::log)
+            .named("log", "One page of the versions of a record."),
 
         Route::new("GET /v1/files/{namespace}/{collection}/{key}", ReadFileRequest::METHOD, content::get)
             .named("getFile", "Read the content of a file, or a value.").headers(READ),

@@ -12,7 +12,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use ratoon_api::diff::CollectionChanges;
 use ratoon_api::rpc::METHODS;
-use ratoon_api::types::{Code, parse_watch_cursor};
+use ratoon_api::types::{Code, MergeOptions, parse_watch_cursor};
 use ratoon_client::import::Options;
 use ratoon_client::{
     Client, CollectionName, Consistency, Failure, File, HistoryOptions, KeyBounds, Name, Profile,
@@ -40,6 +40,15 @@ pub struct Connection {
 /// Where a watch starts: a revision, the index of the last handled event, and a cursor. Each one
 /// that is present overrides those before it.
 type WatchStart = (RevisionArgument, Option<u64>, Option<String>);
+
+/// `Diff` of `ratoon/_types.py`.
+#[derive(FromPyObject)]
+struct DiffArgument {
+    base: Option<(String, RevisionArgument)>,
+    revert: u64,
+    restore: Option<RevisionArgument>,
+    keys_only: bool,
+}
 
 /// The keys of a scan: prefix, start and end.
 #[derive(FromPyObject)]
@@ -74,6 +83,31 @@ fn connect(
 
 fn namespace(text: &str) -> Result<Name, Failure> {
     Name::parse("namespace", text)
+}
+
+/// Returns the clone of a merge, and the options with its direction: the target may be a clone of
+/// `from`, instead of its source.
+async fn directed(
+    client: &Client,
+    from: Scope,
+    options: MergeOptions,
+) -> Result<(Scope, MergeOptions), Failure> {
+    let Some(target) = options.target.clone() else { return Ok((from, options)) };
+    let source = match target.collection() {
+        Some(name) => {
+            let collection = client.describe_collection(&name).await?.collection;
+            collection.and_then(|it| it.origin?.name).map(|source| source.to_string())
+        }
+        None => {
+            let mut namespaces = client.list_namespaces().await?.into_iter();
+            namespaces.find(|it| it.name == target.namespace.as_str()).and_then(|it| it.source)
+        }
+    };
+
+    if source == Some(from.to_string()) {
+        return Ok((target, MergeOptions { update: true, ..options }));
+    }
+    Ok((from, options))
 }
 
 impl Connection {
@@ -126,14 +160,14 @@ impl Connection {
 #[pymethods]
 impl Connection {
     /// Connects to a cluster. `profile` is a name, or the path of a file if it contains a slash or
-    /// ends with `.toml`.
+    /// ends with `.toml`. Without `stale_min_index`, reads are linearizable.
     #[new]
     fn new(
         py: Python<'_>,
         profile: &str,
         config_directory: Option<PathBuf>,
         timeout_ms: u64,
-        is_stale: bool,
+        stale_min_index: Option<u64>,
     ) -> PyResult<Connection> {
         let open = || {
             let profile_path = match profile.contains('/') || profile.ends_with(".toml") {
@@ -150,11 +184,8 @@ impl Connection {
             let profile_path = std::path::absolute(&profile_path).unwrap_or(profile_path);
 
             let timeout = Duration::from_millis(timeout_ms);
-            let consistency = if is_stale {
-                Consistency::Stale { min_index: 0 }
-            } else {
-                Consistency::Linearizable
-            };
+            let consistency = stale_min_index
+                .map_or(Consistency::Linearizable, |min_index| Consistency::Stale { min_index });
             Ok(Connection {
                 client: Mutex::new(connect(&profile_path, timeout, consistency)?),
                 profile_path,
@@ -238,11 +269,18 @@ impl Connection {
         })
     }
 
-    fn history(&self, collection: &str, key: Vec<u8>, at: RevisionArgument) -> Call {
+    fn versions(
+        &self,
+        collection: &str,
+        key: Vec<u8>,
+        at: RevisionArgument,
+        keys_only: bool,
+    ) -> Call {
         self.call_on(collection, move |client, name| async move {
             let options = HistoryOptions {
                 key: key.into(),
                 revision: at.parse()?,
+                keys_only,
                 ..HistoryOptions::default()
             };
             Ok(Items::of(client.history(&name, options)))
@@ -342,29 +380,21 @@ impl Connection {
         })
     }
 
-    /// Starts a diff. With `from`, it compares that with `scope`, and uses only the revision of
-    /// `merge`. Otherwise it previews the revert of `revert_index`, or the merge if that is 0.
-    fn diff(
-        &self,
-        scope: &str,
-        from: Option<(String, RevisionArgument)>,
-        merge: MergeArgument,
-        prefix: Vec<u8>,
-        revert_index: u64,
-    ) -> Call {
+    fn diff(&self, scope: &str, of: DiffArgument, merge: MergeArgument, prefix: Vec<u8>) -> Call {
         self.call_in(scope, move |client, scope| async move {
+            let DiffArgument { base, revert, restore, keys_only } = of;
             let options = merge.parse()?;
-            let diff = match from {
-                Some((from, at)) => client.diff(
-                    (from.parse::<Scope>()?, &at.parse()?),
-                    (scope, &options.revision),
-                    false,
-                ),
-                None if revert_index > 0 => {
-                    client.diff_of_revert(&scope, revert_index, &options.rules, false)
-                }
-                None => client.diff_of_merge(scope, &options, false),
+            let diff = if let Some((base, at)) = base {
+                let base = (base.parse::<Scope>()?, &at.parse()?);
+                client.diff(base, (scope, &options.revision), keys_only)
+            } else if let Some(at) = restore {
+                client.diff_of_restore(&scope, &at.parse()?.into(), keys_only)
+            } else if revert > 0 {
+                client.diff_of_revert(&scope, revert, &options.rules, keys_only)
+            } else {
+                client.diff_of_merge(scope, &options, keys_only)
             };
+
             let state = (diff.within(&KeyBounds::of_prefix(prefix)), CollectionChanges::default());
             Ok(Items::of_pages(stream::try_unfold(state, |(mut diff, mut changes)| async move {
                 let Some(page) = diff.next().await? else { return Ok(None) };
@@ -376,7 +406,8 @@ impl Connection {
 
     fn merge(&self, scope: &str, merge: MergeArgument) -> Call {
         self.call_in(scope, move |client, scope| async move {
-            Ok(client.merge(scope, merge.parse()?).await?.changed)
+            let (clone, options) = directed(&client, scope, merge.parse()?).await?;
+            Ok(client.merge(clone, options).await?.changed)
         })
     }
 

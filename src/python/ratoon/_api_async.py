@@ -24,6 +24,7 @@ from ._types import (
     JSON,
     NOW,
     Codec,
+    Diff,
     Difference,
     Duration,
     Event,
@@ -45,6 +46,8 @@ from ._types import (
     native_revision,
     optional_milliseconds,
     revision_message,
+    settings_message,
+    ttl_change,
     ttl_field,
 )
 
@@ -64,6 +67,7 @@ def connect(
     namespace: str | None = None,
     timeout: Duration = 30,
     stale: bool = False,
+    min_index: int = 0,
 ) -> AsyncClient:
     """A client of a cluster. It connects on its first call. One is enough for all threads and forks.
 
@@ -74,6 +78,7 @@ def connect(
         namespace: What a collection name without a slash belongs to. By default ``$RATOON_NAMESPACE``, or ``default``.
         timeout: The time for one call with all its retries and failovers. A write is executed once.
         stale: Read the state of any node that responds, even without a quorum. It may lack recent writes.
+        min_index: With `stale`, read only a state that includes this index, such as the version of a write.
 
     Raises:
         InvalidArgument: The profile is missing or malformed.
@@ -82,7 +87,7 @@ def connect(
     if "://" in chosen:
         raise invalid("connect takes a profile, not a URL", "`ratoon client create NAME` writes a profile")
     namespace = namespace or os.environ.get("RATOON_NAMESPACE") or "default"
-    connection = Connection(chosen, config_dir, milliseconds(timeout), stale)
+    connection = Connection(chosen, config_dir, milliseconds(timeout), min_index if stale else None)
     connection.has_default_profile = not profile and not config_dir
     return AsyncClient(connection, namespace)
 
@@ -153,21 +158,32 @@ class AsyncScope(Generic[V]):
         prefix: Key = "",
         update: bool = False,
         revert: int = 0,
+        restore: Revision | None = None,
+        on_conflict: Side | None = None,
+        resolve: Mapping[str, Side] | None = None,
         by_field: bool = False,
+        keys_only: bool = False,
     ) -> AsyncIterator[Difference[V]]:
-        """The records that differ from `base`, in key order.
+        """The records that differ from `base`, in key order. Without `base`: what `merge` would change.
 
-        Without `base`: what `merge` would change, or with `update`, what `update_from_source` would.
-        With `revert`: what a revert of that index would.
+        `on_conflict`, `resolve` and `by_field` are those of the merge or the revert.
+
+        Args:
+            update: The other direction: what a merge of its source would change in this clone.
+            revert: What a revert of this index would change.
+            restore: What a restore of this revision would change.
+            keys_only: Do not transfer the values, so the `data` of the records is empty.
         """
-        if base is not None and (update or by_field):
-            raise invalid("a diff against a base has no merge options", "omit the base")
-        if revert and (base is not None or update):
-            raise invalid("the diff of a revert has no other side", "omit `base` and `update`")
+        if sum([base is not None, update, revert != 0, restore is not None]) > 1:
+            raise invalid("a diff shows only one thing", "pass one of `base`, `update`, `revert` and `restore`")
+        if (base is not None or restore is not None) and (on_conflict or resolve or by_field):
+            raise invalid("this diff has no conflicts", "omit `on_conflict`, `resolve` and `by_field`")
+
         other = None if base is None else (base._scope, base._revision)
-        options = self._merge(update, None, None, by_field)
+        of = Diff(other, revert, None if restore is None else native_revision(restore), keys_only)
+        options = self._merge(on_conflict, resolve, by_field)._replace(update=update)
         return AsyncRows(
-            lambda: self._connection.native.diff(self._scope, other, options, encode_key(prefix), revert),
+            lambda: self._connection.native.diff(self._scope, of, options, encode_key(prefix)),
             lambda fields: _types.difference_of(fields, self._codec),
         )
 
@@ -177,39 +193,30 @@ class AsyncScope(Generic[V]):
         *,
         resolve: Mapping[str, Side] | None = None,
         by_field: bool = False,
-        into: str | None = None,
+        into: AsyncScope[Any] | str | None = None,
         if_unchanged_since: Revision | None = None,
         message: str = "",
         author: str = "",
     ) -> int:
         """Merges the changes of this clone into its source, atomically. Returns their number.
 
+        To update a clone, merge in the other direction: ``source.merge(into=clone)``. In both directions,
+        ``"ours"`` is the target.
+
         Args:
             on_conflict: For the records that both have changed. Without a choice, they raise `MergeConflict`.
             resolve: Choices for single keys; in a namespace, for ``COLLECTION/KEY``, and for ``COLLECTION/``
                 if one side has dropped or renamed it.
             by_field: Merge JSON objects field by field. A choice then affects only fields that both have changed.
-            into: Raise `ConditionFailed` unless the source has this full name.
-            if_unchanged_since: Raise `ConditionFailed` if the source has changed after this revision.
+            into: The target, or its full name: the source, or a clone. Any other raises an error.
+            if_unchanged_since: Raise `ConditionFailed` if the target has changed after this revision.
             message: A message for the commit history (`log`).
             author: The author to record, if the client's name does not identify them.
         """
         since = None if if_unchanged_since is None else native_revision(if_unchanged_since)
-        options = self._merge(False, on_conflict, resolve, by_field)
-        options = options._replace(into=into, if_unchanged_since=since, note=(message, author))
-        return await run(self._connection.native.merge(self._scope, options))
-
-    async def update_from_source(
-        self,
-        on_conflict: Side | None = None,
-        *,
-        resolve: Mapping[str, Side] | None = None,
-        by_field: bool = False,
-        message: str = "",
-        author: str = "",
-    ) -> int:
-        """Like `merge`, in the other direction: ``"ours"`` is this clone."""
-        options = self._merge(True, on_conflict, resolve, by_field)._replace(note=(message, author))
+        target = into._scope if isinstance(into, AsyncScope) else into
+        options = self._merge(on_conflict, resolve, by_field)
+        options = options._replace(into=target, if_unchanged_since=since, note=(message, author))
         return await run(self._connection.native.merge(self._scope, options))
 
     async def revert(
@@ -228,7 +235,7 @@ class AsyncScope(Generic[V]):
         """
         if self._revision != NOW:
             raise invalid("an earlier revision cannot be changed", "call `revert` without `at`")
-        options = self._merge(False, on_conflict, resolve, by_field)._replace(note=(message, author))
+        options = self._merge(on_conflict, resolve, by_field)._replace(note=(message, author))
         return await run(self._connection.native.revert(self._scope, index, options))
 
     async def restore(
@@ -244,12 +251,12 @@ class AsyncScope(Generic[V]):
         at = NOW if revision is None else native_revision(revision)
         return await run(self._connection.native.restore(self._scope, at, encode_key(prefix), (message, author)))
 
-    def _merge(self, update: bool, side: Side | None, resolve: Mapping[str, Side] | None, by_field: bool) -> Merge:
+    def _merge(self, side: Side | None, resolve: Mapping[str, Side] | None, by_field: bool) -> Merge:
         resolutions: list[tuple[str, bytes, str]] = []
         for name, take in (resolve or {}).items():
             collection, _, key = ("", "", name) if "/" in self._scope else name.partition("/")
             resolutions.append((collection, encode_key(key), take))
-        return Merge(self._revision, update, side, resolutions, by_field)
+        return Merge(self._revision, False, side, resolutions, by_field)
 
     def log(self) -> AsyncIterator[LogEntry]:
         """The tags, and the changes that `revert` can undo, newest first."""
@@ -354,9 +361,29 @@ class AsyncClient(AsyncScope[Any]):
         )
         return AsyncNamespaceClone(self._connection, name)
 
-    async def expire(self, ttl: Duration | None) -> None:
-        """Lets this cloned namespace expire after `ttl` from now on; None: never."""
-        await self.api.configure_namespace(namespace=self.namespace, ttl_ms=ttl_field(ttl))
+    async def set(
+        self,
+        *,
+        ttl: Duration | None | EllipsisType = ...,
+        quota: int | None = None,
+        protected: bool | None = None,
+        file_store: str | None = None,
+    ) -> None:
+        """Changes the given settings of the namespace, like ``ratoon namespace set``.
+
+        Args:
+            ttl: Only for a clone: it is purged this long from now; None: never.
+            quota: The bytes that it may store; 0: no limit.
+            protected: Whether it changes only by merges and reverts.
+            file_store: Where the content of new files is stored, like ``s3://bucket/prefix``; empty: on the nodes.
+        """
+        await self.api.configure_namespace(
+            namespace=self.namespace,
+            ttl_ms=ttl_change(ttl),
+            quota_bytes=quota,
+            is_protected=protected,
+            file_store=file_store,
+        )
 
     def batch(self, guard: AsyncLock | EllipsisType = ...) -> AsyncBatch:
         """Collects writes, and executes them atomically when its context ends without an exception.
@@ -412,13 +439,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
             content_type: The type of records that are written without one.
             schema_label: The name of the schema that values follow, for readers.
         """
-        settings: v1.CollectionSettings = {
-            "history_ms": optional_milliseconds(history),
-            "undo_ms": optional_milliseconds(undo),
-            "value_bytes_max": value_bytes_max,
-            "content_type": content_type,
-            "schema_label": schema_label,
-        }
+        settings = settings_message(history, undo, value_bytes_max, content_type, schema_label)
         try:
             await self.api.create_collection(collection=self._changeable_name(), settings=settings)
         except AlreadyExists:
@@ -430,6 +451,23 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
             except NotFound:
                 raise refusal from None
         return self
+
+    async def set(
+        self,
+        *,
+        ttl: Duration | None | EllipsisType = ...,
+        history: Duration | None = None,
+        undo: Duration | None = None,
+        value_bytes_max: int | None = None,
+        content_type: str | None = None,
+        schema_label: str | None = None,
+    ) -> None:
+        """Changes the given settings, like ``ratoon collection set``. `create` explains them.
+
+        Only a clone has a `ttl`: it is purged this long from now; None: never.
+        """
+        settings = settings_message(history, undo, value_bytes_max, content_type, schema_label)
+        await self.api.configure_collection(collection=self._changeable_name(), settings=settings, ttl_ms=ttl_change(ttl))
 
     async def drop(self, *, detach_clones: bool = False, purge: bool = False) -> None:
         """Drops the collection. If it has clones, that needs `detach_clones`; they keep their records.
@@ -607,9 +645,20 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         bounds = (encode_key(prefix), encode_key(start), encode_key(end))
         return await run(self._native.count(self.name, self._revision, bounds))
 
-    def history(self, key: Key) -> AsyncIterator[Version[V]]:
-        """The versions of a key that the collection still keeps, the newest first."""
-        begin = partial(self._native.history, self.name, encode_key(key), self._revision)
+    @overload
+    def log(self) -> AsyncIterator[LogEntry]: ...
+
+    @overload
+    def log(self, key: Key, *, keys_only: bool = False) -> AsyncIterator[Version[V]]: ...
+
+    def log(self, key: Key | None = None, *, keys_only: bool = False) -> AsyncIterator[Any]:
+        """The tags, and the changes that `revert` can undo, newest first.
+
+        With a key: its versions that the collection still keeps. With `keys_only`, their `data` is empty.
+        """
+        if key is None:
+            return super().log()
+        begin = partial(self._native.versions, self.name, encode_key(key), self._revision, keys_only)
         return AsyncRows(begin, lambda fields: _types.version_of(fields, self._codec))
 
     async def watch(
@@ -677,21 +726,31 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         lock, fence = found
         return AsyncLock(lock, fence, self._write("check", key, fence))
 
-    async def clone(self, name: str | None = None, *, ttl: Duration | None = None) -> AsyncClone[V]:
+    async def clone(
+        self,
+        name: str | None = None,
+        *,
+        ttl: Duration | None = None,
+        history: Duration | None = None,
+        undo: Duration | None = None,
+        value_bytes_max: int | None = None,
+        content_type: str | None = None,
+        schema_label: str | None = None,
+    ) -> AsyncClone[V]:
         """A new collection with the same records, in constant time. `name` is random by default.
 
-        The clone is purged after `ttl`, and as a context manager at the end.
+        The clone is purged after `ttl`, and as a context manager at the end. It has the settings of its source,
+        except those that are given; `create` explains them.
         """
         namespace, _, own_name = self.name.partition("/")
         name = name or _unique(own_name)
         target = name if "/" in name else f"{namespace}/{name}"
         revision = revision_message(self._revision)
-        await self.api.create_clone(source=self.name, target=target, revision=revision, ttl_ms=ttl_field(ttl))
+        settings = settings_message(history, undo, value_bytes_max, content_type, schema_label)
+        await self.api.create_clone(
+            source=self.name, target=target, revision=revision, ttl_ms=ttl_field(ttl), settings=settings
+        )
         return AsyncClone(self._connection, target, self._codec)
-
-    async def expire(self, ttl: Duration | None) -> None:
-        """Lets this clone expire after `ttl` from now on; None: never."""
-        await self.api.configure_collection(collection=self._changeable_name(), ttl_ms=ttl_field(ttl))
 
 
 def _put(

@@ -138,6 +138,8 @@ class AsyncCollectionBase(Location[V]):
         content_type: str = "",
         metadata: dict[str, str] | None = None,
         ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
     ) -> AsyncFileWriter: ...
 
     async def open(
@@ -148,8 +150,15 @@ class AsyncCollectionBase(Location[V]):
         content_type: str = "",
         metadata: dict[str, str] | None = None,
         ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
     ) -> AsyncFileReader | AsyncFileWriter:
-        """Opens a file of any size. With ``"xb"``, closing raises `ConditionFailed` if the key exists."""
+        """Opens a file of any size. Closing a new one raises `ConditionFailed` unless the conditions hold, as in `put`.
+
+        ``"xb"`` is ``"wb"`` with ``if_exists=False``.
+        """
+        if mode != "wb" and (if_version, if_exists) != (None, None):
+            raise ValueError("only the mode 'wb' takes conditions")
         if mode == "rb":
             found = await run(self._native.open_reader(self.name, encode_key(key), self._revision))
             if found is None:
@@ -157,5 +166,5 @@ class AsyncCollectionBase(Location[V]):
             return AsyncFileReader(*found)
         if mode not in ("wb", "xb"):
             raise ValueError(f"the mode is 'rb', 'wb' or 'xb', not {mode!r}")
-        put = self._write("put", key, None, False if mode == "xb" else None, ttl_ms=optional_milliseconds(ttl))
+        put = self._write("put", key, if_version, False if mode == "xb" else if_exists, ttl_ms=optional_milliseconds(ttl))
         return AsyncFileWriter(self._native, await run(self._native.open_writer(self.name, content_type, metadata or {})), put)

@@ -140,23 +140,27 @@ class CollectionBase(Location[V]):
         content_type: str = "",
         metadata: dict[str, str] | None = None,
         ttl: Duration | None = None,
+        if_version: int | None = None,
+        if_exists: bool | None = None,
         newline: str | None = None,
     ) -> IO[Any]:
         """Opens a file of any size, like the built-in `open`. Text is UTF-8.
 
         With ``"r"`` or ``"rb"``, the file is seekable and shows one version. With ``"w"`` or ``"wb"``, it appears
-        when it is closed, and not at all if ``with`` ends by an exception. With ``"x"`` or ``"xb"``, closing
-        raises `ConditionFailed` if the key exists.
+        when it is closed, and not at all if ``with`` ends by an exception. Closing raises `ConditionFailed`
+        unless the conditions hold, as in `put`. ``"x"`` is ``"w"`` with ``if_exists=False``.
         """
         if mode not in ("r", "rb", "w", "wb", "x", "xb"):
             raise ValueError(f"the mode is 'r', 'w' or 'x', with or without 'b', not {mode!r}")
+        if mode[0] != "w" and (if_version, if_exists) != (None, None):
+            raise ValueError("only the modes 'w' and 'wb' take conditions")
         if mode[0] == "r":
             found = run(self._native.open_reader(self.name, encode_key(key), self._revision))
             if found is None:
                 raise self._not_found(key)
             reader = io.BufferedReader(_RawReader(*found), _BUFFER_BYTES)
             return reader if mode == "rb" else io.TextIOWrapper(reader, "utf-8", newline=newline)
-        put = self._write("put", key, None, False if mode[0] == "x" else None, ttl_ms=optional_milliseconds(ttl))
+        put = self._write("put", key, if_version, False if mode[0] == "x" else if_exists, ttl_ms=optional_milliseconds(ttl))
         writer = run(self._native.open_writer(self.name, content_type, metadata or {}))
         raw = _RawWriter(self._native, writer, put)
         binary = _BinaryWriter(raw, _BUFFER_BYTES)

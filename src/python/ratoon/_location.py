@@ -16,10 +16,12 @@ class Connection:
     current_test: ClassVar[str | None] = None
     """The clone to which the pytest plugin sends connections that name no profile."""
 
-    def __init__(self, profile: str, config_dir: str | os.PathLike[str] | None, timeout_ms: int, is_stale: bool) -> None:
-        self._handle = _native.Connection(profile, config_dir, timeout_ms, is_stale)
+    def __init__(
+        self, profile: str, config_dir: str | os.PathLike[str] | None, timeout_ms: int, stale_min_index: int | None
+    ) -> None:
+        self._handle = _native.Connection(profile, config_dir, timeout_ms, stale_min_index)
         self._timeout_ms = timeout_ms
-        self._is_stale = is_stale
+        self._stale_min_index = stale_min_index
         self._test = Connection.current_test
         self.has_default_profile = False
 
@@ -31,7 +33,7 @@ class Connection:
         return self._handle
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Connection, (str(self.native.profile_path()), None, self._timeout_ms, self._is_stale)
+        return Connection, (str(self.native.profile_path()), None, self._timeout_ms, self._stale_min_index)
 
 
 class Location(Generic[V]):

@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
+from types import EllipsisType
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from . import v1
@@ -247,6 +248,15 @@ class Merge(NamedTuple):
     note: tuple[str, str] = ("", "")
 
 
+class Diff(NamedTuple):
+    """What a diff shows, as the native module reads it. Without one of the first three, that is a merge."""
+
+    base: tuple[str, NativeRevision] | None
+    revert: int
+    restore: NativeRevision | None
+    keys_only: bool
+
+
 def encode_key(key: Key) -> bytes:
     if isinstance(key, str):
         return key.encode("utf-8", "surrogateescape")
@@ -296,6 +306,26 @@ def revision_message(revision: NativeRevision) -> v1.Revision | None:
 def ttl_field(ttl: Duration | None) -> int:
     """In a request, 0 means that it never expires."""
     return 0 if ttl is None else max(1, milliseconds(ttl))
+
+
+def ttl_change(ttl: Duration | None | EllipsisType) -> int | None:
+    return None if ttl is ... else ttl_field(ttl)
+
+
+def settings_message(
+    history: Duration | None,
+    undo: Duration | None,
+    value_bytes_max: int | None,
+    content_type: str | None,
+    schema_label: str | None,
+) -> v1.CollectionSettings:
+    return {
+        "history_ms": optional_milliseconds(history),
+        "undo_ms": optional_milliseconds(undo),
+        "value_bytes_max": value_bytes_max,
+        "content_type": content_type,
+        "schema_label": schema_label,
+    }
 
 
 def time_of(unix_ms: int) -> datetime:

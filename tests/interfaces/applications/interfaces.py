@@ -219,7 +219,7 @@ class Rest(Interface):
         return [record["key"] for record in self._call("GET records", prefix=prefix).json["records"]]
 
     def versions(self, key):
-        return [shown["version"] for shown in self._call("GET history", key).json["versions"]]
+        return [shown["version"] for shown in self._call("GET log", key).json["versions"]]
 
     def _rpc(self, method: str, **fields):
         answer = self.http.post(method, fields)
@@ -313,7 +313,7 @@ class Python(Interface):
 
     def versions(self, key):
         with self._open() as collection:
-            return [shown.version for shown in collection.history(key)]
+            return [shown.version for shown in collection.log(key)]
 
     def clone(self, name):
         self._call("clone", name)

@@ -118,7 +118,8 @@ class History:
         self.git("checkout", target)
         conflicts = self.git.begin_merge(commit)
         assert [found.key for found in clone.diff(update=is_update) if found.conflict] == conflicts
-        self.resolve(target, clone.update_from_source if is_update else clone.merge, conflicts)
+        merge = functools.partial(self.collections[commit].merge, into=clone) if is_update else clone.merge
+        self.resolve(target, merge, conflicts)
         self.revisions[name] = []
         self.merges += 1
         return target
@@ -230,7 +231,7 @@ class NamespaceHistory:
         before = self.records(target)
         self.git("checkout", target)
         conflicts = self.git.begin_merge(other)
-        merge = branch.merge if target == "main" else branch.update_from_source
+        merge = branch.merge if target == "main" else functools.partial(self.sides["main"].merge, into=branch)
         if not self.conclude(target, merge, branch.diff(update=target == "branch"), conflicts):
             self.branch()
         elif target == "main" and self.records(target) != before:

@@ -37,14 +37,39 @@ def test_a_clone_takes_over_the_changes_of_its_source_by_field_or_by_choice(db, 
     items["k"], branch["items"]["k"] = 1, 2
     assert [found.key for found in branch.diff(update=True, by_field=True) if found.conflict] == ["k"]
     with pytest.raises(ratoon.MergeConflict):
-        branch.update_from_source(by_field=True)
-    assert branch.update_from_source(by_field=True, resolve={"items/k": "ours"}) == 1
+        db.merge(into=branch, by_field=True)
+    assert db.merge(into=branch, by_field=True, resolve={"items/k": "ours"}) == 1
     reviewed = items.put("late", 1)
     items["later"] = 1
     with pytest.raises(ratoon.ConditionFailed):
         branch.merge(if_unchanged_since=reviewed)
     branch.merge()
     assert (items["eu/1"], items["k"]) == ({"name": "Grace", "price": 2}, 2)
+
+
+def test_a_collection_is_merged_into_its_clone_or_its_source_and_into_no_other(db, items):
+    with items.clone() as clone:
+        items["k"] = 1
+        reviewed = clone.put("own", 1)
+        clone["late"] = 1
+        with pytest.raises(ratoon.ConditionFailed):
+            items.merge(into=clone, if_unchanged_since=reviewed)
+        with pytest.raises(ratoon.ConditionFailed):
+            clone.merge(into=db["other"].create())
+        assert (items.merge(into=clone.name), list(items), clone["k"]) == (1, ["k"], 1)
+        assert clone.merge(into=items) == 2
+
+
+def test_a_diff_previews_a_choice_of_sides_or_a_restore_with_or_without_values(items):
+    first = items.put("a", 0)
+    with items.clone() as clone:
+        items["a"], items["b"], clone["a"], clone["b"] = 1, 1, 2, 2
+        assert [found.conflict for found in clone.diff()] == [True, True]
+        [chosen] = clone.diff(on_conflict="ours", resolve={"b": "theirs"})
+        assert (chosen.key, chosen.conflict, chosen.new.value) == ("b", False, 2)
+        assert [found.new.data for found in clone.diff(keys_only=True)] == [b"", b""]
+    assert [(found.key, found.new and found.new.value) for found in items.diff(restore=first)] == [("a", 0), ("b", None)]
+    assert [version.record.data for version in items.log("a", keys_only=True)] == [b"", b""]
 
 
 def test_http_shows_a_diff_and_a_patch_merges_and_restores(admin, db, items, branch):

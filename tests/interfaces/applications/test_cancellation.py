@@ -128,19 +128,19 @@ def test_a_task_that_is_cancelled_at_any_step_holds_nothing(ratoon_cluster, item
     run(main())
 
 
-@pytest.mark.parametrize("name", ["scan", "keys", "items", "values", "history", "diff", "log"])
+@pytest.mark.parametrize("name", ["scan", "keys", "items", "values", "log of a key", "diff", "log"])
 def test_no_iterator_looks_complete_after_a_cancelled_step(items, async_items, name):
     empty = async_items.at(items.tag("empty").index)
     items["a"] = 1
-    arguments = {"history": ["a"], "diff": [empty]}.get(name, [])
+    arguments = {"log of a key": ["a"], "diff": [empty]}.get(name, [])
 
     async def main():
-        rows = getattr(async_items, name)(*arguments)
+        rows = getattr(async_items, name.split()[0])(*arguments)
         with pytest.raises(asyncio.CancelledError):
             await asyncio.ensure_future(CancelledAt(anext(rows), 0, is_late=False))
         with pytest.raises(ratoon.InvalidArgument, match="was cancelled"):
             await anext(rows)
-        assert [row async for row in getattr(async_items, name)(*arguments)]
+        assert [row async for row in getattr(async_items, name.split()[0])(*arguments)]
 
     run(main())
 

@@ -205,7 +205,7 @@ def test_the_shop_keeps_every_order_while_leaders_die_and_the_authority_rotates(
         assert db["shop"]["stock/tea"] == -len(stored)
         wait_for(lambda: len(shown()) >= len(stored))
         assert shown() == [record.key for record in stored]
-        fences = [version.record.value["fence"] for version in db["shop"].history("report")]
+        fences = [version.record.value["fence"] for version in db["shop"].log("report")]
         assert fences == sorted(fences, reverse=True) and len(set(fences)) >= 2
         print(f"{len(stored)} orders, {faults} faults, {len(fences)} reports by {len(set(fences))} holders")
 

@@ -79,7 +79,7 @@ def test_all_pages_of_a_scan_show_one_revision(admin, items):
     items["c"] = 2
     second = admin.ok(f"GET /v1/records/{items.name}?limit=2&cursor={first['cursor']}")
     assert [(record["key"], record["value"]) for record in second["records"]] == [("c", "1")]
-    versions = admin.ok(f"GET /v1/history/{items.name}/c")["versions"]
+    versions = admin.ok(f"GET /v1/log/{items.name}/c")["versions"]
     assert [version["record"]["value"] for version in versions] == ["2", "1"]
 
 

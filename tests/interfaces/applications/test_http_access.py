@@ -22,7 +22,7 @@ ROUTES = {
     "deleteRecord": ("write", "DELETE /v1/records/N/items/none"),
     "increment": ("write", "POST /v1/increment/N/items/n"),
     "scan": ("read", "GET /v1/records/N/items"),
-    "history": ("read", "GET /v1/history/N/items/k"),
+    "log": ("read", "GET /v1/log/N/items/k"),
     "batch": ("write", "POST /v1/batch"),
     "acquireLock": ("write", "POST /v1/locks/N/items/cron"),
     "renewLock": ("write", "PUT /v1/locks/N/items/cron?fence=1"),

@@ -87,7 +87,7 @@ def test_a_retried_upload_is_stored_once_and_other_content_is_refused(admin, ite
     time.sleep(1.1)
     assert admin.ok(request, content, **headers) == first
     assert admin(request, os.urandom(size), **headers).problem == (400, "invalid_argument")
-    assert [version.version for version in items.history("f")] == [first["version"]]
+    assert [version.version for version in items.log("f")] == [first["version"]]
     assert admin(f"GET /v1/files/{items.name}/f").body == content
 
 

@@ -56,18 +56,18 @@ HTTP_EXCEPTIONS = {
 
 # The RPC of each method. A word after it chooses the action of a write.
 SCOPE_METHODS = {
-    "diff": "Diff", "merge": "Merge", "update_from_source": "Merge", "revert": "Revert", "restore": "Restore", "log": "Log",
+    "diff": "Diff", "merge": "Merge", "revert": "Revert", "restore": "Restore", "log": "Log",
     "tag": "CreateTag", "tags": "ListTags", "drop_tag": "DropTag", "clone": "CreateClone",
 }  # fmt: skip
 WRAPPERS = {
     "Client": SCOPE_METHODS | {
         "collections": "ListCollections", "create_namespace": "CreateNamespace", "drop_namespace": "DropNamespace",
-        "expire": "ConfigureNamespace",
+        "set": "ConfigureNamespace",
     },
     "Collection": SCOPE_METHODS | {
-        "create": "CreateCollection", "drop": "DropCollection", "expire": "ConfigureCollection", "record": "Get", "get": "Get",
+        "create": "CreateCollection", "drop": "DropCollection", "set": "ConfigureCollection", "record": "Get", "get": "Get",
         "put": "Put", "patch": "Patch", "delete": "Delete", "increment": "Batch increment", "open": "PutFile", "load": "BeginLoad",
-        "cancel": "CancelMerge", "scan": "Scan", "keys": "Scan", "count": "Scan", "history": "History", "watch": "Watch",
+        "cancel": "CancelMerge", "scan": "Scan", "keys": "Scan", "count": "Scan", "log": "History", "watch": "Watch",
         "lock": "AcquireLock", "try_lock": "AcquireLock", "locks": "ListLocks", "break_lock": "ReleaseLock",
     },
     "Batch": {action: f"Batch {action}" for action in ["put", "patch", "increment", "delete", "check"]},
@@ -75,18 +75,20 @@ WRAPPERS = {
 # They call no RPC, or only other methods.
 NOT_WRAPPERS = {"at", "batch", "collection", "using", "items", "values", "update"}
 # The object of a method has these: its name, and what `at` and `connect` were given.
-OF_THE_OBJECT = set("collection namespace scope clone source to revision to_revision level".split())
+OF_THE_OBJECT = set("collection namespace scope clone source to revision to_revision level min_index".split())
 PYTHON_ALIASES = ALIASES | {
     "after": "from",
     "base": "from from_revision",
     "content": "with_content",
     "detach_clones": "dependants",
     "history": "history_ms",
-    "into": "target",
+    "into": "target update",
     "max_removed": "records parts_per_million",
     "name": "tag target",
     "prefix": "start end",
     "previous": "with_previous",
+    "protected": "is_protected",
+    "quota": "quota_bytes",
     "resolve": "resolutions",
     "revert": "revert_index",
     "undo": "undo_ms",
@@ -97,26 +99,17 @@ PYTHON_EXCEPTIONS = {
         "*.session", "*.cursor", "*.log.before", "*.step_rows", "*.load.idle_ms", "*.watch.has_content", "*.open.data",
         "*.open.last", "*lock.fence", "*lock.holder", "*.cancel.began_index", "*.cancel.target",
     ],
-    "a read that must see a write is not stale by default; `api` has it": ["*.min_index"],
     "the method stands for one value of it": [
-        "*.merge.update", "*.update_from_source.update", "*.drop_namespace.recursive", "*.break_lock.force", "Batch.delete.delete",
+        "*.drop_namespace.recursive", "*.break_lock.force", "Batch.delete.delete",
         "Batch.check.check", *(f"*.{method}.{field}" for method in ["scan", "keys", "count"] for field in ["keys_only", "count_only"]),
-    ],
-    "the method sets only the TTL; `api` sets the rest": [
-        *(f"Client.expire.{field}" for field in ["quota_bytes", "is_protected", "file_store"]),
-        *(f"Collection.expire.{field}" for field in SETTINGS),
     ],
     "it does not apply here": [
         "*.count.limit", "*.count.reverse", "Collection.clone.grants", *(f"Client.clone.{field}" for field in SETTINGS),
     ],
     "the codec of the collection has it": ["*.put.content_type"],
     "a `ttl` gives the same": ["*.at_unix_ms"],
-    "the iterator reads only as many pages as are used": ["*.history.limit"],
-    "it is rarely needed, and `api` has it": [
-        "*.diff.keys_only", "*.diff.on_conflict", "*.diff.resolutions", "*.diff.restore", "*.history.keys_only",
-        "*.update_from_source.target", "*.update_from_source.if_unchanged_since", *(f"Collection.clone.{field}" for field in SETTINGS),
-    ],
-    "the mode `x` is its only condition": ["*.open+mode", "*.open.absent", "*.open.present", "*.open.version"],
+    "the iterator reads only as many pages as are used": ["Collection.log.limit"],
+    "it chooses between reading and writing": ["*.open+mode"],
     "the library applies it": ["*.get+default", "*.open+newline", "*.load+replace"],
 }  # fmt: skip
 
@@ -169,6 +162,7 @@ def test_each_route_has_the_options_of_its_rpc(admin):
 
 
 def test_each_python_method_has_the_options_of_its_rpc():
+    assert {"stale", "min_index"} <= parameters_of(ratoon.connect)
     found = set()
     for kind, wrappers in WRAPPERS.items():
         for owner in [getattr(ratoon, kind), getattr(ratoon.aio, f"Async{kind}")]:

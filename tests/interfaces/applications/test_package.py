@@ -90,7 +90,7 @@ def test_scans_history_and_revisions(db, items):
     assert len(list(items.keys())) == 2999 and items.at(batch.version).count() == 3000
     assert [record.key for record in items.scan("000", reverse=True, limit=2)] == ["0009", "0008"]
     assert list(items.keys(end="0009", reverse=True, limit=2)) == ["0008", "0007"] and items.count(start="0002", end="0009") == 7
-    assert [version.record is None for version in items.history("0001")] == [True, False]
+    assert [version.record is None for version in items.log("0001")] == [True, False]
 
 
 def test_a_watch_begins_when_it_returns(items):
@@ -209,6 +209,41 @@ def test_a_cluster_that_is_gone_raises_after_the_timeout():
         demo.get("k")
 
 
+def test_set_changes_only_the_given_settings(db, items):
+    def described(collection):
+        return db.api.describe_collection(collection=collection.name)["collection"]
+
+    with items.clone(ttl=3600, history=60) as clone:
+        clone.set(schema_label="v2")
+        settings = described(clone)["settings"]
+        assert (settings["history_ms"], settings["schema_label"]) == (60_000, "v2") and described(clone)["expires_unix_ms"]
+        clone.set(ttl=None)
+        assert not described(clone)["expires_unix_ms"]
+    db.set(protected=True)
+    db.set(quota=1 << 30)
+    with pytest.raises(ratoon.Error, match="read_only"):
+        items["k"] = 1
+
+
+def test_a_file_is_stored_only_if_its_condition_holds(items):
+    version = items.put("f", 1)
+    for condition in [{"if_version": version - 1}, {"if_exists": False}]:
+        with pytest.raises(ratoon.ConditionFailed), items.open("f", "w", **condition) as file:
+            file.write("2")
+    with items.open("f", "w", if_version=version) as file:
+        file.write("3")
+    assert items["f"] == 3
+
+
+def test_a_stale_read_waits_for_its_min_index(ratoon_cluster, items):
+    def read(min_index):
+        return ratoon.connect(config_dir=ratoon_cluster.config_dir, stale=True, min_index=min_index, timeout=2)[items.name]["k"]
+
+    assert read(items.put("k", 1)) == 1
+    with pytest.raises(ratoon.Error):
+        read(1 << 40)
+
+
 def test_the_package_and_the_typed_examples_pass_mypy(tmp_path):
     mypy = [sys.executable, "-m", "mypy", "--strict", f"--cache-dir={tmp_path}"]
     for target in (["-p", "ratoon"], [ROOT / "docs/examples/shop.py", ROOT / "docs/examples/dataset.py"]):
@@ -226,9 +261,10 @@ api.scan(limit="1")  # wrong
 api.scan(revision={"name": "v1"})  # wrong
 api.drop_collection(dependants="DETACH")  # wrong
 page["absent"]  # wrong
+ratoon.connect()["c"].log("k", keys_only="yes")  # wrong
 """)
     done = subprocess.run([sys.executable, "-m", "mypy", "--strict", "program.py"], cwd=tmp_path, capture_output=True, text=True)
-    assert re.findall(r":(\d+): error", done.stdout) == ["6", "7", "8", "9"], done.stdout
+    assert re.findall(r":(\d+): error", done.stdout) == ["6", "7", "8", "9", "10"], done.stdout
 
 
 def test_the_api_takes_and_returns_plain_values(ratoon_cluster, db, items):
