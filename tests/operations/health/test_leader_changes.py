@@ -4,44 +4,25 @@ import collections
 import contextlib
 import functools
 import http.client
-import importlib
 import json
 import re
-import tempfile
 import threading
 import time
 import tomllib
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import boto3
 import botocore.config
 import grpc
 import pytest
-import ratoon
-from grpc_tools import protoc
-from nodes import COLLECTION, DEADLINE_SECONDS, LONG, ROOT, Cluster, wait_for
+from nodes import COLLECTION, DEADLINE_SECONDS, LONG, Cluster, wait_for
 from proxies import Listeners, start_haproxy
+from schema import METHODS, message_type, path_of
 
 NAMESPACE, NAME = COLLECTION.split("/")
 RESTARTS = 10 if LONG else 4
 KILLS = 5 if LONG else 2
 CLIENTS_PER_INTERFACE = 2
-GENERATING = threading.Lock()
-
-
-@functools.cache
-def generated_grpc() -> list:
-    """The modules that protoc generates for the service Records."""
-    with tempfile.TemporaryDirectory() as directory:
-        files = map(str, (ROOT / "proto/ratoon/v1").glob("*.proto"))
-        standard = Path(protoc.__file__).with_name("_proto")
-        flags = [f"-I{ROOT}/proto", f"-I{standard}", f"--python_out={directory}", f"--grpc_python_out={directory}"]
-        assert protoc.main(["protoc", *flags, *files]) == 0
-
-        # The generated package has the name of ratoon's own.
-        ratoon.__path__.append(f"{directory}/ratoon")
-        return [importlib.import_module(f"ratoon.v1.records_{kind}") for kind in ("pb2", "pb2_grpc")]
 
 
 def http_client(cluster: Cluster, at: Listeners) -> Callable[[], None]:
@@ -61,17 +42,20 @@ def http_client(cluster: Cluster, at: Listeners) -> Callable[[], None]:
 
 
 def grpc_client(cluster: Cluster, at: Listeners) -> Callable[[], None]:
-    with GENERATING:
-        messages, services = generated_grpc()
     profile = tomllib.loads((cluster.directory / "config/profiles/default.toml").read_text())
     keys = grpc.ssl_channel_credentials(*(profile[name].encode() for name in ("ca_pem", "key_pem", "certificate_pem")))
     options = [("grpc.ssl_target_name_override", profile["server_name"]), ("grpc.use_local_subchannel_pool", 1)]
-    records = services.RecordsStub(grpc.secure_channel(at.api, keys, options))
+    channel = grpc.secure_channel(at.api, keys, options)
     record = {"collection": {"namespace": NAMESPACE, "name": NAME}, "key": b"grpc"}
 
+    def call(name: str, **fields) -> None:
+        method = METHODS[name]
+        request = message_type(method.input_type.full_name)(**fields)
+        channel.unary_unary(path_of(method))(request.SerializeToString(), timeout=DEADLINE_SECONDS)
+
     def step() -> None:
-        records.Batch(messages.BatchRequest(writes=[record | {"increment": {"by": 1}}]), timeout=DEADLINE_SECONDS)
-        records.Get(messages.GetRequest(**record), timeout=DEADLINE_SECONDS)
+        call("Batch", writes=[record | {"increment": {"by": 1}}])
+        call("Get", **record)
 
     return step
 
