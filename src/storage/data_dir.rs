@@ -121,7 +121,7 @@ const EVENTS_VERSION: u8 = 1;
 const EVENTS_BYTES_MAX: usize = (EVENTS_MAX + COPIED_EVENTS_MAX) * 4 * EVENT_TEXT_BYTES_MAX;
 
 const SEEDS_KEY: &[u8] = b"seeds";
-const SEEDS_VERSION: u8 = 3;
+const SEEDS_VERSION: u8 = 4;
 const SEEDS_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 impl DataDir {

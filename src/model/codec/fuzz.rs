@@ -209,8 +209,13 @@ fn envelopes() {
 }
 
 fn known_addresses() -> wire::KnownAddresses {
-    let addresses =
-        Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 5 };
+    let addresses = Addresses {
+        raft: "a:1".into(),
+        bulk: "a:2".into(),
+        api: "a:3".into(),
+        version: 5,
+        ..Default::default()
+    };
     wire::KnownAddresses {
         nodes: vec![wire::NodeAddresses { node: 2, addresses: Some(addresses) }],
         commit_index: 5,

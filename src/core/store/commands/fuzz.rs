@@ -17,8 +17,13 @@ use super::plan_request;
 fn commands() -> Vec<(&'static str, Command)> {
     let namespace = Name::parse("namespace", "n").unwrap();
     let collection = CollectionName::parse("default", "c").unwrap();
-    let addresses =
-        Addresses { raft: "a:1".into(), bulk: "a:2".into(), api: "a:3".into(), version: 5 };
+    let addresses = Addresses {
+        raft: "a:1".into(),
+        bulk: "a:2".into(),
+        api: "a:3".into(),
+        version: 5,
+        name: String::new(),
+    };
     let write = |key: &'static str, condition, action| Write {
         collection: collection.clone(),
         key: Bytes::from(key),
