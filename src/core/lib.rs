@@ -10,6 +10,8 @@ pub mod features;
 pub mod health;
 pub mod host;
 pub mod jobs;
+#[cfg(test)]
+mod layers;
 pub mod memory;
 pub mod ranges;
 pub mod replica;

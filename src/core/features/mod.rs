@@ -23,3 +23,17 @@ pub mod mirrors;
 pub mod quotas;
 pub mod recovery;
 pub mod watches;
+
+use crate::store::hooks::Feature;
+
+/// The features that the store calls.
+pub(crate) const ALL: &[&dyn Feature] = &[
+    &access::hooks::Hooks,
+    &branches::hooks::Hooks,
+    &files::hooks::Hooks,
+    &integrity::hooks::Hooks,
+    &locks::hooks::Hooks,
+    &mirrors::hooks::Hooks,
+    &quotas::hooks::Hooks,
+    &watches::hooks::Hooks,
+];

@@ -3,6 +3,7 @@
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
 //! index, the time, and the refusal in the client's session.
 
+use crate::store::hooks::{self};
 use bytes::Bytes;
 use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
 use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
@@ -17,7 +18,6 @@ use super::key::Key;
 use super::overlay::Overlay;
 use super::transaction::Transaction;
 use super::{Outcome, State, audit, membership, protection, sessions, stored, work, write};
-use crate::features::quotas;
 
 /// Applies the entry that follows the last applied one.
 pub fn apply(
@@ -106,7 +106,7 @@ pub fn execute(
     let audit = rules.audit.map(|audit| audit::classify(tx, audit)).transpose()?;
     let result = tx.attempt(|tx| {
         let reply = perform(tx, effect)?;
-        quotas::settle(tx, rules.may_overdraw_quota).map(|()| reply)
+        hooks::settle(tx, rules.may_overdraw_quota).map(|()| reply)
     })?;
     if let (Ok(_), Some(audit)) = (&result, audit) {
         audit::audit(tx, audit)?;

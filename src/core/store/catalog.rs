@@ -229,3 +229,15 @@ pub fn below_gc_horizon(name: &CollectionName, revision: impl Display, horizon: 
     )
     .hint("read at that index or later; to keep older content readable, create a tag or set a longer history")
 }
+
+/// Whether a collection has a tag on the revision `since`, or on a later one. A reader's temporary
+/// tag does not count, because it must not prevent anything.
+pub fn is_tagged(view: &dyn View, id: CollectionId, since: Index) -> Result<bool, StateError> {
+    for row in rows::tags(id).rows(view) {
+        let (name, tag) = row?;
+        if tag.at.index >= since && !name.is_temporary_tag() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -4,19 +4,17 @@
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
 
+use crate::store::hooks::{self, Event};
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, Dependants, RunningTime, Scope};
 
 use super::audit::{self, Audit};
-use super::collections::{Disposal, clones, disposal, log, retention};
+use super::collections::{Disposal, clones, disposal, log, retention, temporary_tags};
 use super::error::{RequestError, StateError};
 use super::key::{AuditPart, Expiring, Key};
 use super::stored::Deadline;
 use super::transaction::Transaction;
 use super::{catalog, rows};
-use crate::features::access::isolation;
-use crate::features::branches::merge::load;
-use crate::features::locks;
 
 /// The maximum number of deadlines that one entry expires. It is small, because each may drop a
 /// namespace with many collections.
@@ -69,7 +67,7 @@ pub fn postpone_clones(tx: &mut Transaction<'_>, ms: u64) -> Result<(), StateErr
 }
 
 pub fn expire(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), RequestError> {
-    isolation::remove_yielding_tags(tx, lacks_space)?;
+    temporary_tags::remove_yielding_tags(tx, lacks_space)?;
 
     let mut purged = Vec::new();
     for owner in due(tx, tx.time())? {
@@ -101,13 +99,11 @@ fn end(tx: &mut Transaction<'_>, owner: &Expiring) -> Result<Option<Scope>, Requ
             clones::drop_collection(tx, &name, Dependants::Detach, Disposal::Purge)?;
             Ok(Some((&name).into()))
         }
-        Expiring::Lock(name) => Ok(locks::remove_lock(tx, name).map(|()| None)?),
         Expiring::Tag(id, name) => Ok(retention::remove_tag(tx, *id, name).map(|()| None)?),
         Expiring::Undo(id, index) => Ok(log::end_undo(tx, *id, *index).map(|()| None)?),
-        Expiring::Load(index) => Ok(load::expire_load(tx, *index).map(|()| None)?),
-        Expiring::MergeOutcome(index) => {
-            tx.delete(&Key::MergeOutcome(*index));
-            Ok(set_deadline(tx, owner.clone(), None).map(|()| None)?)
+        Expiring::Lock(_) | Expiring::Load(_) | Expiring::MergeOutcome(_) => {
+            hooks::announce(tx, Event::DeadlinePassed(owner))?;
+            Ok(None)
         }
     }
 }

@@ -4,6 +4,7 @@
 //! node that proposes a command encrypts the secret, for the keyring that it has. The command is
 //! refused if that keyring is out of date.
 
+use crate::store::hooks::{self, Event};
 use std::sync::Arc;
 
 use ratoon_model::codec::keys;
@@ -13,7 +14,6 @@ use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::transaction::Transaction;
 use super::{rows, stored, tokens};
-use crate::features::access::s3_keys;
 
 /// Registers the keys of a joining node, and assigns its id.
 pub fn add_node_keys(tx: &mut Transaction<'_>, keys: &JoinKeys) -> Result<NodeId, RequestError> {
@@ -51,7 +51,7 @@ pub fn rotate_authority(tx: &mut Transaction<'_>, next: &Keyring) -> Result<(), 
     }
     tokens::revoke_tokens(tx, None)?;
     if next.grace_ends_unix_ms == 0 {
-        s3_keys::revoke_all_s3_keys(tx);
+        hooks::announce(tx, Event::AuthorityRevoked)?;
     }
     put_keyring(tx, next.clone())?;
     Ok(())

@@ -3,9 +3,10 @@
 //! Raft decides who is a member. The state stores the membership with the applied index, for
 //! snapshots. The state machine cannot refuse a change, because Raft has adopted it already.
 
+use crate::store::hooks::{self, Event};
 use bytes::Bytes;
 use ratoon_model::types::{
-    Code, ConfState, Failure, Index, MembershipChange, Node, NodeId, Pin, SnapshotId,
+    Code, ConfState, Failure, Index, MembershipChange, NodeId, Pin, SnapshotId,
 };
 
 use super::commands::{Effect, PlannedRequest};
@@ -13,9 +14,7 @@ use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::stored::{self, AtIndex};
 use super::transaction::Transaction;
-use super::{apply, audit, keyring, tokens};
-use crate::features::files;
-use crate::features::integrity::state;
+use super::{apply, audit, keyring};
 
 /// Stores Raft's new membership, and executes the command in the change's context. The session
 /// of such a request is ignored: Raft has made the change anyway, and the command is
@@ -37,11 +36,7 @@ pub fn change_membership(
     let PlannedRequest { client, plan, .. } = request;
     let changed = match plan.effect {
         Effect::Membership(MembershipChange::AddLearner(node)) => {
-            let has_packs = files::storage(tx)?.packs > 0;
-            if has_packs && let Some(joining) = tx.state.nodes.get(&node) {
-                tokens::put_node(tx, Node { lacks_packs: true, ..joining.clone() });
-            }
-            state::note_uncompared(tx, node)?;
+            hooks::announce(tx, Event::LearnerAdded(node))?;
             add_learner(tx, node, &before)
         }
         Effect::Membership(MembershipChange::Promote(node)) => {
@@ -144,7 +139,7 @@ pub fn set_pin(
         let message = format!("a pin at {index} is ahead of the log, which is at {}", tx.index());
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
-    state::note_uncompared(tx, receiver)?;
+    hooks::announce(tx, Event::SnapshotPinned(receiver))?;
     let pinned = tx.state.pins.get(&receiver);
     let (index, snapshot) = match pinned {
         None => (index, snapshot),

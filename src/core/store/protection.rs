@@ -13,6 +13,7 @@
 //! | the expiry of a clone | the removal of its TTL |
 //! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
 
+use crate::store::hooks::{self, Proposal};
 use ratoon_model::types::{Code, CollectionName, Failure, Name};
 
 use super::commands::Plan;
@@ -22,7 +23,6 @@ use super::stored::Namespace;
 use super::transaction::Transaction;
 use super::visibility::require_idle;
 use super::{catalog, deadlines, rows};
-use crate::features::mirrors::reservations;
 
 impl Namespace {
     pub fn is_protected(&self) -> bool {
@@ -100,7 +100,7 @@ fn rule_out_pending_changes(
     tx: &mut Transaction<'_>,
     namespace: &Name,
 ) -> Result<(), RequestError> {
-    reservations::require_no_reservation(tx, namespace)?;
+    hooks::check(tx, Proposal::CloseNamespace(namespace))?;
     for (name, entry) in rows::collections(Some(namespace)).all(tx)? {
         require_idle(&name, &tx.layer(entry.layer)?)?;
         deadlines::set_deadline(tx, Expiring::Collection(entry.collection_id), None)?;

@@ -4,6 +4,7 @@ use std::iter;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
+use ratoon_api::files::{ChunkRef, chunks_of};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::kv::{Family, View};
 use ratoon_model::pack::PackId;
@@ -15,8 +16,8 @@ use ratoon_model::types::{
 use super::error::StateError;
 use super::key::{self, Key, RetainedBy, after_prefix, full_name, tagged};
 use super::stored::{
-    self, AtIndex, CollectionEntry, Descriptor, Layer, Namespace, OwnedRow, RangeEnd, Retention,
-    Tag, TimeRow,
+    self, AtIndex, CollectionEntry, Descriptor, Layer, Namespace, OwnedRow, RangeEnd, Record,
+    Retention, Tag, TimeRow,
 };
 use crate::features::mirrors::PushTarget;
 
@@ -475,4 +476,10 @@ fn in_namespace(tag: u8, namespace: Option<&Name>) -> Vec<u8> {
         Some(name) => tagged(tag, &[name.as_str().as_bytes(), &[0]]),
         None => vec![tag],
     }
+}
+
+/// The chunks that a stored row references.
+pub(crate) fn references(record: &Record<'_>) -> Result<Vec<ChunkRef>, StateError> {
+    let Record::Value { content_type, value, .. } = record else { return Ok(Vec::new()) };
+    chunks_of(content_type, value).map_err(|failure| StateError::corrupt(failure.message))
 }

@@ -22,8 +22,7 @@ use super::error::StateError;
 use super::key::{KEYED_ANSWER, Key, SESSION};
 use super::stored::{self, Answer, Session};
 use super::transaction::Transaction;
-use super::{apply, idempotency, work};
-use crate::features::access::clients;
+use super::{apply, idempotency, permissions, work};
 
 /// The index at which a command was executed, and its outcome.
 pub(super) type Executed = (Index, Result<EncodedResponse, Failure>);
@@ -55,7 +54,7 @@ pub fn admit_and_execute(
     // A refusal is not the outcome of a command: with more permissions, the client may retry
     // it.
     if let Some(client) = &request.client
-        && let Err(failure) = clients::authorize(tx, client, &request.plan)
+        && let Err(failure) = permissions::authorize(tx, client, &request.plan)
     {
         return Ok((index, Err(failure)));
     }

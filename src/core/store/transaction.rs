@@ -1,5 +1,6 @@
 //! The transaction of one log entry: all that the function of a command receives.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,10 +13,10 @@ use ratoon_model::types::{
 use super::error::{RequestError, StateError};
 use super::key::Key;
 use super::overlay::Overlay;
+use super::sizes::VERSION_OVERHEAD_BYTES;
 use super::stored::{Applied, CollectionEntry, Commit, Descriptor, Layer, OwnedRow, Row};
 use super::work::WorkBytes;
 use super::{State, catalog, rows};
-use crate::features::quotas::Ledger;
 
 /// The entry being applied. As a [`View`], it shows the rows after all earlier writes, including its
 /// own.
@@ -184,5 +185,22 @@ impl View for Transaction<'_> {
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.rows.version_cursor()
+    }
+}
+
+/// The largest overdraft: the size of the quota itself.
+pub const FULL_OVERDRAFT: u64 = u64::MAX;
+
+/// The exceptions that the running command has asked for.
+#[derive(Default)]
+pub struct Ledger {
+    pub tombstone_bytes: BTreeMap<CollectionId, u64>,
+    pub overdraft_bytes: u64,
+}
+
+/// Exempts a tombstone from the quota: it is charged, but never causes a refusal.
+pub fn exempt_tombstone(tx: &mut Transaction<'_>, id: CollectionId, key_bytes: u64) {
+    if tx.has_accounts() {
+        *tx.ledger.tombstone_bytes.entry(id).or_default() += key_bytes + VERSION_OVERHEAD_BYTES;
     }
 }

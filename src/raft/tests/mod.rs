@@ -24,8 +24,8 @@ use protobuf::Message as _;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
 };
-use ratoon_core::store::stored::{Applied, ClockSteps};
 use ratoon_model::codec;
+use ratoon_model::codec::rows::{Applied, ClockSteps};
 use ratoon_model::log::{HardState, LogStart};
 use ratoon_model::storage::LogStorage as _;
 use ratoon_model::storage::memory::MemoryLog;

@@ -10,9 +10,9 @@ use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{AccessToken, Code, Credential, Failure, Grants, Name, TokenId};
 
-use super::clients::client_not_found;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
+use crate::store::permissions::client_not_found;
 use crate::store::transaction::Transaction;
 use crate::store::{read, rows, stored};
 

@@ -1,31 +1,16 @@
-//! The registered clients, and the authorization of their commands. Permissions are checked when an
-//! entry is applied, so no write of a client takes effect after it was disabled, or after its key
-//! was replaced.
+//! The registered clients. `store/permissions.rs` authorizes their commands.
 
 use std::sync::Arc;
 
 use ratoon_model::limits::CLIENTS_MAX;
-use ratoon_model::types::{Code, Failure, Grants, Name, Principal, RegisteredClient};
+use ratoon_model::types::{Code, Failure, Grants, Name, RegisteredClient};
 
 use super::{access_tokens, guests, isolation, s3_keys};
-use crate::store::commands::Plan;
 use crate::store::error::RequestError;
 use crate::store::key::Key;
+use crate::store::permissions::client_not_found;
 use crate::store::transaction::Transaction;
 use crate::store::{idempotency, stored, tokens};
-
-/// Fails unless the client may execute the command now. From then on, the entry runs with the
-/// permissions of this client.
-pub fn authorize(tx: &mut Transaction<'_>, sender: &Principal, plan: &Plan) -> Result<(), Failure> {
-    let Principal { name, key } = sender;
-    let register = &tx.state.register;
-    let known = register.clients.get(name).ok_or_else(|| client_not_found(name))?;
-    let client = register.sender(known, key)?;
-    plan.permit(&client)?;
-    tx.rows.reader = Some(client.clone());
-    tx.client = Some(client);
-    Ok(())
-}
 
 /// Registers a client. Registering an identical client again succeeds, so a retry is safe.
 pub fn create_client(
@@ -120,8 +105,4 @@ fn require_other_administrator(tx: &Transaction<'_>, than: &Name) -> Result<(), 
         )
         .hint("give another client the grant admin first")),
     }
-}
-
-pub fn client_not_found(name: &Name) -> Failure {
-    Failure::new(Code::ClientNotFound, format!("there is no client {name}"))
 }

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ratoon_model::kv::View;
-use ratoon_model::types::{Failure, Invitations, Name, Permission};
+use ratoon_model::types::{Invitations, Name, Permission};
 
-use super::clients::client_not_found;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
+use crate::store::permissions::client_not_found;
 use crate::store::stored::{Invitation, Namespace};
 use crate::store::transaction::Transaction;
 use crate::store::{catalog, rows};
@@ -74,19 +74,6 @@ pub fn invite(
     Ok(())
 }
 
-/// Revokes what `invite` has granted.
-pub fn dismiss_guests(
-    tx: &mut Transaction<'_>,
-    namespace: &Name,
-    row: &Namespace,
-) -> Result<(), Failure> {
-    for guest in &row.guests {
-        let guest = Name::parse("client", guest)?;
-        end_invitation(tx, &guest, namespace);
-    }
-    Ok(())
-}
-
 pub fn end_invitations_of(tx: &mut Transaction<'_>, guest: &Name) {
     let all = tx.state.register.invitations.get(guest).cloned().unwrap_or_default();
     all.keys().for_each(|namespace| end_invitation(tx, guest, namespace));
@@ -117,4 +104,18 @@ fn end_invitation(tx: &mut Transaction<'_>, guest: &Name, namespace: &Name) {
 
 fn invitations_mut<'a>(tx: &'a mut Transaction<'_>) -> &'a mut ByGuest {
     Arc::make_mut(&mut Arc::make_mut(&mut tx.state.register).invitations)
+}
+
+/// Revokes what `invite` has granted.
+pub fn dismiss_guests(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+    row: &Namespace,
+) -> Result<(), StateError> {
+    for guest in &row.guests {
+        let guest = Name::parse("client", guest)
+            .map_err(|failure| StateError::corrupt(format!("a guest: {failure}")))?;
+        end_invitation(tx, &guest, namespace);
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //!
 //! | it can keep | limit for each client | yields to a quota | ends with the client |
 //! |---|---|---|---|
-//! | temporary tags | `TEMPORARY_TAGS_OF_CLIENT_MAX` | see [`yielding_tags`] | yes |
+//! | temporary tags | `TEMPORARY_TAGS_OF_CLIENT_MAX` | see `temporary_tags.rs` | yes |
 //! | named watches (`slots.rs`) | `SLOTS_OF_CLIENT_MAX` | beyond the allowance for changes | yes |
 //! | locks | `LOCKS_OF_CLIENT_MAX` | no: they count like writes | yes |
 //! | loads | `LOADS_OF_CLIENT_MAX` | no: they count like writes | yes |
@@ -14,109 +14,20 @@
 //! None of these has a limit for the whole cluster, because a few clients could use that up. Clones
 //! and ordinary tags need `own`, whose holders are trusted with the cluster's shared limits.
 
-use ratoon_model::kv::View;
-use ratoon_model::limits::{RANGES_PER_LAYER_MAX, TEMPORARY_TAGS_OF_CLIENT_MAX};
-use ratoon_model::types::{Code, CollectionId, Failure, Name, Permission};
+use crate::store::collections::temporary_tags;
+use crate::store::hooks::{self, Event};
+use ratoon_model::types::Name;
 
 use super::clients;
-use crate::features::branches::merge::load;
-use crate::features::watches::slots;
-use crate::features::{locks, quotas};
-use crate::store::collections::retention;
-use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::stored::Tag;
+use crate::store::error::StateError;
+use crate::store::sessions;
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, rows, sessions};
-
-/// The work of reading one temporary tag.
-const TAG_COST_BYTES: u64 = 256;
-
-pub struct TemporaryTag {
-    collection_id: CollectionId,
-    name: Name,
-    row: Tag,
-}
-
-/// The temporary tags that expire early, because writers will soon need what they retain: the space
-/// of old versions in a quota or, with `lacks_space`, on a disk; or the places of range deletions.
-pub fn yielding_tags(view: &dyn View, lacks_space: bool) -> Result<Vec<TemporaryTag>, StateError> {
-    let mut yielding = Vec::new();
-    for tag in temporary_tags(view)? {
-        // The history keeps this revision anyway.
-        let layer = catalog::layer(view, tag.row.layer)?;
-        if tag.row.at.index >= layer.gc_horizon.index {
-            continue;
-        }
-
-        let has_old_versions = layer.stored.superseded + layer.stored.retained > 0;
-        let needs_space =
-            has_old_versions && (lacks_space || quotas::is_nearly_full(view, tag.collection_id)?);
-        if needs_space || layer.stored.ranges >= RANGES_PER_LAYER_MAX / 2 {
-            yielding.push(tag);
-        }
-    }
-    Ok(yielding)
-}
-
-fn temporary_tags(view: &dyn View) -> Result<Vec<TemporaryTag>, StateError> {
-    let mut tags = Vec::new();
-    for deadline in rows::tag_deadlines().rows(view) {
-        let ((collection_id, name), _) = deadline?;
-        if name.is_temporary_tag() {
-            let row = rows::required(view, &Key::Tag { collection_id, name: name.clone() })?;
-            tags.push(TemporaryTag { collection_id, name, row });
-        }
-    }
-    Ok(tags)
-}
 
 /// Ends all that a client keeps alive, because it is disabled or dropped.
 pub fn evict_client(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {
-    for tag in temporary_tags(tx)? {
-        if tag.row.client == client.as_str() {
-            retention::remove_tag(tx, tag.collection_id, &tag.name)?;
-        }
-    }
-    slots::remove_slots(tx, |_, slot| slot.client == client.as_str())?;
-    locks::remove_locks_of(tx, client)?;
-    load::cancel_loads_of(tx, client)?;
+    temporary_tags::remove_temporary_tags_of(tx, client)?;
+    hooks::announce(tx, Event::ClientEvicted(client))?;
     sessions::end_sessions_of(tx, client);
     clients::revoke_credentials(tx, client);
     Ok(())
-}
-
-/// Removes all yielding tags at once. If one stayed, its client could tag its revision again.
-pub fn remove_yielding_tags(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), StateError> {
-    for tag in yielding_tags(tx, lacks_space)? {
-        retention::remove_tag(tx, tag.collection_id, &tag.name)?;
-    }
-    Ok(())
-}
-
-pub fn require_room_for_temporary_tag(tx: &Transaction<'_>) -> Result<(), RequestError> {
-    let tags = temporary_tags(tx)?;
-    tx.count_metadata(tags.len() as u64 * TAG_COST_BYTES);
-
-    let own = tags.iter().filter(|tag| tag.row.client == tx.client_name());
-    if own.count() >= TEMPORARY_TAGS_OF_CLIENT_MAX {
-        let message =
-            format!("the client has its limit of {TEMPORARY_TAGS_OF_CLIENT_MAX} temporary tags");
-        return Err(Failure::new(Code::LimitReached, message).into());
-    }
-    Ok(())
-}
-
-/// Fails unless the client may change what `creator` keeps in a namespace.
-pub fn require_creator_or_owner(
-    tx: &Transaction<'_>,
-    creator: &str,
-    namespace: &Name,
-) -> Result<(), Failure> {
-    match &tx.client {
-        Some(client) if client.name.as_str() != creator => client
-            .require(namespace, Permission::Own)
-            .map_err(|failure| failure.hint(format!("it belongs to the client {creator}"))),
-        _ => Ok(()),
-    }
 }

@@ -4,6 +4,7 @@ pub mod access_tokens;
 pub mod clients;
 pub(crate) mod commands;
 pub mod guests;
+pub(super) mod hooks;
 pub mod isolation;
 pub mod s3_keys;
 #[cfg(test)]

@@ -10,9 +10,9 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::S3Key;
 use ratoon_model::types::{Name, Register, RegisteredClient, S3KeyHash};
 
-use super::clients::client_not_found;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
+use crate::store::permissions::client_not_found;
 use crate::store::rows;
 use crate::store::transaction::Transaction;
 

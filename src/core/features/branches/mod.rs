@@ -4,6 +4,7 @@
 
 pub(crate) mod commands;
 pub mod compare;
+pub(super) mod hooks;
 mod log;
 pub mod merge;
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! | upload or download within a node | `local.rs` |
 
 pub(crate) mod commands;
+pub(super) mod hooks;
 mod local;
 #[cfg(test)]
 mod loss_tests;

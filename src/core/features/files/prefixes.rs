@@ -21,6 +21,7 @@
 //! closed. The shared list also keeps the collections of many branches from adding up in their
 //! source.
 
+use crate::store::hooks::{self, Proposal};
 use std::sync::LazyLock;
 
 use ratoon_model::kv::View;
@@ -31,7 +32,6 @@ use ratoon_model::types::{Action, Code, CollectionName, Failure, Name, Revision,
 
 use super::state::UPLOADS_COLLECTION;
 use super::state::messages::PrefixList;
-use crate::features::mirrors::reservations;
 use crate::store::collections::clones;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
@@ -113,7 +113,7 @@ pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, Reque
 
 /// Adds an undecided prefix to the list of its family, or closes the list.
 pub fn place_prefix(tx: &mut Transaction<'_>, prefix: &CollectionName) -> Result<(), RequestError> {
-    reservations::require_unreserved(tx, prefix)?;
+    hooks::check(tx, Proposal::TakeName(prefix))?;
     let view = &tx.rows;
     if place_of(view, prefix)? != Place::Undecided {
         return Ok(());

@@ -19,6 +19,7 @@ mod digest;
 #[cfg(test)]
 mod digest_tests;
 mod dispute;
+pub(super) mod hooks;
 mod monitor;
 mod own_files;
 mod ranges;

@@ -183,7 +183,7 @@ pub fn packs(view: &dyn View, collection: &str) -> Result<Vec<PackId>, RequestEr
     for row in layers(view, collection)?.into_iter().flat_map(|it| rows::records(it).rows(view)) {
         let (_, value) = row?;
         let record = rows::decode_record(&value)?;
-        let mut chunks = files::references(&record)?;
+        let mut chunks = rows::references(&record)?;
         while let Some(chunk) = chunks.pop() {
             if !chunk.is_list() {
                 packs.extend(

@@ -16,6 +16,7 @@
 //!   promotion skips far beyond the last fence that the source has reported.
 
 pub(crate) mod commands;
+pub(super) mod hooks;
 mod list;
 #[cfg(test)]
 mod tests;
@@ -29,10 +30,10 @@ use ratoon_model::types::{
     RunningTime, Scope, ShownDuration, Write,
 };
 
-use super::access::isolation;
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key};
+use crate::store::permissions;
 use crate::store::rows::{self, Table};
 use crate::store::stored::{Lock, LockCount};
 use crate::store::transaction::Transaction;
@@ -238,7 +239,7 @@ fn require_holder(tx: &Transaction<'_>, name: &LockName, fence: u64) -> Result<L
         let hint = "stop the work that needs the lock, and acquire it again";
         return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
     };
-    isolation::require_creator_or_owner(tx, &lock.client, &name.collection.namespace)?;
+    permissions::require_creator_or_owner(tx, &lock.client, &name.collection.namespace)?;
     Ok(lock)
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod commands;
 mod connection;
 mod direct;
 mod fetch;
+pub(super) mod hooks;
 mod pacer;
 mod pages;
 mod push;

@@ -32,7 +32,7 @@
 
 pub mod accounts;
 mod charges;
-pub mod estimate;
+pub(super) mod hooks;
 mod metadata;
 #[cfg(test)]
 pub mod tests;
@@ -44,32 +44,17 @@ use std::fmt::Display;
 use charges::Change;
 use ratoon_model::kv::View;
 use ratoon_model::limits::UPLOAD_IDLE_MS;
-use ratoon_model::types::{
-    Code, CollectionId, Failure, Name, NamespacePattern, ShownDuration, ShownSize,
-};
+use ratoon_model::types::{Code, Failure, Name, NamespacePattern, ShownDuration, ShownSize};
 
 use super::mirrors::is_updated_by_replication;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
 use crate::store::stored::{Account, Charge};
-use crate::store::transaction::Transaction;
+use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 
 pub use accounts::{has_room_for_changes, is_nearly_full, is_space_scarce, list_quotas, quota_of};
-pub use charges::{
-    UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES, chunk_bytes, collection_bytes, layer_bytes, owner,
-    type_charge, uploads_by_namespace, with_overhead,
-};
+pub use charges::{UPLOAD_BYTES_MIN, chunk_bytes, owner, uploads_by_namespace};
 pub use usage::{UsageOptions, usage};
-
-/// The largest overdraft: the size of the quota itself.
-pub const FULL_OVERDRAFT: u64 = u64::MAX;
-
-/// The exceptions that the running command has asked for.
-#[derive(Default)]
-pub struct Ledger {
-    tombstone_bytes: BTreeMap<CollectionId, u64>,
-    pub overdraft_bytes: u64,
-}
 
 /// What the running entry changes in one account.
 struct Posting {
@@ -243,13 +228,6 @@ pub fn require_quota(
         posting.check_stored(tx.ledger.overdraft_bytes)?;
     }
     Ok(())
-}
-
-/// Exempts a tombstone from the quota: it is charged, but never causes a refusal.
-pub fn exempt_tombstone(tx: &mut Transaction<'_>, id: CollectionId, key_bytes: u64) {
-    if tx.has_accounts() {
-        *tx.ledger.tombstone_bytes.entry(id).or_default() += key_bytes + VERSION_OVERHEAD_BYTES;
-    }
 }
 
 fn changes(tx: &Transaction<'_>) -> Result<BTreeMap<Name, Change>, StateError> {

@@ -17,6 +17,7 @@
 //! at index 105. Locks are revoked, because they may have passed to another holder; see
 //! `lost_time.rs`.
 
+use crate::store::hooks::{self};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ use ratoon_model::types::{
 
 use crate::features::backups::messages::BackupRow;
 use crate::features::branches::merge::steps;
-use crate::features::{files, locks, quotas};
+use crate::features::{files, locks};
 use crate::store::audit::{self, Audit};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
@@ -279,7 +280,7 @@ fn renew_versions(tx: &mut Transaction<'_>, tail: &Tail) -> Result<(), StateErro
 
 fn charge_new_versions(tx: &mut Transaction<'_>) -> Result<(), StateError> {
     let may_overdraw = true;
-    match quotas::settle(tx, may_overdraw) {
+    match hooks::settle(tx, may_overdraw) {
         Err(RequestError::State(error)) => Err(error),
         // Work that may overdraw a quota is never refused.
         _ => Ok(()),

@@ -2,6 +2,7 @@
 
 pub(crate) mod commands;
 pub mod feed;
+pub(super) mod hooks;
 pub mod slots;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -16,13 +16,12 @@ use ratoon_model::types::{
     Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, SetSlot,
 };
 
-use crate::features::access::isolation;
 use crate::features::{mirrors, quotas};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
 use crate::store::stored::{LagGuard, Layer, MirrorReport, Slot};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, rows, visibility};
+use crate::store::{catalog, permissions, rows, visibility};
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);
@@ -260,7 +259,7 @@ fn own_slot(tx: &Transaction<'_>, name: &CollectionName) -> Result<Option<Slot>,
     if let Some(slot) = &slot
         && !slot.client.is_empty()
     {
-        isolation::require_creator_or_owner(tx, &slot.client, &name.namespace)?;
+        permissions::require_creator_or_owner(tx, &slot.client, &name.namespace)?;
     }
     Ok(slot)
 }
@@ -288,10 +287,10 @@ fn remove_lag_guard(tx: &mut Transaction<'_>, CollectionName { namespace, name }
 /// Marks the slots that needed changes which the layer no longer has.
 pub fn mark_lost_slots(
     tx: &mut Transaction<'_>,
-    slots: &Slots,
     layer: &Layer,
     lost_to: Index,
 ) -> Result<(), StateError> {
+    let slots = Slots::load(tx)?;
     for (name, slot) in slots.of(tx, layer)? {
         if slot.index.max(slot.lost_to) < lost_to {
             tx.put(&Key::Slot(name.clone()), &Slot { lost_to, ..slot.clone() });
@@ -300,16 +299,12 @@ pub fn mark_lost_slots(
     Ok(())
 }
 
-/// Fails if clients may not change the records of a collection now.
-pub fn require_writable(
+/// Fails if a mirror of the collection is further behind than its maximum lag.
+pub(super) fn require_no_late_mirror(
     tx: &Transaction<'_>,
     name: &CollectionName,
     layer: &Layer,
 ) -> Result<(), Failure> {
-    visibility::require_thawed(name, layer)?;
-    if layer.staging.is_some_and(|staging| staging.blocks_writers) {
-        visibility::require_idle(name, layer)?;
-    }
     let late = tx.state.counters.lag_guards.iter().find(|guard| {
         guard.until_ms < tx.time().monotonic_ms
             && guard.namespace == name.namespace.as_str()

@@ -5,6 +5,7 @@
 //! clone sees the versions up to a maximum, and a retention reference protects them from garbage
 //! collection. Layers without a visible version are omitted to limit the depth.
 
+use crate::store::hooks::{self, Event, Proposal};
 use std::collections::{BTreeMap, BTreeSet};
 
 use ratoon_model::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
@@ -21,9 +22,6 @@ use super::{
     Disposal, add_namespace, drop_one, new_id, new_layer, put_collection, require_capacity,
     require_free, require_room_in, updated_settings,
 };
-use crate::features::branches::merge::rearrange;
-use crate::features::files::prefixes;
-use crate::features::mirrors::archive;
 use crate::store::catalog::{self, name_in};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::ahead;
@@ -68,7 +66,7 @@ pub fn clone_collection(
     };
     let source = source(tx, collection_id, clone.source.clone(), read_view)?;
     let collection_id = make_clone(tx, &source, &clone.target, &clone.settings)?;
-    prefixes::require_one_place(tx, &Scope::from(&clone.target))?;
+    hooks::check(tx, Proposal::KeepName(&Scope::from(&clone.target)))?;
     let created_unix_ms = tx.time().unix_ms;
     Ok(v1::CreateCloneResponse {
         index: tx.index(),
@@ -99,7 +97,7 @@ pub fn clone_namespace(
         let name = CollectionName { namespace: target.clone(), name: source.name.name.clone() };
         make_clone(tx, source, &name, &SettingsChange::default())?;
     }
-    rearrange::begin_branch(tx, target, index)?;
+    hooks::announce(tx, Event::NamespaceCloned { clone: target, source_index: index })?;
     let index = if sources.is_empty() { tx.index() } else { index };
     Ok(v1::CreateCloneResponse {
         index: tx.index(),
@@ -341,7 +339,7 @@ pub fn drop_with_dependants(
             )?;
         }
         require_idle(&name, &tx.layer(entry.layer)?)?;
-        archive::require_no_archive(tx, &name, entry.collection_id)?;
+        hooks::check(tx, Proposal::GiveUpName(&name, entry.collection_id))?;
         drop_one(tx, &name, entry)?;
     }
     Ok(seen.into_iter().collect())

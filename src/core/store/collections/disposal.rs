@@ -4,13 +4,13 @@
 //! entry of the purge also deletes its rows if they are few, so that garbage collection need not
 //! keep up with a test suite.
 
+use crate::store::hooks::{self, Event};
 use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
 use ratoon_model::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Scope};
 
 use super::clones::drop_with_dependants;
 use super::drop_namespace;
 use super::log::log_drops;
-use crate::features::locks;
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key, RetainedBy};
@@ -67,10 +67,9 @@ pub(super) fn dispose_of(
     mut dropped: Vec<CollectionId>,
     disposal: Disposal,
 ) -> Result<(), RequestError> {
-    // A merge or a restore that drops a collection leaves its locks, because the name may stay.
     for &id in &dropped {
         let name = catalog::name_in(&tx.descriptor(id)?)?;
-        locks::remove_locks_in(tx, &(&name).into())?;
+        hooks::announce(tx, Event::NameEnded(&name))?;
     }
 
     let mut budget = ScanBudget::of_step(0);

@@ -10,6 +10,7 @@
 //! A pass of garbage collection removes the copies of an unfinished materialization. If it was
 //! cancelled, nothing remains of it. Otherwise it starts over.
 
+use crate::store::hooks::{self, Proposal};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -19,15 +20,14 @@ use ratoon_model::types::{
     Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission, RunningTime,
 };
 
-use super::put_layer;
 use super::retention::release;
-use crate::features::files::{self, chunks};
-use crate::features::quotas::{self, estimate, type_charge, with_overhead};
+use super::{estimate, put_layer};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::{ExpiryKey, upkeep};
 use crate::store::key::{Key, RetainedBy, version_row, versions_of};
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
+use crate::store::sizes::{type_charge, with_overhead};
 use crate::store::stored::{self, CollectionEntry, Copies, Layer, LayerRef, Record as Row};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::adoption;
@@ -44,7 +44,7 @@ pub fn materialize(
     let under_way = want_copies(tx, layer, wanted)?;
     if wanted && under_way {
         let bytes = estimate_copies(tx, &tx.layer(layer)?)?;
-        quotas::require_quota(tx, &name.namespace, bytes)?;
+        hooks::check(tx, Proposal::Grow { namespace: &name.namespace, bytes })?;
     }
     Ok(v1::MaterializeCollectionResponse { under_way, index: tx.index() })
 }
@@ -116,7 +116,7 @@ pub fn copy_below(tx: &mut Transaction<'_>, step: &CopyBelow) -> Result<(), Requ
     }
     let copied = tx.attempt(|tx| {
         copy_range(tx, step, layer)?;
-        quotas::check_quotas(tx)
+        hooks::check(tx, Proposal::KeepWrites)
     })?;
     if copied.is_err() {
         want_copies(tx, step.layer, false)?;
@@ -148,7 +148,7 @@ fn copy_range(
             content_type: original.content_type,
             value: original.value,
         };
-        let chunks = files::references(&copy)?;
+        let chunks = rows::references(&copy)?;
         let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
         copies.push((row, stored::encode_record(copy, stamp), chunks));
         if let Some(deadline) = original.expires {
@@ -168,7 +168,7 @@ fn copy_range(
     progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
     let mut file_bytes = 0_u64;
     for (row, copy, chunks) in copies {
-        let named_bytes = chunks::count_references(tx, Some(layer.collection_id), &chunks, 1)?;
+        let named_bytes = hooks::count_references(tx, layer.collection_id, &chunks, 1)?;
         file_bytes = file_bytes.saturating_add(named_bytes);
         tx.rows.put_bytes(Family::Records, row, copy);
     }

@@ -9,10 +9,13 @@
 
 pub mod clones;
 pub mod disposal;
+pub mod estimate;
 pub mod log;
 pub mod materialize;
 pub mod retention;
+pub mod temporary_tags;
 
+use crate::store::hooks::{self, Event, Proposal};
 use ratoon_api::limits::EVENTS_MAX;
 use ratoon_model::limits::{
     COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
@@ -35,13 +38,7 @@ use super::stored::{
 };
 use super::transaction::Transaction;
 use super::visibility::{require_idle, times};
-use super::{catalog, change_log, deadlines, protection, rows};
-use crate::features::access::guests;
-use crate::features::branches::merge::rearrange;
-use crate::features::files::{self, prefixes};
-use crate::features::locks;
-use crate::features::mirrors::{archive, reservations};
-use crate::features::watches::slots;
+use super::{catalog, change_log, deadlines, protection, rows, write};
 
 pub use disposal::Disposal;
 pub use log::count_all;
@@ -78,17 +75,12 @@ pub fn drop_namespace(tx: &mut Transaction<'_>, name: &Name) -> Result<(), Reque
         let message = format!("namespace {name} has collections");
         return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
     }
-    reservations::unlink_namespace(tx, name)?;
-    rearrange::forget_merges_of(tx, name)?;
-    files::set_file_store(tx, name, "")?;
-    slots::remove_slots(tx, |namespace, _| namespace == name)?;
-    locks::remove_locks_in(tx, &name.into())?;
+    hooks::check(tx, Proposal::CloseNamespace(name))?;
+
     tx.delete(&Key::Namespace(name.clone()));
     deadlines::set_deadline(tx, Expiring::Namespace(name.clone()), None)?;
     decrement("namespaces", &mut tx.state.counters.namespaces)?;
-    guests::dismiss_guests(tx, name, &row)?;
-    prefixes::leave_family(tx, name, &row)?;
-    Ok(())
+    Ok(hooks::announce(tx, Event::NamespaceDropped(name, &row))?)
 }
 
 pub fn create_collection(
@@ -104,7 +96,7 @@ pub fn create_collection(
     let id = new_id(tx)?;
     let layer = new_layer(tx, id, settings);
     put_collection(tx, name, id, &layer, None)?;
-    prefixes::require_one_place(tx, &name.into())?;
+    hooks::check(tx, Proposal::KeepName(&name.into()))?;
     Ok(v1::Collection {
         name: Some(name.into()),
         collection_id: id,
@@ -156,9 +148,9 @@ pub fn rename_collection(
         require_room_in(tx, &to.namespace)?;
     }
     require_idle(from, &tx.layer(entry.layer)?)?;
-    archive::require_no_archive(tx, from, entry.collection_id)?;
+    hooks::check(tx, Proposal::GiveUpName(from, entry.collection_id))?;
     move_collection(tx, from, to, &entry)?;
-    prefixes::require_one_place(tx, &to.into())?;
+    hooks::check(tx, Proposal::KeepName(&to.into()))?;
     Ok(())
 }
 
@@ -169,7 +161,7 @@ pub fn move_collection(
     to: &CollectionName,
     entry: &CollectionEntry,
 ) -> Result<(), StateError> {
-    reservations::move_replication(tx, from, Some(to))?;
+    hooks::announce(tx, Event::CollectionMoved { from, to: Some(to) })?;
     tx.delete(&Key::Collection(from.clone()));
     mark_rearranged(tx, from)?;
     put_name(tx, to, entry)?;
@@ -219,7 +211,7 @@ pub fn drop_one(
     let dropped = Key::Dropped { name: name.clone(), collection_id };
     tx.put(&dropped, &AtIndex { index });
     close_layer(tx, layer)?;
-    reservations::move_replication(tx, name, None)?;
+    hooks::announce(tx, Event::CollectionMoved { from: name, to: None })?;
     deadlines::set_deadline(tx, Expiring::Collection(collection_id), None)?;
     decrement("collections", &mut tx.state.counters.collections)
 }
@@ -246,7 +238,7 @@ pub fn undrop(
     let descriptor = Descriptor { name: name.name.to_string(), dropped: false, ..dropped };
     put_descriptor(tx, id, &descriptor)?;
     tx.state.counters.collections += 1;
-    prefixes::require_one_place(tx, &name.into())
+    hooks::check(tx, Proposal::KeepName(&name.into()))
 }
 
 /// The last layer of a dropped collection. Fails unless it still has its content, and no other
@@ -276,7 +268,7 @@ pub fn delete_range(tx: &mut Transaction<'_>, range: &DeleteRange) -> Result<(),
     let layer_id = tx.collection(&range.collection)?.layer;
     let layer = tx.layer(layer_id)?;
     require_idle(&range.collection, &layer)?;
-    slots::require_writable(tx, &range.collection, &layer)?;
+    write::require_writable(tx, &range.collection, &layer)?;
 
     let collection_id = layer.collection_id;
     let mut entry = log_entry(tx, Kind::Delete, Note::default());
@@ -364,7 +356,7 @@ pub fn require_free(tx: &Transaction<'_>, name: &CollectionName) -> Result<(), R
         let message = format!("collection {name} exists already");
         return Err(Failure::new(Code::AlreadyExists, message).into());
     }
-    reservations::require_unreserved(tx, name)
+    hooks::check(tx, Proposal::TakeName(name))
 }
 
 pub fn require_capacity(tx: &Transaction<'_>, more: u64) -> Result<(), Failure> {

@@ -15,8 +15,7 @@ use ratoon_model::types::{
 };
 
 use super::clones::{current_read_view, revision_index};
-use super::decrement;
-use crate::features::access::isolation;
+use super::{decrement, temporary_tags};
 use crate::store::catalog::{self, below_gc_horizon};
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
@@ -24,9 +23,9 @@ use crate::store::key::{Expiring, Key, RetainedBy};
 use crate::store::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
-use crate::store::rows;
 use crate::store::stored::{Commit, Layer, Retention, Tag};
 use crate::store::transaction::Transaction;
+use crate::store::{permissions, rows};
 
 /// The work of tagging one collection, without the note.
 const TAG_COST_BYTES: usize = 4 * KIB;
@@ -175,13 +174,13 @@ fn tag_collection(
             let message = format!("{collection} has a tag {tag} already, at index {}", at.index);
             return Err(Failure::new(Code::AlreadyExists, message).into());
         }
-        isolation::require_creator_or_owner(tx, &known.client, &collection.namespace)?;
+        permissions::require_creator_or_owner(tx, &known.client, &collection.namespace)?;
         deadlines::set_deadline(tx, expiring, ttl_ms)?;
         return Ok(known);
     }
 
     if tag.is_temporary_tag() {
-        isolation::require_room_for_temporary_tag(tx)?;
+        temporary_tags::require_room_for_temporary_tag(tx)?;
     }
     let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
     let (layer, at) = retain_read_view(tx, &read_view, owner, collection)?;
@@ -205,7 +204,7 @@ pub fn drop_tag(tx: &mut Transaction<'_>, scope: &Scope, tag: &Name) -> Result<(
     for collection in &tagged {
         let collection_id = tx.collection(collection)?.collection_id;
         let row = tag_row(tx, collection, collection_id, tag)?;
-        isolation::require_creator_or_owner(tx, &row.client, &scope.namespace)?;
+        permissions::require_creator_or_owner(tx, &row.client, &scope.namespace)?;
         remove_tag(tx, collection_id, tag)?;
     }
     Ok(())

@@ -8,6 +8,7 @@
 mod planner;
 pub mod rules;
 
+use crate::store::hooks::{self, Event};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -29,6 +30,7 @@ use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::rows::{self, KeyRange};
+use super::sizes::type_charge;
 use super::stored::{Commit, Copies, Frozen, Horizons, Layer, Pass};
 use super::transaction::Transaction;
 use super::visibility::{
@@ -36,11 +38,8 @@ use super::visibility::{
     windows,
 };
 use super::write::earliest;
-use crate::features::branches::merge::publish;
-use crate::features::files::chunks;
-use crate::features::mirrors::{Holds, quota};
-use crate::features::quotas::type_charge;
-use crate::features::watches::slots::{self, Slots};
+use crate::features::mirrors::Holds;
+use crate::features::watches::slots::Slots;
 
 pub use planner::{Planner, Step, StepSizes};
 
@@ -87,8 +86,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         && layer.stored.has_expiry
         && let Some(lost_to) = upkeep::trim_expiries(tx, purge.layer, &mut layer, Index::MAX)?
     {
-        let slots = Slots::load(tx)?;
-        slots::mark_lost_slots(tx, &slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
+        hooks::announce(tx, Event::ChangesTrimmed(&layer, lost_to.max(layer.changes.trimmed_to)))?;
     }
     let has_ended = purge.to.is_empty()
         && !(pass.everything && first_to_trim(tx, purge.layer, &layer)?.is_some());
@@ -220,7 +218,7 @@ fn collect_key(
                     delete_pending(tx, removed);
                 }
                 let file_bytes =
-                    chunks::count_references(tx, Some(layer.collection_id), &version.chunks, -1)?;
+                    hooks::count_references(tx, layer.collection_id, &version.chunks, -1)?;
                 removed.add(version.bytes);
                 removed.of_publications.add(version.index, version.stamp);
                 layer.type_bytes = layer.type_bytes.saturating_sub(type_charge(version.type_bytes));
@@ -347,9 +345,8 @@ fn remove_layer(
         is_last &= tx.find::<Layer>(&Key::Layer(descriptor.layer))?.is_none();
     }
     if is_last {
-        quota::unregister_incoming(tx, collection_id)?;
         log::clear_log(tx, collection_id)?;
-        publish::set_merge_base(tx, collection_id, None)?;
+        hooks::announce(tx, Event::CollectionRemoved(collection_id))?;
     }
     for (age, (index, descriptor)) in descriptors.into_iter().enumerate() {
         if age == 0 && descriptor.layer == id {
@@ -392,10 +389,10 @@ pub fn trim_changes(
         let published = published_at(tx, id, &layer, index)?;
         let window = visibility::window_at(tx, id, &layer, index)?;
         layer.changes.trimmed_to = window.map_or(published.unwrap_or(index), |window| window.end);
-        slots::mark_lost_slots(tx, &slots, &layer, layer.changes.trimmed_to)?;
+        hooks::announce(tx, Event::ChangesTrimmed(&layer, layer.changes.trimmed_to))?;
     }
     if let Some(lost_to) = upkeep::trim_expiries(tx, id, &mut layer, to)? {
-        slots::mark_lost_slots(tx, &slots, &layer, lost_to.max(layer.changes.trimmed_to))?;
+        hooks::announce(tx, Event::ChangesTrimmed(&layer, lost_to.max(layer.changes.trimmed_to)))?;
     }
     for group in groups {
         removed.add(group.row_bytes);

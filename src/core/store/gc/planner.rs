@@ -39,12 +39,12 @@ use ratoon_model::types::{Command, CommitTime, Index, LayerId, Purge, Request, R
 
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
-use crate::features::access::isolation::yielding_tags;
 use crate::features::branches::merge::first_to_advance;
 use crate::features::mirrors::Holds;
 use crate::features::quotas::is_space_scarce;
 use crate::features::watches::slots::Slots;
 use crate::store::collections::next_step;
+use crate::store::collections::temporary_tags::yielding_tags;
 use crate::store::commits::last_of_age;
 use crate::store::error::StateError;
 use crate::store::key::Key;

@@ -17,7 +17,6 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::REFERENCE_COST_BYTES;
 use ratoon_model::types::{Index, RunningTime};
 
-use crate::features::files;
 use crate::store::error::StateError;
 use crate::store::key::{record_key, split_version};
 use crate::store::rows::{self, KeyRange};
@@ -97,7 +96,7 @@ fn version_row(
     index: Index,
 ) -> Result<VersionRow, StateError> {
     let (record, stamp) = rows::decode_stamped(value)?;
-    let chunks = files::references(&record)?;
+    let chunks = rows::references(&record)?;
     let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
     let (value_bytes, is_tombstone, expires) = match record {
         Record::Tombstone => (0, true, None),

@@ -17,13 +17,12 @@ use ratoon_model::types::{
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read_view::ReadView;
 use super::{expires_unix_ms, time};
-use crate::features::branches::compare::arrangement::is_tagged;
-use crate::features::quotas::collection_bytes;
 use crate::features::watches::slots;
-use crate::store::catalog::{self, current_name};
+use crate::store::catalog::{self, current_name, is_tagged};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key};
 use crate::store::rows::{self, Table};
+use crate::store::sizes::collection_bytes;
 use crate::store::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, Tag};
 
 /// The budget of `recount`: about 100 ms of reading.

@@ -18,6 +18,7 @@
 //! Every watermark and thaw is stored as a `Watermark` row, so that a later read of index 12 still
 //! sees only the versions up to 10. The row of a thaw has no time.
 
+use crate::store::hooks::{self};
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::GARBAGE_STEP_BYTES_MAX;
@@ -26,13 +27,12 @@ use ratoon_model::types::{Code, CollectionName, CommitTime, Failure, Index, Laye
 
 use super::DeletedRows;
 use super::publications::{complete_publication, leave_publications};
-use crate::features::files::{self, chunks};
-use crate::features::quotas::type_charge;
 use crate::store::change_log::{self, Changed, changes_from};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::{ahead, set_back, upkeep};
 use crate::store::key::Key;
 use crate::store::read::merge_iterator::ScanBudget;
+use crate::store::sizes::type_charge;
 use crate::store::stored::{Commit, FreezeReason, Frozen, Layer, Watermark};
 use crate::store::transaction::Transaction;
 use crate::store::{collections, rows};
@@ -264,8 +264,8 @@ pub fn delete_staged(
     let mut deleted = DeletedRows::default();
     deleted.add(index, stamp);
     leave_publications(tx, id, &deleted)?;
-    let chunks = files::references(&record)?;
-    let file_bytes = chunks::count_references(tx, Some(layer.collection_id), &chunks, -1)?;
+    let chunks = rows::references(&record)?;
+    let file_bytes = hooks::count_references(tx, layer.collection_id, &chunks, -1)?;
     layer.stored.file_bytes = layer.stored.file_bytes.saturating_sub(file_bytes);
     let bytes = (key.len() + record.value_bytes()) as u64;
     layer.stored.versions = layer.stored.versions.saturating_sub(1);

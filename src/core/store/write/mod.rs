@@ -7,6 +7,7 @@
 mod increment;
 mod patch;
 
+use crate::store::hooks::{self, Event, Proposal};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
@@ -31,15 +32,12 @@ use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
-use super::rows::KeyRange;
+use super::rows::{self, KeyRange};
+use super::sizes::{VERSION_OVERHEAD_BYTES, type_charge};
 use super::stored::{self, Change, CollectionEntry, Counts, Layer, Record, Settings, Visible};
-use super::transaction::Transaction;
-use super::visibility::{publications, times};
+use super::transaction::{self, Transaction};
+use super::visibility::{self, publications, times};
 use super::work::WorkBytes;
-use crate::features::files::{self, chunks, prefixes, uploads};
-use crate::features::locks;
-use crate::features::quotas::{self, VERSION_OVERHEAD_BYTES, type_charge};
-use crate::features::watches::slots;
 
 /// Content type of a record that a patch or an increment creates, unless the collection has a default.
 const JSON: &str = "application/json";
@@ -208,7 +206,7 @@ fn targets<'b>(tx: &Transaction<'_>, batch: &'b WriteBatch) -> Result<Targets<'b
         }
         let CollectionEntry { layer, .. } = tx.collection(collection)?;
         let row = tx.layer(layer)?;
-        slots::require_writable(tx, collection, &row)?;
+        require_writable(tx, collection, &row)?;
         let read_view = ReadView::of_layer(layer, &row, tx.index(), tx.time());
         let target = Target { layer, row, read_view, changes: Vec::new() };
         targets.insert(collection, Box::new(target));
@@ -244,7 +242,7 @@ fn check(
     target: &Target<'_>,
     deleted_at: impl Fn(LayerId) -> Option<Index>,
 ) -> Result<CheckedWrite, RequestError> {
-    prefixes::require_reachable(tx, write)?;
+    hooks::check(tx, Proposal::Write(write))?;
     let needs_value = matches!(write.action, Action::Patch { .. } | Action::Increment { .. });
     let take = |content_type: &str, value: &[u8]| OldValue {
         bytes: value.len(),
@@ -253,7 +251,7 @@ fn check(
     let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
     tx.work_bytes.add(old.as_ref().map_or(0, |old| old.taken.bytes));
     let live = old.as_ref().filter(|old| !old.is_expired);
-    if !locks::is_valid_guard(tx, write)? {
+    if !hooks::meets_condition(tx, write)? {
         check_condition(write, live.map(|old| old.published.index))?;
     }
     let settings = &target.row.settings;
@@ -288,7 +286,7 @@ fn check(
         return Err(Failure::new(Code::ValueTooLarge, message).into());
     }
     if let Effect::Put { content_type, value, .. } = &effect {
-        chunks::require_content(tx, content_type, value)?;
+        hooks::check(tx, Proposal::StoreValue { content_type, value })?;
     }
     // A batch must not keep thousands of old values in memory.
     if let Some(old) = &mut old {
@@ -496,7 +494,7 @@ fn prepare(
         // The tombstone of an inherited record frees nothing, and any number of clones could
         // store such a tombstone.
         if supersedes {
-            quotas::exempt_tombstone(tx, row.collection_id, key_bytes);
+            transaction::exempt_tombstone(tx, row.collection_id, key_bytes);
         }
     }
     if let Record::Value { expires, .. } = record {
@@ -504,10 +502,12 @@ fn prepare(
         stored.has_expiry |= expires.is_some();
     }
     upkeep::index_expiry(tx, layer, key, index, &record);
-    let chunks = files::references(&record)?;
-    let file_bytes = chunks::count_references(tx, Some(row.collection_id), &chunks, 1)?;
+    let chunks = rows::references(&record)?;
+    let file_bytes = hooks::count_references(tx, row.collection_id, &chunks, 1)?;
     stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
-    uploads::complete_uploads(tx, row.collection_id, &chunks)?;
+    if !chunks.is_empty() {
+        hooks::announce(tx, Event::FileStored(row.collection_id, &chunks))?;
+    }
     let version = record_row(layer, key, index);
     let encoded = stored::encode_record(record, stamp);
     Ok((change, tx.rows.chain_put(Family::Records, version, encoded)))
@@ -607,4 +607,17 @@ pub fn shown_key(key: &[u8]) -> String {
     let cut = &key[..key.len().min(SHOWN_BYTES_MAX)];
     let more = if cut.len() < key.len() { "..." } else { "" };
     format!("key \"{}\"{more}", escape(cut))
+}
+
+/// Fails if clients may not change the records of a collection now.
+pub fn require_writable(
+    tx: &Transaction<'_>,
+    name: &CollectionName,
+    layer: &Layer,
+) -> Result<(), RequestError> {
+    visibility::require_thawed(name, layer)?;
+    if layer.staging.is_some_and(|staging| staging.blocks_writers) {
+        visibility::require_idle(name, layer)?;
+    }
+    hooks::check(tx, Proposal::ChangeRecords(name, layer))
 }

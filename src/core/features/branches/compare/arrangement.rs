@@ -26,6 +26,7 @@ use ratoon_model::types::{CollectionId, CollectionName, Index, MergeRules, Name,
 
 use super::branch::Member;
 use super::diff::Choice;
+use crate::store::catalog::is_tagged;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
 use crate::store::rows;
@@ -125,18 +126,6 @@ pub fn decide(
     }
     arranger.mark_collisions(&mut decisions)?;
     Ok(decisions)
-}
-
-/// Whether a collection has a tag on the revision `since`, or on a later one. A reader's temporary
-/// tag does not count, because it must not prevent anything.
-pub fn is_tagged(view: &dyn View, id: CollectionId, since: Index) -> Result<bool, StateError> {
-    for row in rows::tags(id).rows(view) {
-        let (name, tag) = row?;
-        if tag.at.index >= since && !name.is_temporary_tag() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Which side decides about a collection, before the rules are applied.

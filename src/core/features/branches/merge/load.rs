@@ -8,6 +8,7 @@
 //! A load gives its client no privileges beyond `write`, except that the collection is busy
 //! meanwhile. Each run counts for the quota, and a load without runs times out.
 
+use crate::store::hooks::{self, Proposal};
 use ratoon_model::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::proto::v1::Replacement;
@@ -23,9 +24,6 @@ use super::messages::merge::Phase;
 use super::messages::{Merge, MergePart, Replacing};
 use super::steps::{advance_merge, begin_attempt};
 use super::{ROW_COST_BYTES, describe_merge, merge_after, new_merge, writable_layer};
-use crate::features::files::chunks;
-use crate::features::quotas;
-use crate::features::watches::slots;
 use crate::store::collections::{self, log};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key};
@@ -95,7 +93,10 @@ pub fn load(
         // Keys that the collection has are already charged. Other keys must fit the quota, or a
         // client could fill the disk.
         if load.kept_bytes > collection_bytes {
-            quotas::require_quota(tx, namespace, load.kept_bytes - collection_bytes)?;
+            hooks::check(
+                tx,
+                Proposal::Grow { namespace, bytes: load.kept_bytes - collection_bytes },
+            )?;
         }
     }
     await_run(tx, &load)?;
@@ -284,7 +285,7 @@ fn stage_run(
 ) -> Result<(), RequestError> {
     let id = part.target_layer;
     let mut layer = tx.layer(part.target_layer)?;
-    slots::require_writable(tx, &collection_from(part.target.clone())?, &layer)?;
+    write::require_writable(tx, &collection_from(part.target.clone())?, &layer)?;
     let type_of_collection = layer.settings.content_type.clone();
     let default_type = if content_type.is_empty() { &type_of_collection } else { content_type };
     let mut records = Vec::with_capacity(run.len());
@@ -312,6 +313,6 @@ fn loaded_record<'a>(
         return Ok(Record::Tombstone);
     };
     let content_type = if content_type.is_empty() { default_type } else { content_type };
-    chunks::require_content(tx, content_type, value)?;
+    hooks::check(tx, Proposal::StoreValue { content_type, value })?;
     Ok(Record::Value { expires: write::deadline(tx, expiry)?, content_type, value })
 }

@@ -37,6 +37,8 @@ mod replace;
 pub mod steps;
 pub mod undo;
 
+use crate::store::collections::estimate::ROW_COST_BYTES;
+use crate::store::hooks::{self, Proposal};
 use bytes::Bytes;
 use prost::Message;
 use ratoon_model::kv::View;
@@ -58,23 +60,18 @@ use super::compare::branch::{
     Branch, Direction, Member, Pair, is_changed_since, members, source_of,
 };
 use super::compare::diff::{Choice, Comparison, Difference, Resolver};
-use crate::features::quotas::{self, FULL_OVERDRAFT, estimate, with_overhead};
-use crate::features::watches::slots;
-use crate::store::collections::{clones, log, retention};
+use crate::store::collections::{clones, estimate, log, retention};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Key, RetainedBy};
 use crate::store::read::lookup::Value;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::read_view::{ReadView, require_applied};
+use crate::store::sizes::with_overhead;
 use crate::store::stored::{Commit, Layer};
-use crate::store::transaction::Transaction;
+use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 use crate::store::visibility::require_idle;
-use crate::store::write::{Values, shown_key};
+use crate::store::write::{self, Values, shown_key};
 use crate::store::{gaps, namesakes, rows};
-
-/// The work charged for each row that a merge reads, so that a writer cannot monopolize the
-/// applier.
-pub const ROW_COST_BYTES: usize = 1_024;
 
 /// The status of a merge, restore or load that has taken several entries. Its request has named `namespace`.
 pub fn describe_merge(
@@ -311,7 +308,7 @@ pub fn merge(
             .push(MergeAddition { from: Some((&member.name).into()), theirs: Some(theirs.top()) });
     }
     if added_bytes > 0 {
-        quotas::require_quota(tx, &target.namespace, added_bytes)?;
+        hooks::check(tx, Proposal::Grow { namespace: &target.namespace, bytes: added_bytes })?;
     }
     begin_merge(tx, merge)
 }
@@ -419,7 +416,7 @@ fn writable_layer(tx: &Transaction<'_>, name: &CollectionName) -> Result<u64, Re
     let id = tx.collection(name)?.layer;
     let layer = tx.layer(id)?;
     require_idle(name, &layer)?;
-    slots::require_writable(tx, name, &layer)?;
+    write::require_writable(tx, name, &layer)?;
     Ok(id)
 }
 
@@ -489,7 +486,7 @@ fn begin_merge(
         .filter_map(|(key, value)| Some(key.len() + value.as_ref()?.bytes.len()));
     if let bytes @ 1.. = first.sum::<usize>() {
         let target: Scope = merge.status_mut().target.parse()?;
-        quotas::require_quota(tx, &target.namespace, bytes as u64)?;
+        hooks::check(tx, Proposal::Grow { namespace: &target.namespace, bytes: bytes as u64 })?;
     }
     merge.kept_collections = merge.status_mut().kept_conflicts;
     begin_attempt(tx, &mut merge, false)?;

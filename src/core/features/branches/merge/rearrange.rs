@@ -8,6 +8,7 @@
 //! The commit history records every such change, so that it can be reverted. A dropped collection
 //! therefore stays restorable for its `undo_ms`, and not only for its history.
 
+use crate::store::hooks::{self, Event, Proposal};
 use std::collections::{BTreeMap, BTreeSet};
 
 use ratoon_model::proto::collection_from;
@@ -19,12 +20,12 @@ use ratoon_model::types::{
 
 use super::ROW_COST_BYTES;
 use super::messages::{BranchBase, Merge, Pairing, Partner, Rearrangement};
-use crate::features::branches::compare::arrangement::{Decision, is_tagged};
+use crate::features::branches::compare::arrangement::Decision;
 use crate::features::branches::compare::branch::{
     Branch, Direction, Member, Pair, is_changed_since, is_internal,
 };
 use crate::features::branches::compare::pairing::Arrangement;
-use crate::features::mirrors::{archive, reservations};
+use crate::store::catalog::{self, is_tagged};
 use crate::store::collections::{self, clones, count_all, log};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key};
@@ -32,7 +33,7 @@ use crate::store::read::read_view::ReadView;
 use crate::store::stored::{Applied, Encoded};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::require_idle;
-use crate::store::{catalog, deadlines, namesakes, protection, rows};
+use crate::store::{deadlines, namesakes, protection, rows};
 
 impl Decision {
     pub(super) fn require_resolved(&self) -> Result<(), Failure> {
@@ -106,7 +107,7 @@ pub fn begin_branch(
 
 /// Deletes the merge base of a namespace that is being dropped, and releases its dropped
 /// collections. Its merges can no longer be reverted.
-pub fn forget_merges_of(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {
+pub fn forget_merges_of(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), StateError> {
     tx.delete(&Key::BranchBase(namespace.clone()));
     for ((_, id), dropped) in rows::dropped(Some(namespace)).all(tx)? {
         log::end_undo(tx, id, dropped.index)?;
@@ -337,9 +338,9 @@ fn rename_by_merge(
     for [from, _] in &renames {
         let entry = tx.collection(from)?;
         require_idle(from, &tx.layer(entry.layer)?)?;
-        archive::require_no_archive(tx, from, entry.collection_id)?;
+        hooks::check(tx, Proposal::GiveUpName(from, entry.collection_id))?;
         let replication: Option<Encoded> = tx.find(&Key::Replication(from.into()))?;
-        reservations::move_replication(tx, from, None)?;
+        hooks::announce(tx, Event::CollectionMoved { from, to: None })?;
         tx.delete(&Key::Collection(from.clone()));
         unnamed.push((entry, replication));
     }

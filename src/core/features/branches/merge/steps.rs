@@ -22,6 +22,7 @@
 //! | failing | no staged row is left | the merge has failed |
 //! | clearing (a load that has ended) | no kept key is left | its row is deleted |
 
+use crate::store::hooks::{self, Proposal};
 use bytes::Bytes;
 use ratoon_model::limits::BATCH_READ_BYTES_MAX;
 use ratoon_model::proto::failure_to_proto;
@@ -36,7 +37,6 @@ use super::publish::{publish_merge, release_sides};
 use super::replace::removal_page;
 use super::{compare_page, merge_after, require_unchanged, target_has_changed};
 use crate::features::branches::compare::diff::Choice;
-use crate::features::quotas;
 use crate::store::change_log::{Changed, changes_from};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key};
@@ -180,7 +180,7 @@ fn stage_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress, R
         }
     }
     tx.allow_overdraft(merge.overdraft_bytes());
-    quotas::check_quotas(tx)?;
+    hooks::check(tx, Proposal::KeepWrites)?;
     Ok(progress)
 }
 

@@ -26,12 +26,12 @@ use super::uploads::{charge_upload, discard_uploads, refund_upload};
 use super::{
     chunk, expired_chunks, expired_uploads, just_deleted, list, miscounted, require_chunks,
 };
-use crate::features::quotas::{FULL_OVERDRAFT, overdraft_for_packs, require_swept};
+use crate::features::quotas::{overdraft_for_packs, require_swept};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
 use crate::store::rows;
 use crate::store::stored::Encoded;
-use crate::store::transaction::Transaction;
+use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 
 /// The ratio of content to list bytes that is free of charge. A list of chunks of the usual size
 /// stays within it, and costs nothing. A list that is padded, or references tiny chunks, is charged

@@ -14,11 +14,12 @@ use ratoon_model::proto::v1::{CorruptFile, ListLossesResponse};
 use ratoon_model::types::{Code, CollectionName, Failure, ScanOptions};
 
 use super::messages::{ChunkRow, PackRow};
-use super::{chunk, list, pack_of, references, storage};
+use super::{chunk, list, pack_of, storage};
 use crate::store::error::RequestError;
 use crate::store::key::Key;
+use crate::store::read;
+use crate::store::rows::{self, references};
 use crate::store::stored::{self, Record};
-use crate::store::{read, rows};
 
 /// The approximate number of rows that one page reads.
 const PAGE_ROWS: usize = if cfg!(test) { 5 } else { 10_000 };

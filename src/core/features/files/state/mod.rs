@@ -15,14 +15,13 @@ mod claims;
 mod journal;
 mod losses;
 pub mod messages;
-mod packs;
+pub(super) mod packs;
 mod read;
 mod sharing;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod uploads;
 
-use ratoon_api::files::{ChunkRef, chunks_of};
 use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
 use ratoon_model::proto::internal::v1::DropBucket;
 use ratoon_model::types::{
@@ -34,12 +33,11 @@ use self::messages::ChunkRow;
 use self::packs::hold_packs;
 use super::prefixes;
 use crate::features::access::s3_keys;
-use crate::features::mirrors;
+use crate::features::watches::feed;
 use crate::store::collections::{self, Disposal, clones, limit_reached};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
 use crate::store::rows;
-use crate::store::stored::Record;
 use crate::store::transaction::Transaction;
 
 pub use claims::Wait;
@@ -54,12 +52,6 @@ pub use uploads::{blocking_uploads, expired_uploads};
 
 /// The name of the collection, in each namespace, that holds the parts of unfinished S3 uploads.
 pub const UPLOADS_COLLECTION: &str = "s3.uploads";
-
-/// The chunks that a stored row references.
-pub(crate) fn references(record: &Record<'_>) -> Result<Vec<ChunkRef>, StateError> {
-    let Record::Value { content_type, value, .. } = record else { return Ok(Vec::new()) };
-    chunks_of(content_type, value).map_err(|failure| StateError::corrupt(failure.message))
-}
 
 fn miscounted() -> StateError {
     StateError::corrupt("the references to a chunk or pack are miscounted")
@@ -115,7 +107,7 @@ fn drop_bucket(tx: &mut Transaction<'_>, bucket: &DropBucket) -> Result<(), Requ
         false => names.iter().map(Scope::from).collect(),
     };
     for scope in scopes {
-        if mirrors::has_changed(tx, &scope, bucket.empty_at)? {
+        if feed::has_changed(tx, &scope, bucket.empty_at)? {
             let message = format!("{scope} has just been changed");
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
         }
@@ -150,5 +142,17 @@ pub fn set_file_store(
         return Err(limit_reached("object stores", FILE_STORES_MAX as u64).into());
     }
     tx.put_message(&Key::FileStores, &stores);
+    Ok(())
+}
+
+/// Forgets the object store of a namespace that is dropped. Its packs stay where they are.
+pub(super) fn forget_file_store(
+    tx: &mut Transaction<'_>,
+    namespace: &Name,
+) -> Result<(), StateError> {
+    let mut stores = stores(tx)?;
+    if stores.current.remove(namespace.as_str()).is_some() {
+        tx.put_message(&Key::FileStores, &stores);
+    }
     Ok(())
 }

@@ -197,3 +197,13 @@ fn note_report(
     }
     put_pack(tx, id, row)
 }
+
+/// Records that a new learner has none of the packs yet.
+pub(crate) fn note_lacking_packs(tx: &mut Transaction<'_>, node: NodeId) -> Result<(), StateError> {
+    if storage(tx)?.packs > 0
+        && let Some(joining) = tx.state.nodes.get(&node)
+    {
+        tokens::put_node(tx, Node { lacks_packs: true, ..joining.clone() });
+    }
+    Ok(())
+}

@@ -17,11 +17,12 @@ use ratoon_model::types::{
 };
 
 use super::messages::{ChunkClaim, ChunkRow, FileStores, PackRow};
-use super::{miscounted, references};
+use super::miscounted;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
+use crate::store::rows::{self, references};
 use crate::store::stored::Encoded;
-use crate::store::{namesakes, read, rows};
+use crate::store::{namesakes, read};
 
 /// A pack, and chunks that are adjacent in it.
 pub type Location = (PackId, PackRow, Vec<Extent>);

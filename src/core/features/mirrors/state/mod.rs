@@ -50,11 +50,10 @@ use ratoon_model::types::{Code, CollectionName, Failure, Index, Name, Scope};
 
 use self::failover::fail_replication;
 use self::messages::Replication;
-use crate::features::watches::feed::{cursor_after, feed, scope_hash};
+use crate::features::watches::feed::scope_hash;
 use crate::store::collections::limit_reached;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
-use crate::store::read::ScanBudget;
 use crate::store::rows;
 use crate::store::stored::{CollectionEntry, FreezeReason};
 use crate::store::transaction::Transaction;
@@ -349,27 +348,4 @@ fn put_replication(
     let replication = Replication { step: tx.index(), ..replication };
     tx.put_message(&Key::Replication(scope.clone()), &replication);
     Ok(())
-}
-
-/// Whether records or collections of a scope may have changed after an index.
-pub fn has_changed(
-    tx: &Transaction<'_>,
-    scope: &Scope,
-    index: Index,
-) -> Result<bool, RequestError> {
-    let cursor = cursor_after(tx, scope, index)?;
-    let size = ScanBudget { rows: REPLICATION_COLLECTIONS_MAX, bytes: 0 };
-    let is_latest = true;
-    match feed(tx, scope, &cursor, is_latest, size) {
-        Ok(page) => {
-            tx.work_bytes.add(page.cost_bytes as usize);
-            // A change of settings does not count. Events that were not read may be changes.
-            let has_change =
-                page.events.iter().any(|event| event.kind != v1::event::Kind::Configure);
-            Ok(has_change || !page.caught_up)
-        }
-        // Without the feed, a change cannot be ruled out.
-        Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => Ok(true),
-        Err(error) => Err(error),
-    }
 }

@@ -13,9 +13,10 @@ use ratoon_model::types::{CollectionId, CommitTime, Name, Scope};
 use super::messages::{Member, Replication};
 use super::publish::name_of;
 use super::select_replications;
-use crate::features::quotas::{self, layer_bytes};
+use crate::features::quotas;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
+use crate::store::sizes::layer_bytes;
 use crate::store::stored::Incoming;
 use crate::store::transaction::Transaction;
 

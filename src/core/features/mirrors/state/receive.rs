@@ -35,7 +35,6 @@ use ratoon_model::types::{
 
 use super::binding::bind_members;
 use super::failover::enter_phase;
-use super::has_changed;
 use super::members::update_reasons;
 use super::messages::wanted_range::Kind;
 use super::messages::{Page, Replication, SourceCollection, WantedRange};
@@ -45,7 +44,7 @@ use super::ranges::{ClockOffset, LineageTime, page_size, want};
 use super::source::catalog_hash;
 use super::staging::{Layers, compare_sums, stage_rows, want_own_changes};
 use crate::features::locks;
-use crate::features::watches::feed::cursor_after;
+use crate::features::watches::feed::{cursor_after, has_changed};
 use crate::store::catalog;
 use crate::store::collections::clones;
 use crate::store::error::RequestError;

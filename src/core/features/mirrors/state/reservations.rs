@@ -35,15 +35,6 @@ pub fn require_no_reservation(tx: &Transaction<'_>, namespace: &Name) -> Result<
     }
 }
 
-/// Removes the replications of a namespace that is dropped.
-pub fn unlink_namespace(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {
-    require_no_reservation(tx, namespace)?;
-    for scope in select_replications(tx, Some(namespace), |scope, _| Some(scope))? {
-        tx.delete(&Key::Replication(scope));
-    }
-    Ok(())
-}
-
 /// Moves the replication row of a collection that is renamed, or deletes it if `to` is None.
 pub fn move_replication(
     tx: &mut Transaction<'_>,
@@ -68,4 +59,12 @@ pub(super) fn reserved(scope: &Scope, replication: &Replication) -> Failure {
     };
     Failure::new(Code::ReadOnly, format!("{scope} is {what}"))
         .hint("`ratoon mirror list` shows it, and `ratoon mirror drop` ends it")
+}
+
+/// Removes the replications of a namespace that is dropped.
+pub fn unlink_namespace(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), StateError> {
+    for scope in select_replications(tx, Some(namespace), |scope, _| Some(scope))? {
+        tx.delete(&Key::Replication(scope));
+    }
+    Ok(())
 }

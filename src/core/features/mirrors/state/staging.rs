@@ -35,7 +35,6 @@ use super::messages::{Page, Replication, WantedRange};
 use super::ranges::{REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::receive::malformed;
 use crate::features::files::chunks;
-use crate::features::quotas::FULL_OVERDRAFT;
 use crate::features::watches::feed::feed;
 use crate::features::watches::slots;
 use crate::store::error::{RequestError, StateError};
@@ -43,7 +42,7 @@ use crate::store::key::Key;
 use crate::store::read::ScanBudget;
 use crate::store::read::lookup::Value;
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
-use crate::store::transaction::Transaction;
+use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 use crate::store::write::{self, Values};
 
 /// How many of this cluster's own changes a failback turns into wanted ranges in one step.

@@ -9,9 +9,10 @@ use ratoon_model::proto::{loaded_to, v1};
 
 use super::quotas::used;
 use crate::features::mirrors::UploadPages;
-use crate::features::quotas::charges::{UPLOAD_BYTES_MIN, VERSION_OVERHEAD_BYTES};
+use crate::features::quotas::charges::UPLOAD_BYTES_MIN;
 use crate::features::quotas::usage;
 use crate::features::quotas::usage::UsageOptions;
+use crate::store::sizes::VERSION_OVERHEAD_BYTES;
 use crate::store::testing::*;
 use crate::store::{Planner, read};
 

@@ -3,7 +3,7 @@
 use ratoon_model::proto::v1;
 
 use crate::features::quotas::accounts;
-use crate::features::quotas::charges::VERSION_OVERHEAD_BYTES;
+use crate::store::sizes::VERSION_OVERHEAD_BYTES;
 use crate::store::testing::*;
 
 pub fn used(replica: &Replica, namespace: &str) -> u64 {

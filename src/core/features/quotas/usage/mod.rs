@@ -24,7 +24,7 @@ use crate::store::error::StateError;
 use crate::store::key::RetainedBy;
 use crate::store::rows::{self, KeyRange};
 use crate::store::stored::{Layer, Slot};
-use crate::store::{catalog, change_log, namesakes, read};
+use crate::store::{catalog, change_log, namesakes, read, sizes};
 
 const COLLECTIONS_LISTED_MAX: usize = 2_000;
 const HOLDERS_LISTED_MAX: usize = 8;
@@ -170,7 +170,7 @@ fn rows_of_layer(view: &dyn View, id: LayerId, layer: &Layer) -> Result<UsedByte
     Ok(UsedBytes {
         record_bytes,
         history_bytes: versions_bytes - record_bytes + changes_bytes,
-        charged_bytes: Some(quotas::layer_bytes(layer)),
+        charged_bytes: Some(sizes::layer_bytes(layer)),
         ..UsedBytes::default()
     })
 }

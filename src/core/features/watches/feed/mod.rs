@@ -20,7 +20,7 @@ mod spans;
 
 use bytes::Bytes;
 use ratoon_model::kv::View;
-use ratoon_model::limits::KEY_BYTES_MAX;
+use ratoon_model::limits::{KEY_BYTES_MAX, REPLICATION_COLLECTIONS_MAX};
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
@@ -38,6 +38,7 @@ use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::page_cursor::invalid;
 use crate::store::read::read_view::{require_applied, tag_row};
 use crate::store::stored::{Cluster, Placement};
+use crate::store::transaction::Transaction;
 use crate::store::{catalog, gaps, namesakes, read, rows};
 
 /// A change. `changes.proto` explains the fields.
@@ -377,4 +378,27 @@ fn gap(scope: &Scope, cursor: &FeedCursor, to: Index) -> RequestError {
 /// comes from a different Raft log.
 pub fn is_unprovable(cursor: &FeedCursor, view: &dyn View) -> Result<bool, StateError> {
     Ok(cursor.min_ms > 0 && last_commit(view, cursor.min_ms)?.is_none())
+}
+
+/// Whether records or collections of a scope may have changed after an index.
+pub fn has_changed(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    index: Index,
+) -> Result<bool, RequestError> {
+    let cursor = cursor_after(tx, scope, index)?;
+    let size = ScanBudget { rows: REPLICATION_COLLECTIONS_MAX, bytes: 0 };
+    let is_latest = true;
+    match feed(tx, scope, &cursor, is_latest, size) {
+        Ok(page) => {
+            tx.work_bytes.add(page.cost_bytes as usize);
+            // A change of settings does not count. Events that were not read may be changes.
+            let has_change =
+                page.events.iter().any(|event| event.kind != v1::event::Kind::Configure);
+            Ok(has_change || !page.caught_up)
+        }
+        // Without the feed, a change cannot be ruled out.
+        Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => Ok(true),
+        Err(error) => Err(error),
+    }
 }

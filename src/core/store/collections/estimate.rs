@@ -4,11 +4,14 @@
 use bytes::Bytes;
 use ratoon_api::files::{chunks_of, content_bytes};
 
-use crate::features::branches::merge::ROW_COST_BYTES;
 use crate::store::error::RequestError;
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::ReadView;
 use crate::store::transaction::Transaction;
+
+/// The work charged for each row that a merge reads, so that a writer cannot monopolize the
+/// applier.
+pub const ROW_COST_BYTES: usize = 1_024;
 
 /// The sizes of the files from a key on, as far as the budget reaches. The counts of a layer omit them.
 pub fn estimate_file_bytes(

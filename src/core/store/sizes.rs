@@ -1,0 +1,52 @@
+//! What versions, layers and collections count as, before compression and deduplication. Quotas
+//! limit these sizes, and `du` shows them.
+
+use ratoon_model::kv::View;
+use ratoon_model::types::CollectionId;
+
+use super::error::StateError;
+use super::key::Key;
+use super::stored::Layer;
+use super::{catalog, rows};
+
+/// What a version costs in addition to its key and value. It pays for the rest of its row. Without
+/// it, empty values with short keys would be almost free.
+pub const VERSION_OVERHEAD_BYTES: u64 = 64;
+
+/// The length of a content type that the overhead already pays for.
+const INCLUDED_TYPE_BYTES: usize = 32;
+
+/// The total of a layer's charge.
+pub fn layer_bytes(layer: &Layer) -> u64 {
+    version_bytes(layer).saturating_add(layer.stored.file_bytes)
+}
+
+pub fn version_bytes(layer: &Layer) -> u64 {
+    with_overhead(layer.stored.bytes, layer.stored.versions).saturating_add(layer.type_bytes)
+}
+
+/// What a version costs for a content type of this length.
+pub fn type_charge(type_bytes: usize) -> u64 {
+    type_bytes.saturating_sub(INCLUDED_TYPE_BYTES) as u64
+}
+
+/// The cost of this many versions, whose keys and values have these bytes.
+pub fn with_overhead(bytes: u64, versions: u64) -> u64 {
+    bytes.saturating_add(versions.saturating_mul(VERSION_OVERHEAD_BYTES))
+}
+
+pub fn collection_bytes(view: &dyn View, id: CollectionId) -> Result<u64, StateError> {
+    Ok(layers(view, id)?.iter().map(layer_bytes).fold(0, u64::saturating_add))
+}
+
+pub fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<Layer>, StateError> {
+    let mut ids = catalog::layers_of(view, id)?;
+    // The first layer has the id of its collection. No descriptor names the layer of an incoming
+    // collection.
+    ids.insert(id);
+    let mut layers = Vec::new();
+    for layer in ids {
+        layers.extend(rows::find(view, &Key::Layer(layer))?);
+    }
+    Ok(layers)
+}
