@@ -5,8 +5,9 @@ use super::target;
 #[test]
 fn the_printed_join_command_does_not_reveal_the_token() {
     let mut cluster = target();
-    let created = cluster.ok(&["node", "add"]);
-    let [token, command] = ["token", "command"].map(|field| created[field].as_str().unwrap());
+    let printed = cluster.script("ratoon node add").stdout;
+    let token = printed.lines().find_map(|line| line.strip_prefix("token ")).unwrap().trim();
+    let command = printed.lines().find(|line| line.contains("ratoon start")).unwrap();
     assert!(!command.contains(token), "the command contains the token");
     assert!(command.ends_with("--join-file token.txt"), "{command}");
 
