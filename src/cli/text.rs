@@ -2,10 +2,12 @@
 //! replaced.
 
 use comfy_table::{CellAlignment, Table};
-use ratoon_api::limits::IMPORT_LISTED_MAX;
 use ratoon_api::types::{ShownDuration, ShownSize, ShownTime};
 
 pub use ratoon_api::types::{escape, printable};
+
+/// Invalid files or lines that one error message lists. The message gives the number of the others.
+const IMPORT_LISTED_MAX: usize = 100;
 
 /// The value of a record on one line, or a description if it is a file.
 pub fn value(record: &ratoon_api::types::Record, show: fn(&[u8]) -> String) -> String {

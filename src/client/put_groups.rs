@@ -20,7 +20,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_api::in_flight::InFlight;
-use ratoon_api::limits::{GROUPED_PUT_BYTES_MAX, MULTIPLEXED_BYTES_MAX};
+use ratoon_api::limits::{KIB, MULTIPLEXED_BYTES_MAX};
 use ratoon_api::types::{Action, Code, CollectionName, Condition, Failure, Write};
 use ratoon_api::v1;
 use tokio::sync::oneshot;
@@ -38,6 +38,9 @@ const GROUP_BYTES_MAX: usize = MULTIPLEXED_BYTES_MAX / 2;
 /// How much longer than the timeout the callers of a group wait. The group's task enforces the
 /// timeout itself, so this matters only if its runtime has stopped.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// Largest put that may share a batch with concurrent puts. For a larger put, the bytes cost more
+/// than the Raft log entry, so batching saves little.
+const GROUPED_PUT_BYTES_MAX: usize = 4 * KIB;
 
 #[derive(Default)]
 pub(super) struct PutGroups {

@@ -21,7 +21,7 @@ const LAYERS: &[&str] = &[
 /// The files below `features` that name a feature. Add none: give the store a hook instead.
 const NAMING_FEATURES: &[&str] = &[
     "admin/enrollment.rs",
-    "admin/membership.rs",
+    "admin/node_changes.rs",
     "conditions/cluster.rs",
     "host/job.rs",
     "ranges/fill.rs",

@@ -14,6 +14,7 @@ use quinn::{
     AsyncTimer, AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, EndpointConfig,
     MtuDiscoveryConfig, Runtime, TokioRuntime, TransportConfig, VarInt,
 };
+use ratoon_api::limits::{KIB, MIB};
 use ratoon_model::limits;
 use ratoon_snapshot::transport::quic::congestion::{
     self, ACK_EVERY_PACKETS, ACK_EVERY_PACKETS_MAX,
@@ -25,6 +26,24 @@ use super::{Identity, NetError};
 
 const QUIC_DATAGRAM_BYTES_MIN: u16 = 1_200;
 const IPV6_UDP_HEADER_BYTES: u16 = 48;
+/// Probes of one connection that wait to be sent, or to be answered.
+const PROBE_QUEUE_BYTES_MAX: usize = 8 * KIB;
+/// Unidirectional streams from a peer on one connection. Heartbeats use four new ones per second.
+const UNI_STREAMS_MAX: u32 = 16;
+/// Bidirectional streams from a peer on one Raft connection: its concurrent calls. A forwarded
+/// command keeps one until it is committed, and the smallest admission window holds a few hundred.
+const RAFT_BI_STREAMS_MAX: u32 = 1_024;
+/// Receive window of one Raft connection.
+const RAFT_CONNECTION_WINDOW_BYTES: usize = 48 * MIB;
+/// Receive window of one bulk stream. At most 4 MiB: quinn closes a connection with 1024 gaps in
+/// one stream, and a lossy path causes one for every five packets in flight.
+const BULK_STREAM_WINDOW_BYTES: usize = 4 * MIB;
+/// Receive window of one bulk connection: 640 MB/s at 50 ms, with enough streams.
+const BULK_CONNECTION_WINDOW_BYTES: usize = 32 * MIB;
+/// Unacknowledged bytes on one bulk connection.
+const BULK_SEND_WINDOW_BYTES: usize = 32 * MIB;
+const RAFT_SOCKET_BUFFER_BYTES: usize = MIB;
+const BULK_SOCKET_BUFFER_BYTES: usize = 8 * MIB;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Channel {
@@ -52,8 +71,8 @@ impl Channel {
 
     fn socket_buffer_bytes(self) -> usize {
         match self {
-            Channel::Raft => limits::RAFT_SOCKET_BUFFER_BYTES,
-            Channel::Bulk => limits::BULK_SOCKET_BUFFER_BYTES,
+            Channel::Raft => RAFT_SOCKET_BUFFER_BYTES,
+            Channel::Bulk => BULK_SOCKET_BUFFER_BYTES,
         }
     }
 
@@ -103,22 +122,22 @@ impl Channel {
             // value.
             .initial_rtt(Duration::from_millis(100))
             .mtu_discovery_config(Some(discovery))
-            .max_concurrent_uni_streams(limits::UNI_STREAMS_MAX.into())
-            .datagram_receive_buffer_size(Some(limits::PROBE_QUEUE_BYTES_MAX))
-            .datagram_send_buffer_size(limits::PROBE_QUEUE_BYTES_MAX)
+            .max_concurrent_uni_streams(UNI_STREAMS_MAX.into())
+            .datagram_receive_buffer_size(Some(PROBE_QUEUE_BYTES_MAX))
+            .datagram_send_buffer_size(PROBE_QUEUE_BYTES_MAX)
             .allow_spin(false);
 
         match self {
             Channel::Raft => config
-                .max_concurrent_bidi_streams(limits::RAFT_BI_STREAMS_MAX.into())
+                .max_concurrent_bidi_streams(RAFT_BI_STREAMS_MAX.into())
                 .stream_receive_window(window(limits::RAFT_STREAM_WINDOW_BYTES))
-                .receive_window(window(limits::RAFT_CONNECTION_WINDOW_BYTES))
+                .receive_window(window(RAFT_CONNECTION_WINDOW_BYTES))
                 .send_window(limits::RAFT_SEND_WINDOW_BYTES as u64),
             Channel::Bulk => config
                 .max_concurrent_bidi_streams(limits::BULK_BI_STREAMS_MAX.into())
-                .stream_receive_window(window(limits::BULK_STREAM_WINDOW_BYTES))
-                .receive_window(window(limits::BULK_CONNECTION_WINDOW_BYTES))
-                .send_window(limits::BULK_SEND_WINDOW_BYTES as u64),
+                .stream_receive_window(window(BULK_STREAM_WINDOW_BYTES))
+                .receive_window(window(BULK_CONNECTION_WINDOW_BYTES))
+                .send_window(BULK_SEND_WINDOW_BYTES as u64),
         };
         config
     }

@@ -10,11 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex as SyncMutex;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use ratoon_model::limits::{
-    CONNECTIONS_PER_IDENTITY_MAX, CONNECTIONS_WAITING_MAX, ENDPOINT_CONNECTIONS_MAX,
-    HANDSHAKE_MS_MAX, HANDSHAKES_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, RESOLVE_MS_MAX,
-    RESOLVED_ADDRESSES_MAX, RESOLVED_NAMES_MAX,
-};
+use ratoon_api::limits::NODES_MAX;
+use ratoon_model::limits::{CONNECTIONS_PER_IDENTITY_MAX, HANDSHAKE_MS_MAX, HANDSHAKES_MAX, MIB};
 use ratoon_model::types::{ConnectionSample, Keyring, NodeId};
 use slog::{Logger, info, o, warn};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -30,6 +27,19 @@ use super::{Channel, Identity, NetError};
 
 /// How long `close` waits for the close frames to be delivered.
 const CLOSE_WAIT: Duration = Duration::from_millis(500);
+/// An endpoint with this many connections, including closing ones, refuses unknown sources.
+const ENDPOINT_CONNECTIONS_MAX: usize = NODES_MAX * CONNECTIONS_PER_IDENTITY_MAX;
+/// Above this number of concurrent handshakes, unknown clients must first prove their address (QUIC
+/// Retry).
+pub const HANDSHAKES_UNVALIDATED_MAX: usize = HANDSHAKES_MAX / 4;
+/// Accepted connections that the application has not taken yet.
+const CONNECTIONS_WAITING_MAX: usize = 64;
+/// Addresses of a host name that are tried.
+const RESOLVED_ADDRESSES_MAX: usize = 4;
+/// Timeout of a DNS lookup.
+const RESOLVE_MS_MAX: u64 = 2_000;
+/// Host names whose addresses are cached.
+const RESOLVED_NAMES_MAX: usize = 4 * NODES_MAX;
 
 /// A QUIC endpoint for one channel. Dropping the last clone closes it.
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ratoon_api::fault::{self, Point};
-use ratoon_model::limits::{IDENTITY_FILE_BYTES_MAX, NODE_CHAIN_MAX};
+use ratoon_model::limits::IDENTITY_FILE_BYTES_MAX;
 use ratoon_model::types::{ClusterId, Keyring, NodeId, NodeKey};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -25,6 +25,8 @@ use super::certificate::{
 
 const CERTIFICATE_FILE: &str = "node.pem";
 const KEY_FILE: &str = "node.key.pem";
+/// Certificates that a node presents to other nodes: its own, and those of its latest sponsors.
+pub const NODE_CHAIN_MAX: usize = 16;
 
 #[derive(Clone)]
 pub struct Identity {

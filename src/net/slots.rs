@@ -11,11 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_model::limits::KNOWN_SOURCES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::limiter::host_of;
+
+/// Source addresses of nodes or clients that a listener remembers.
+const KNOWN_SOURCES_MAX: usize = 4096;
 
 /// A fixed number of slots, one for each unauthenticated connection. Clones share the slots.
 #[derive(Clone)]

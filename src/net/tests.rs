@@ -11,9 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use ratoon_model::limits::{
-    CONNECTIONS_PER_IDENTITY_MAX, HANDSHAKES_UNVALIDATED_MAX, MIB, NODE_CHAIN_MAX,
-};
+use ratoon_model::limits::{CONNECTIONS_PER_IDENTITY_MAX, MIB};
 use ratoon_model::types::{ClusterId, Digest, Keyring, NodeId};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -22,6 +20,8 @@ use tokio::net::{TcpListener, UdpSocket};
 use super::secrets::{decrypt_ca_key, encrypt_ca_key};
 use super::testing::{authority, client, endpoint, endpoint_at, founder, identity, logger};
 use super::*;
+use crate::endpoint::HANDSHAKES_UNVALIDATED_MAX;
+use crate::identity::NODE_CHAIN_MAX;
 
 fn address(endpoint: &Endpoint) -> String {
     endpoint.local_address().to_string()

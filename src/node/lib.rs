@@ -37,7 +37,7 @@ mod runtimes;
 mod salvage;
 mod shared;
 mod shared_directory;
-mod snapshots;
+mod snapshot_io;
 mod start;
 mod status;
 mod storage;
@@ -45,16 +45,17 @@ mod upkeep;
 mod usage;
 mod worker;
 
+pub use ratoon_core::replica::StateView;
+
 pub use enroll::Joining;
 pub use files::Chunks;
 pub use handle::{Handle, Health};
 pub use memory::MemoryPlan;
 pub use peers::{CallError, Class, Inbound, Peers};
 pub use process::LOST_LOG_LINES;
-pub use ratoon_core::replica::StateView;
 pub use remote::{ClientRemote, announce};
 pub use runtimes::{ChannelRuntimes, spawn};
-pub use snapshots::Options as SnapshotOptions;
+pub use snapshot_io::Options as SnapshotOptions;
 pub use start::{
     Node, NodeError, Options, RaftOptions, create_first, create_joiner, make_first, read_state,
 };

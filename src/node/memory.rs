@@ -1,8 +1,8 @@
 //! Divides the memory of a node among its caches and buffers. docs/operating/sizing.md has the result.
 
 use ratoon_model::limits::{
-    API_ANSWER_BYTES_MAX, API_CONNECTIONS_MAX, API_FILE_BYTES_MAX, API_REQUEST_BYTES_MAX,
-    API_REQUESTS_MAX, API_WORKING_BYTES_MAX, GIB, MIB, PARTIALS_OF_OWNER_BYTES_MAX,
+    API_ANSWER_BYTES_MAX, API_CONNECTIONS_MAX, API_REQUEST_BYTES_MAX, API_REQUESTS_MAX, GIB, MIB,
+    PARTIALS_OF_OWNER_BYTES_MAX,
 };
 
 /// The memory at which all buffers reach their usual size. Memory beyond that goes mostly to the
@@ -16,6 +16,10 @@ const MEMTABLE_BYTES_MIN: usize = 4 * MIB;
 /// The size limit for a memtable. Larger memtables would only make flushes and restarts take
 /// longer.
 const MEMTABLE_BYTES_MAX: usize = 512 * MIB;
+/// Total size of the buffers of uploads and downloads.
+const API_FILE_BYTES_MAX: usize = 176 * MIB;
+/// Total memory of diffs, listings and other requests that need more than one page.
+const API_WORKING_BYTES_MAX: usize = 96 * MIB;
 
 /// The division of a node's memory. All sizes are upper limits, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -20,11 +20,11 @@ use super::digests::Digests;
 use super::inbox::{Clock, Inbox};
 use super::peers::Peers;
 use super::pending::{Origin, Outcome, PendingRequests};
-use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
 use crate::bulk::Transport;
 use crate::meters::{Requests, Timeline};
+use crate::snapshot_io::Snapshots;
 
 pub(super) use ratoon_core::replica::not_ready;
 

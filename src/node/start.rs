@@ -51,13 +51,13 @@ use super::pending::PendingRequests;
 use super::raft_thread::RaftThread;
 use super::runtimes::{ChannelRuntimes, within};
 use super::shared::{Published, Shared};
-use super::snapshots::Snapshots;
 use super::storage::NodeStorage;
 use super::{
     addresses, administrators, calls, channels, disk, inbound, own_files, status, upkeep, worker,
 };
 use crate::bulk::Transport;
 use crate::meters::{Milestone, Requests, Timeline};
+use crate::snapshot_io::{self, Snapshots};
 
 /// Queued inbound frames and calls.
 const INBOUND_MAX: usize = 1024;
@@ -85,7 +85,7 @@ pub struct Options {
     pub bootstrap_secret_file: Option<PathBuf>,
     pub raft: RaftOptions,
     pub storage: ratoon_storage::Options,
-    pub snapshots: super::snapshots::Options,
+    pub snapshots: snapshot_io::Options,
     pub jobs: JobOptions,
     /// Disk space for chunks from object stores.
     pub cache_bytes: u64,
@@ -553,7 +553,7 @@ impl Node {
         runtimes.raft.spawn(stop.clone().run_until_cancelled_owned(receiving));
 
         until_stopped(Box::pin(disk::measure(shared.clone())));
-        until_stopped(Box::pin(super::snapshots::run(shared.clone())));
+        until_stopped(Box::pin(snapshot_io::run(shared.clone())));
         until_stopped(Box::pin(watch_membership(shared.clone())));
         until_stopped(Box::pin(addresses::follow_routes(shared.clone())));
         until_stopped(Box::pin(addresses::seek(shared.clone())));

@@ -9,12 +9,16 @@
 //! an entry can be of any age when it is applied. The leader hears all those clocks, and its
 //! heartbeats, which overtake appends, pass the result on.
 
-use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN, TIME_STEP_MS_MAX};
+use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN};
 use ratoon_model::types::{Command, CommitTime, Index, Now};
 
 use super::PeerReport;
 use super::context::Leadership;
 use super::core::Core;
+
+/// A leader commits an entry with the time at least this often, so that the uptime is known after a
+/// restart.
+pub const TIME_STEP_MS_MAX: u64 = CLOCK_STEP_MS_MIN / 2;
 
 pub(super) struct StateClock {
     /// Commit time of the newest applied entry.

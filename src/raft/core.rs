@@ -28,7 +28,6 @@ use super::flow_control::FlowControl;
 use super::install::Install;
 use super::log_view::{LogView, unless_the_log_fails};
 use super::log_writes::LogWrites;
-use super::membership::Membership;
 use super::message_validation::{LocalState, validate};
 use super::pacing::Pacing;
 use super::priority::PreferredLeader;
@@ -44,6 +43,7 @@ use super::{
     AppliedReply, Boot, Condition, Config, Halt, Input, InstalledState, Output, PeerReport,
     RaftStatus, RequestId,
 };
+use crate::conf_changes::Membership;
 
 pub struct Core {
     pub(super) cx: Context,

@@ -6,7 +6,7 @@
 use ratoon_model::types::{Code, Failure};
 
 use super::context::Context;
-use super::membership::Membership;
+use crate::conf_changes::Membership;
 
 /// The assumed maximum age of a voter's report. A report may not include the commands that the
 /// leader has accepted in this time.

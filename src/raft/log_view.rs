@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, StorageError};
+use ratoon_api::limits::MIB;
 use ratoon_model::kv::StoreFault;
-use ratoon_model::limits::ENTRY_CACHE_BYTES_MAX;
 use ratoon_model::log::{HardState, LogEntry, LogError, LogStart, LogStore};
 use ratoon_model::manifest;
 use ratoon_model::types::{ClusterId, ConfState, Index, NodeId};
@@ -20,6 +20,10 @@ use ratoon_snapshot::{SnapshotReference, SnapshotSource};
 
 use super::Offer;
 use super::wire::{conf_state_to_raft, decode_entry};
+
+/// Total size of the durable entries kept in memory, so that a leader rarely reads them from disk
+/// for a follower.
+const ENTRY_CACHE_BYTES_MAX: usize = 64 * MIB;
 
 /// An asynchronous read of entries before the tail, requested by raft-rs.
 struct ColdRead {

@@ -5,11 +5,14 @@
 
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use ratoon_model::limits::{ENTRY_BYTES_MAX, TERM_LEAP_MAX};
+use ratoon_model::limits::ENTRY_BYTES_MAX;
 use ratoon_model::types::{Index, NodeId, Term};
 
 /// Size of a read context: node, boot and counter, 64 bits each.
 pub const READ_CONTEXT_BYTES: usize = 24;
+/// A node rejects a message whose term exceeds its own by more than this. Elections never cause
+/// such a gap, and a node that adopted a term near the maximum could never start another election.
+pub const TERM_LEAP_MAX: u64 = 1 << 32;
 
 /// The local state that the validity of a message depends on.
 #[derive(Clone, Copy, Debug)]

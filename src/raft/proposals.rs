@@ -23,11 +23,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
+use ratoon_api::limits::MIB;
 use ratoon_model::codec;
-use ratoon_model::limits::{
-    APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, PROPOSALS_WAITING_MAX,
-    REQUESTS_WAITING_BYTES_MAX,
-};
+use ratoon_model::limits::{APPEND_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB};
 use ratoon_model::types::{Code, Failure, Index, NodeId, Term};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
@@ -47,6 +45,11 @@ const RESULT_KEPT_FROM_BYTES: u64 = 4 * KIB as u64;
 const RESULT_KEPT_MS: u64 = 300_000;
 /// Changes of the membership or of the leader that may wait although commands fill the queue.
 const CONTROLS_RESERVED: usize = 64;
+/// Total size of the client requests on one node that wait for a leader or for its response.
+pub const REQUESTS_WAITING_BYTES_MAX: usize = 128 * MIB;
+pub const FORWARDED_BYTES_MAX: usize = 256 * KIB;
+/// Client proposals waiting for their result on one node.
+const PROPOSALS_WAITING_MAX: usize = 10_000;
 
 /// Identifies a request on this node.
 type Key = u64;

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::ReadState;
-use ratoon_model::limits::READS_WAITING_MAX;
 use ratoon_model::types::{Code, Failure, Index};
 
 use super::context::{Context, unavailable};
@@ -21,6 +20,8 @@ const PROBE_MS: u64 = 1_000;
 const RETRY_TICKS: u64 = 6;
 /// A new leader drops all reads until its first commit, and must get them again soon after that.
 const RETRY_DOUBLINGS_MAX: usize = 2;
+/// Client reads waiting for their index on one node.
+const READS_WAITING_MAX: usize = 50_000;
 
 #[derive(Default)]
 pub(super) struct Reads {

@@ -8,17 +8,19 @@
 use std::collections::BTreeMap;
 
 use raft::{ProgressState, SnapshotStatus};
-use ratoon_model::limits::{OFFER_PAUSE_MS_MAX, OFFER_PAUSE_MS_MIN};
+use ratoon_model::limits::OFFER_PAUSE_MS_MAX;
 use ratoon_model::types::{Command, Index, NodeId, Pin, SnapshotId};
 
 use super::Output;
 use super::compaction::Compaction;
 use super::context::Context;
-use super::membership::Membership;
+use crate::conf_changes::Membership;
 
 /// Minimum interval between proposals that change a receiver's pin. The interval for renewals is
 /// `Config::pin_renewal_ms`.
 const PIN_CHANGE_INTERVAL_MS: u64 = 1000;
+/// Pause before the next offer to a receiver whose pull failed; doubles with each further failure.
+const OFFER_PAUSE_MS_MIN: u64 = 200;
 
 #[derive(Default)]
 pub(super) struct SnapshotProgress {

@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_api::fault::{self, Point};
-use ratoon_core::store::stored;
+use ratoon_model::codec::rows;
 use ratoon_model::codec::{
     INSTALL_PLAN_BYTES_MAX, decode_install_plan, encode_install_plan, frame, keys, local,
 };
@@ -444,8 +444,8 @@ impl DataDir {
 
     /// Saves the nodes that a joining node contacts, and the keys that it accepts, until it has a state.
     pub fn save_seeds(&self, seeds: &[Node], keys: &Register) -> Result<(), StorageError> {
-        let seeds: Vec<(u64, stored::Node)> =
-            seeds.iter().map(|node| (node.id.0, stored::Node::from(node))).collect();
+        let seeds: Vec<(u64, rows::Node)> =
+            seeds.iter().map(|node| (node.id.0, rows::Node::from(node))).collect();
         let payload = local::encode(SEEDS_VERSION, &(seeds, keys::encode_join_register(keys)));
         let framed = frame::encode(SEEDS_VERSION, SEEDS_KEY, &payload);
         durable_file::replace(&self.seeds(), &framed, Point::JoinSeedsStaged)?;
@@ -463,7 +463,7 @@ impl DataDir {
             |error: String| StorageError::corrupt(format!("reading {}", path.display()), error);
         let payload = frame::decode(SEEDS_VERSION, SEEDS_KEY, &bytes)
             .map_err(|error| corrupt(error.to_string()))?;
-        let (seeds, keys): (Vec<(u64, stored::Node)>, &[u8]) =
+        let (seeds, keys): (Vec<(u64, rows::Node)>, &[u8]) =
             local::decode("the list of seeds", SEEDS_VERSION, payload)
                 .map_err(|error| corrupt(error.to_string()))?;
         let keys = keys::decode_join_register(keys).map_err(|error| corrupt(error.to_string()))?;

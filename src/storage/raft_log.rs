@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use ratoon_api::fault::{self, Point};
 use ratoon_model::codec::frame::HEADER_BYTES;
 use ratoon_model::kv::StoreFault;
-use ratoon_model::limits::{MIB, RAFT_LOG_CHECK_BYTES, RAFT_LOG_PROBES, RAFT_MEMTABLE_BYTES_MAX};
+use ratoon_model::limits::{MIB, RAFT_MEMTABLE_BYTES_MAX};
 use ratoon_model::log::{HardState, LogEntry, LogError, LogStart, LogStore, LogWrite};
 use ratoon_model::log_bounds::LogBounds;
 use ratoon_model::storage::{LogStorage, StorageError};
@@ -48,6 +48,10 @@ const FLUSH_IS_FAR_BYTES: u64 = RAFT_MEMTABLE_BYTES_MAX as u64 / 2;
 const FIRST_SEQUENCE: u64 = 2;
 /// A check of the files waits this long for a write to complete.
 const WRITER_PATIENCE: Duration = Duration::from_millis(500);
+/// Size of the last part of the Raft log. A node reads and checks all entries in it at boot.
+const RAFT_LOG_CHECK_BYTES: u64 = 64 * MIB as u64;
+/// Entries that a node samples and checks in the rest of the log at boot.
+const RAFT_LOG_PROBES: u64 = 256;
 
 /// An open Raft log. Clones share it; each clone can read, and one at a time can write.
 #[derive(Clone)]

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_api::fault::{self, Point};
-use ratoon_core::store::stored::{self, Applied};
+use ratoon_model::codec::rows::{self, Applied};
 use ratoon_model::kv::{Batch, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
 use ratoon_model::limits::MIB;
 use ratoon_model::log::LogStart;
@@ -206,7 +206,7 @@ impl StateDb {
         let row = row.map_err(|error| rocksdb_error(attempted, error))?;
         let row = row.ok_or_else(|| StorageError::corrupt(attempted, "it is missing"))?;
         let Applied { index, term, .. } =
-            stored::decode(&row).map_err(|error| StorageError::corrupt(attempted, error))?;
+            rows::decode(&row).map_err(|error| StorageError::corrupt(attempted, error))?;
         Ok(LogStart { index, term })
     }
 

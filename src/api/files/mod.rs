@@ -25,8 +25,7 @@ use prost::Message;
 
 use crate::limits::{
     CONTENT_TYPE_BYTES_MAX, FILE_BYTES_MAX, FILE_CHUNK_BYTES_MAX, FILE_INLINE_BYTES_MAX,
-    FILE_METADATA_BYTES_MAX, FILE_VALUE_BYTES_MAX, LIST_BYTES_MAX, LIST_CHUNKS_MAX,
-    LIST_LEVELS_MAX, ROOT_CHUNKS_MAX,
+    FILE_METADATA_BYTES_MAX, LIST_BYTES_MAX, LIST_CHUNKS_MAX, ROOT_CHUNKS_MAX,
 };
 use crate::types::{Action, Code, Digest, Failure, Record};
 use crate::v1::{ChunkList, S3Checksum};
@@ -46,6 +45,8 @@ pub const FILE_TYPE: &str = "application/vnd.ratoon.file";
 /// return.
 pub const UPLOAD_ID_HEADER: &str = "upload-id";
 const LIST_CONTEXT: &str = "ratoon chunk list 1";
+const FILE_VALUE_BYTES_MAX: usize = 2 * FILE_INLINE_BYTES_MAX;
+const LIST_LEVELS_MAX: u32 = 24;
 
 /// A chunk whose reference was computed from its bytes.
 #[derive(Clone, PartialEq, Debug)]

@@ -8,10 +8,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::limits::{
-    PARTIAL_BYTES_MIN, PARTIAL_IDLE_MS_MAX, PARTIALS_BYTES_MAX, PARTIALS_OF_OWNER_BYTES_MAX,
-};
+use crate::limits::{KIB, MIB, PARTIAL_IDLE_MS_MAX, PARTIALS_OF_OWNER_BYTES_MAX};
 use crate::types::Digest;
+
+/// Size of the incomplete content that a receiver keeps for broken transfers: for all senders, and
+/// for one sender.
+const PARTIALS_BYTES_MAX: usize = 256 * MIB;
+/// The minimum size with which incomplete content counts against those limits. This bounds the
+/// number of entries.
+const PARTIAL_BYTES_MIN: usize = 64 * KIB;
 
 /// Incomplete content, keyed by owner and digest. An owner can neither see nor resume another
 /// owner's content.

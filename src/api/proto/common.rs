@@ -14,6 +14,12 @@ use crate::types::{
     SettingsChange, escape, validate_key,
 };
 
+/// Keys whose conflicts one merge resolves individually.
+const RESOLUTIONS_MAX: usize = 1_000;
+const AUTHOR_BYTES_MAX: usize = 255;
+/// Length of the name of a node, as of a host name in Linux.
+const NODE_NAME_BYTES_MAX: usize = 64;
+
 /// A failure with the code `InvalidArgument`.
 pub fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(Code::InvalidArgument, message)
@@ -122,7 +128,7 @@ pub fn note_from(message: Option<v1::Note>) -> Result<v1::Note, Failure> {
     let note = message.unwrap_or_default();
     let texts = [
         ("message", &note.message, limits::MESSAGE_BYTES_MAX),
-        ("author", &note.author, limits::AUTHOR_BYTES_MAX),
+        ("author", &note.author, AUTHOR_BYTES_MAX),
     ];
     for (what, text, limit) in texts {
         require_length(what, text, limit)?;
@@ -132,8 +138,8 @@ pub fn note_from(message: Option<v1::Note>) -> Result<v1::Note, Failure> {
 
 pub fn rules_from(message: Option<v1::MergeRules>) -> Result<v1::MergeRules, Failure> {
     let rules = message.unwrap_or_default();
-    if rules.resolutions.len() > limits::RESOLUTIONS_MAX {
-        return Err(invalid(format!("a merge resolves at most {} keys", limits::RESOLUTIONS_MAX)));
+    if rules.resolutions.len() > RESOLUTIONS_MAX {
+        return Err(invalid(format!("a merge resolves at most {} keys", RESOLUTIONS_MAX)));
     }
     let mut keys = BTreeSet::new();
     for v1::Resolution { collection, key, .. } in &rules.resolutions {
@@ -202,7 +208,7 @@ pub fn node_id(id: u64) -> Result<NodeId, Failure> {
 
 /// Checks the name of a node, which may be empty. It has the letters of a host name, so it is safe to print.
 pub fn check_node_name(name: &str) -> Result<(), String> {
-    let bytes_max = limits::NODE_NAME_BYTES_MAX;
+    let bytes_max = NODE_NAME_BYTES_MAX;
     if name.len() > bytes_max || !name.chars().all(is_of_host_name) {
         return Err(format!("expected at most {bytes_max} letters, digits, '.', '-' or '_'"));
     }

@@ -16,8 +16,14 @@ use bytes::Bytes;
 use super::{
     Action, Code, CollectionName, Failure, Index, ShownDuration, Write, escape, validate_key,
 };
-use crate::limits::{CLOCK_SKEW_MS_MAX, LOCK_GRACE_MS, LOCK_TTL_MS_MAX, LOCK_TTL_MS_MIN};
+use crate::limits::{CLOCK_SKEW_MS_MAX, LOCK_TTL_MS_MAX};
 use crate::v1;
+
+/// Shortest time to live of a lock, ms.
+const LOCK_TTL_MS_MIN: u64 = 1_000;
+/// Grace period, ms: a holder keeps its lock this long beyond the time to live, which is enough for
+/// an election.
+const LOCK_GRACE_MS: u64 = 5_000;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LockName {

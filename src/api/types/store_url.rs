@@ -1,7 +1,8 @@
 //! URLs of object stores.
 
 use super::{Code, Failure};
-use crate::limits::URL_BYTES_MAX;
+
+const URL_BYTES_MAX: usize = 255;
 
 /// Validates the URL of an object store. Each location has only one valid spelling, and a URL that
 /// could contain a secret is invalid.

@@ -5,6 +5,12 @@ pub(crate) mod print;
 mod screen;
 
 use clap::Args;
+use ratoon_api::types::{
+    CloneCollection, CollectionName, Failure, KeyBounds, MergeOptions, Name, ReplicationAction,
+    Revision, SettingsChange,
+};
+use ratoon_api::v1;
+use ratoon_client::Client;
 
 use self::merge::RuleFlags;
 use self::print::{Form, Printed, Printer};
@@ -14,13 +20,6 @@ use super::end::interrupted;
 use super::failure::{CliError, EXIT_NEGATIVE};
 use super::fetch;
 use super::range_flags::RangeFlags;
-use ratoon_api::limits::TEMPORARY_HISTORY_MS;
-use ratoon_api::types::{
-    CloneCollection, CollectionName, Failure, KeyBounds, MergeOptions, Name, ReplicationAction,
-    Revision, SettingsChange,
-};
-use ratoon_api::v1;
-use ratoon_client::Client;
 
 const DIFF_EXAMPLES: &str = "\
 Prints one line for each key that differs, in key order: add, change or delete, as seen from the first
@@ -41,6 +40,9 @@ Examples:
   ratoon diff prod/users@-1h prod/users        what has changed in the last hour
   ratoon diff prod/users lab/users --values
   ratoon diff central:prod/users shop/users    with a remote";
+/// The retention period of a temporary clone. It is long enough for a scan, and short enough to
+/// free the space soon after a drop.
+const TEMPORARY_HISTORY_MS: u64 = 60_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = DIFF_EXAMPLES)]

@@ -15,6 +15,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use clap::Args;
+use ratoon_api::diff::directory_of_marker;
+use ratoon_api::objects::PutMode;
+use ratoon_api::types::{CollectionName, Revision, ScanOptions, ScanPage, ScanShow};
+use ratoon_client::{Client, Pages};
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -31,11 +35,6 @@ use super::location::{self, Location};
 use super::progress::Progress;
 use super::text::{self, Listing};
 use super::{file_lines, object, parse};
-use ratoon_api::diff::directory_of_marker;
-use ratoon_api::limits::EXPORT_PAGES_AHEAD;
-use ratoon_api::objects::PutMode;
-use ratoon_api::types::{CollectionName, Revision, ScanOptions, ScanPage, ScanShow};
-use ratoon_client::{Client, Pages};
 
 const EXAMPLES: &str = "\
 Formats:
@@ -72,6 +71,8 @@ Examples:
   set -o pipefail; ratoon export prod/users - --format jsonl | gzip > users.gz
   ratoon export prod/users@-10m before.jsonl --format jsonl
   ratoon export lab/photos copy/ --stale --endpoint node3:7402   the state of that node";
+/// Pages that an export reads ahead.
+const EXPORT_PAGES_AHEAD: usize = 2;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

@@ -6,7 +6,6 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
-use ratoon_api::limits::IMPORT_HASHES_IN_MEMORY_MAX;
 use tempfile::SpooledTempFile;
 use twox_hash::xxhash3_128::{DEFAULT_SECRET_LENGTH, Hasher};
 
@@ -14,6 +13,8 @@ use super::source::SMALL_BYTES_MAX;
 
 /// Size of an entry: 16 bytes of hash, 4 of file number, 8 of line number, 8 of document number.
 const ENTRY_BYTES: usize = 36;
+/// Key hashes in memory while an import looks for duplicates (36 bytes each).
+const IMPORT_HASHES_IN_MEMORY_MAX: usize = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LineNumber {

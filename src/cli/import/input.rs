@@ -9,6 +9,8 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use ratoon_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ratoon_api::types::Record;
 
 use super::documents::{Document, Documents, Keys, Mapping};
 use super::duplicates::{DuplicateFinder, LineNumber};
@@ -19,14 +21,14 @@ use crate::failure::CliError;
 use crate::format::Format;
 use crate::record::read_file;
 use crate::text::{self, Listing};
-use ratoon_api::limits::{IMPORT_DUPLICATES_SKIPPED_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use ratoon_api::types::Record;
 
 /// Problems that a refusal lists. They are usually alike, and more would push the first off the screen.
 const PROBLEMS_SHOWN_MAX: usize = 5;
 
 const OBJECT_HINT: &str =
     "if the file is one JSON object whose members are the records, use --object instead of --key";
+/// Lines that `import --skip-bad-lines` skips because they have the key of an earlier line.
+const IMPORT_DUPLICATES_SKIPPED_MAX: usize = 1_000_000;
 
 /// An input whose paths exist and have the right type.
 #[derive(Clone, Debug)]

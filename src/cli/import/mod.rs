@@ -22,6 +22,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
+use ratoon_api::limits::LOAD_IDLE_MS_MAX;
+use ratoon_api::types::{Code, CollectionName, Failure};
+use ratoon_api::v1;
+use ratoon_client::Client;
+use ratoon_client::import::{Counts, Mode, Options, RemovedMax, Replacement, Sorter};
 use serde_json::{Value, json};
 
 use self::feed::Checked;
@@ -34,14 +39,9 @@ use super::format::Format;
 use super::location::{self, Location};
 use super::log::NoteFlags;
 use super::progress::Progress;
-use super::text::Listing;
+use super::text::{self, Listing};
 use super::undo::{self, Keys, Undo, UndoCommand};
-use super::{content, parse, text};
-use ratoon_api::limits::{IMPORT_SORTED_BYTES_MAX, LOAD_IDLE_MS_MAX};
-use ratoon_api::types::{Code, CollectionName, Failure};
-use ratoon_api::v1;
-use ratoon_client::Client;
-use ratoon_client::import::{Counts, Mode, Options, RemovedMax, Replacement, Sorter};
+use super::{content, parse};
 
 /// Bytes between updates of the progress bar. An update reads the clock, which is too costly for
 /// each small record.
@@ -87,6 +87,8 @@ Examples:
   ratoon import events.jsonl lab/events --key meta.event_id --prefix 2026/
   curl https://example.com/feed.json | ratoon import - lab/feed --key id
   ratoon import backup.jsonl lab/copy --format jsonl --create";
+/// Keys and values of the largest input that `ratoon import` sorts in a temporary file. Sorting only saves time.
+const IMPORT_SORTED_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use ratoon_api::files::{Chunk, ChunkRef, ChunkSink, Upload};
 use ratoon_api::limits::{
-    BATCH_BYTES_MAX, BATCH_WRITES_MAX, IMPORT_BATCH_BYTES, IMPORT_BATCH_RECORDS,
-    IMPORT_RUN_RECORDS, KEY_BYTES_MAX,
+    BATCH_BYTES_MAX, BATCH_WRITES_MAX, IMPORT_BATCH_RECORDS, KEY_BYTES_MAX, MIB,
 };
 use ratoon_api::proto::Run;
 use ratoon_api::types::{Code, CollectionName, Expiry, Failure, escape};
@@ -28,6 +27,11 @@ const RUNS_AHEAD: usize = 2;
 /// This many bytes of a file's content count as one byte of a run. So a file's record is sent
 /// within about 256 MiB of its content.
 const FILE_BYTES_PER_BYTE: u64 = 256;
+/// Total size of the keys and values in one batch of an import. A batch with a single record may
+/// exceed it.
+const IMPORT_BATCH_BYTES: usize = MIB;
+/// Records in one run of a load into an empty collection. A run occupies the applier as a step of a merge does.
+const IMPORT_RUN_RECORDS: usize = 5_000;
 
 /// Takes the input of [`Client::import`]. Its methods block, and fail once the import has ended.
 pub struct Feed {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use ratoon_api::limits::IMPORT_BATCHES_IN_FLIGHT;
 use ratoon_api::proto::{LoadedAction, Run};
 use ratoon_api::types::{
     Action, Code, CollectionName, Consistency, Failure, Record, Revision, Write,
@@ -23,6 +22,7 @@ use crate::{Client, Load};
 /// Timeout for cancelling a load. It can be short, because an abandoned load also times out in the
 /// cluster.
 const CANCELLATION_MAX: Duration = Duration::from_millis(1_500);
+const IMPORT_BATCHES_IN_FLIGHT: usize = 8;
 
 pub struct Importer {
     pub client: Client,

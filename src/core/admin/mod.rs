@@ -6,7 +6,7 @@
 mod certificates;
 mod clients;
 mod enrollment;
-mod membership;
+mod node_changes;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -21,7 +21,7 @@ pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, register_administrator,
 };
 pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll, readmit};
-pub use membership::{change_membership, hand_over, remove_node, successor, transfer_leader};
+pub use node_changes::{change_membership, hand_over, remove_node, successor, transfer_leader};
 pub use upgrade::finalize_upgrade;
 
 use crate::host::Host;

@@ -1,9 +1,13 @@
 //! Disk space accounting: how much the data of a node may still grow, and what it refuses to store.
 
 use bytes::Bytes;
-use ratoon_model::limits::COMPACTION_BYTES_MAX;
+use ratoon_api::limits::GIB;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Code, Failure, NodeId};
+
+/// Disk space that the largest usual compaction of the state needs: the first level with data and
+/// all files above it.
+const COMPACTION_BYTES_MAX: u64 = GIB as u64;
 
 /// Measured sizes, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,7 +7,6 @@
 
 use std::fmt::Display;
 
-use ratoon_model::limits::AUDIT_ENTRIES_MAX;
 use ratoon_model::types::{Index, Scope, escape};
 
 use super::collections::disposal;
@@ -16,6 +15,9 @@ use super::key::{AuditPart, Key};
 use super::rows;
 use super::stored::{AuditEntry, AuditShare};
 use super::transaction::Transaction;
+
+/// Entries in each part of the audit log. A new entry beyond this evicts an old entry.
+pub const AUDIT_ENTRIES_MAX: u64 = 100_000;
 
 /// The line that a command adds to the audit log if it succeeds.
 pub struct Audit {

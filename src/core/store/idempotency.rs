@@ -7,7 +7,6 @@
 //! cluster evict the keys of another client. A command whose key was evicted is executed again.
 
 use ratoon_model::kv::Family;
-use ratoon_model::limits::IDEMPOTENCY_KEYS_MAX;
 use ratoon_model::types::{Code, Failure, Name, SessionSequence};
 
 use super::commands::Plan;
@@ -17,6 +16,9 @@ use super::sessions::{Executed, fingerprint, is_passing};
 use super::stored::{Answer, Session, UsedKey};
 use super::transaction::Transaction;
 use super::{apply, rows};
+
+/// Idempotency keys of one client. A new key beyond this evicts the oldest.
+pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
 
 /// The client of this entry, and its idempotency key. None if the request has an ordinary
 /// session.

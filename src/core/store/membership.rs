@@ -1,9 +1,8 @@
-//! Membership changes, and the pins of snapshot receivers.
+//! Records the membership changes that Raft has committed.
 //!
 //! Raft decides who is a member. The state stores the membership with the applied index, for
 //! snapshots. The state machine cannot refuse a change, because Raft has adopted it already.
 
-use crate::store::hooks::{self, Event};
 use bytes::Bytes;
 use ratoon_model::types::{
     Code, ConfState, Failure, Index, MembershipChange, NodeId, Pin, SnapshotId,
@@ -12,9 +11,11 @@ use ratoon_model::types::{
 use super::commands::{Effect, PlannedRequest};
 use super::error::{RequestError, StateError};
 use super::key::Key;
+use super::pins::release_pin;
 use super::stored::{self, AtIndex};
 use super::transaction::Transaction;
 use super::{apply, audit, keyring};
+use crate::store::hooks::{self, Event};
 
 /// Stores Raft's new membership, and executes the command in the change's context. The session
 /// of such a request is ignored: Raft has made the change anyway, and the command is
@@ -124,44 +125,7 @@ pub fn set_priority(
     Ok(())
 }
 
-/// Sets or renews a pin. For the same snapshot it only moves forward, so that a delayed renewal
-/// has no effect. A renewal without a snapshot keeps the previous snapshot.
-pub fn set_pin(
-    tx: &mut Transaction<'_>,
-    receiver: NodeId,
-    index: Index,
-    snapshot: Option<(SnapshotId, NodeId)>,
-) -> Result<(), RequestError> {
-    if !tx.state.nodes.contains_key(&receiver) {
-        return Err(node_not_found(receiver).into());
-    }
-    if index > tx.index() {
-        let message = format!("a pin at {index} is ahead of the log, which is at {}", tx.index());
-        return Err(Failure::new(Code::InvalidArgument, message).into());
-    }
-    hooks::announce(tx, Event::SnapshotPinned(receiver))?;
-    let pinned = tx.state.pins.get(&receiver);
-    let (index, snapshot) = match pinned {
-        None => (index, snapshot),
-        Some(pin) => {
-            let id = |snapshot: Option<(SnapshotId, NodeId)>| snapshot.map(|(id, _)| id);
-            let another = snapshot.is_some() && id(snapshot) != id(pin.snapshot);
-            let index = if another { index } else { index.max(pin.index) };
-            (index, snapshot.or(pin.snapshot))
-        }
-    };
-    put_pin(tx, Pin { receiver, index, snapshot, renewed_ms: tx.time().monotonic_ms });
-    Ok(())
-}
-
-pub fn release_pin(tx: &mut Transaction<'_>, receiver: NodeId) {
-    if tx.state.pins.remove(&receiver).is_some() {
-        tx.delete(&Key::Pin(receiver));
-        tx.pins_changed = true;
-    }
-}
-
-fn put_pin(tx: &mut Transaction<'_>, pin: Pin) {
+pub fn put_pin(tx: &mut Transaction<'_>, pin: Pin) {
     tx.put(&Key::Pin(pin.receiver), &stored::Pin::from(&pin));
     tx.state.pins.insert(pin.receiver, pin);
     tx.pins_changed = true;

@@ -53,6 +53,7 @@ pub mod membership;
 pub mod namesakes;
 pub mod overlay;
 pub mod permissions;
+mod pins;
 pub mod protection;
 pub mod read;
 mod rivals;

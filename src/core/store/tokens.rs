@@ -6,9 +6,7 @@
 //! clock: if the time of day was wrong, the token is valid again.
 
 use ratoon_model::kv::View;
-use ratoon_model::limits::{
-    ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX, TOKENS_REMEMBERED_MAX,
-};
+use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX};
 use ratoon_model::types::{
     Addresses, Code, CommitTime, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Retry,
     ShownDuration, TokenId,
@@ -21,6 +19,9 @@ use super::transaction::Transaction;
 use super::{keyring, rows};
 
 const NEW_TOKEN: &str = "create a new token on any node: ratoon node add";
+/// All join tokens, including used and expired ones. These are kept so that the rejection of such a
+/// token can state the reason.
+pub const TOKENS_REMEMBERED_MAX: usize = 4 * TOKENS_MAX;
 
 pub fn create_token(
     tx: &mut Transaction<'_>,

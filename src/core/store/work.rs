@@ -5,12 +5,18 @@
 //! applied, and then thousands more may already be committed. So the state keeps an account for each
 //! client, by commit time, and refuses the writes of a client that is too far ahead of its rate.
 
-use ratoon_model::limits::{WORK_AHEAD_MS_MAX, WORK_BYTES_PER_MS};
-use ratoon_model::types::{Code, Failure};
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use ratoon_api::limits::KIB;
+use ratoon_model::types::{Code, Failure};
 
 use super::commands::Plan;
 use super::transaction::Transaction;
+
+/// Rate at which the writes of one client may read and parse old values: 250 MiB/s.
+const WORK_BYTES_PER_MS: usize = 256 * KIB;
+/// The burst allowance: how far a client may be ahead of that rate.
+const WORK_AHEAD_MS_MAX: u64 = 1_000;
 
 /// Counts the bytes of stored data that a command reads and parses. Reads add to it, too, so it
 /// needs only a shared reference.

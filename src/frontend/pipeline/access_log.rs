@@ -3,12 +3,14 @@
 
 use std::net::SocketAddr;
 
-use ratoon_model::limits::CLIENT_REFUSALS_LOGGED_MAX;
 use ratoon_model::types::{Code, Failure, Name};
 use ratoon_net::{LogLimit, shortened};
 use slog::{Logger, error, info, warn};
 
 use crate::methods::{Effect, Method};
+
+/// Refusals of one client that are logged in a minute; the others are counted.
+const CLIENT_REFUSALS_LOGGED_MAX: u64 = 20;
 
 pub(super) struct AccessLog {
     pub logger: Logger,

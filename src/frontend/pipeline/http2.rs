@@ -17,6 +17,7 @@ use hyper::body::Body;
 use hyper::header::{CONTENT_LENGTH, DATE, HeaderMap, HeaderValue};
 use hyper::http::uri;
 use hyper::{Request, Response, StatusCode, Uri};
+use ratoon_api::limits::KIB;
 use ratoon_model::limits::{self, MIB};
 use ratoon_model::types::Failure;
 use ratoon_node::meters::Protocol;
@@ -44,6 +45,8 @@ const LINGER: Duration = Duration::from_secs(1);
 /// connection that exceeds the budget. This value allows four portions (see `intake.rs`) of the
 /// smallest frames, which have 10 bytes.
 const SMALL_FRAMES_BUDGET: usize = 4 * PORTION_BYTES / 10 * 256;
+/// Headers of one API request.
+const API_HEADER_BYTES_MAX: u32 = 16 * KIB as u32;
 
 type Responding = BoxFuture<'static, Result<Response<ResponseBody>, Failure>>;
 
@@ -71,7 +74,7 @@ impl Settings {
         streams: limits::API_STREAMS_PER_CONNECTION_MAX,
         stream_window_bytes: 2 * MIB as u32,
         connection_window_bytes: 8 * MIB as u32,
-        head_bytes: limits::API_HEADER_BYTES_MAX,
+        head_bytes: API_HEADER_BYTES_MAX,
         ping_every: Duration::from_secs(15),
         // A ping may wait behind the bytes of a download, so only the idle timeout decides that a client is gone.
         ping_timeout: Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX),

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use futures::future::BoxFuture;
 use hyper::Request;
+use ratoon_api::limits::ANONYMOUS_REQUEST_MS_MAX;
 use ratoon_api::panics;
 use ratoon_model::limits;
 use ratoon_model::types::{ClusterId, Failure, RegisteredClient};
@@ -51,6 +52,11 @@ pub(crate) use self::exchange::{Admission, Caller, Exchange};
 pub(crate) use self::listener::{Transport, listen};
 use self::shares::Shares;
 pub(crate) use self::shares::{Resource, Units};
+
+/// Further requests of all anonymous connections that wait for their turn.
+const ANONYMOUS_WAITING_MAX: usize = 64;
+/// Lifetime of an anonymous gRPC connection. It takes requests only in its first five seconds.
+const ANONYMOUS_CONNECTION_MS_MAX: u64 = ANONYMOUS_REQUEST_MS_MAX + 10_000;
 
 /// gRPC, HTTP or S3.
 #[tonic::async_trait]
@@ -104,11 +110,8 @@ impl Pipeline {
             registry,
             shares: Shares::new(memory),
             newcomers: Slots::new(limits::NEW_CONNECTIONS_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
-            anonymous: Slots::new(
-                limits::ANONYMOUS_CONNECTIONS_MAX,
-                limits::ANONYMOUS_CONNECTION_MS_MAX,
-            ),
-            waiting: Slots::new(limits::ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
+            anonymous: Slots::new(limits::ANONYMOUS_CONNECTIONS_MAX, ANONYMOUS_CONNECTION_MS_MAX),
+            waiting: Slots::new(ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
             heads: heads::slots(),
             log: AccessLog::new(logger),
             requests,

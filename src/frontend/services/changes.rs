@@ -1,7 +1,7 @@
 //! Change feeds, diffs and merges.
 
 use futures::{StreamExt, stream};
-use ratoon_core::features::branches::{self, Against, DiffOptions, Direction};
+use ratoon_core::features::branches::{self, Against, DiffOptions, Direction, log};
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{
     bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
@@ -115,7 +115,7 @@ impl Changes for Services {
 
                 let scope: Scope = request.scope.parse()?;
                 client.require(&scope.namespace, Permission::Read)?;
-                let mut page = branches::log(&*state.view, &scope, before)?;
+                let mut page = log::log(&*state.view, &scope, before)?;
                 for entry in &mut page.entries {
                     entry.from.take_if(|from| !may_read(client, &from.namespace));
                 }

@@ -12,6 +12,10 @@ use super::Services;
 use crate::grpc::Cluster;
 use crate::pipeline::Caller;
 
+const TOKEN_TTL_MS_DEFAULT: u64 = 3600 * 1000;
+/// Time after a rotation in which client certificates of the previous CA may stay in use.
+const ROTATION_GRACE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
 /// Validates a node id; 0 means that the caller set none.
 pub(super) fn node(id: u64) -> Result<NodeId, Failure> {
     if id == 0 {
@@ -24,7 +28,7 @@ pub(super) fn node(id: u64) -> Result<NodeId, Failure> {
 /// Validates the lifetime of a join token.
 pub(super) fn token_ttl(ttl_ms: u64) -> Result<u64, Failure> {
     match ttl_ms {
-        0 => Ok(limits::TOKEN_TTL_MS_DEFAULT),
+        0 => Ok(TOKEN_TTL_MS_DEFAULT),
         ms if ms <= limits::TOKEN_TTL_MS_MAX => Ok(ms),
         ms => Err(Failure::new(
             Code::InvalidArgument,
@@ -156,7 +160,7 @@ impl Cluster for Services {
         request: RotateAuthorityRequest,
     ) -> Result<RotateAuthorityResponse, Failure> {
         let grace_ms = request.grace_ms;
-        if grace_ms > limits::ROTATION_GRACE_MS_MAX {
+        if grace_ms > ROTATION_GRACE_MS_MAX {
             return Err(Failure::new(Code::InvalidArgument, "the grace period is at most 30 days"));
         }
         Ok(self.handle.rotate_authority(&client, client.session, grace_ms).await?)
@@ -189,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_token_is_valid_for_an_hour_by_default_and_a_week_at_most() {
-        assert_eq!(token_ttl(0).unwrap(), limits::TOKEN_TTL_MS_DEFAULT);
+        assert_eq!(token_ttl(0).unwrap(), TOKEN_TTL_MS_DEFAULT);
         assert_eq!(token_ttl(limits::TOKEN_TTL_MS_MAX).unwrap(), limits::TOKEN_TTL_MS_MAX);
         let failure = token_ttl(limits::TOKEN_TTL_MS_MAX + 1).unwrap_err();
         assert_eq!(failure.code, Code::InvalidArgument);

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use prost::Message;
+use ratoon_api::limits::BATCH_WRITES_MAX;
 
 use super::fields::Fields;
 use super::invalid;
-use crate::limits::PAGE_FIELDS_MAX;
 use crate::types::Failure;
+
+const PAGE_FIELDS_MAX: usize = 2 * BATCH_WRITES_MAX;
 
 /// Decodes a message of another cluster. Only its outermost fields may be repeated.
 pub fn decode_bounded<M: Message + Default>(what: &str, bytes: Bytes) -> Result<M, Failure> {

@@ -1,14 +1,16 @@
 //! Encodes the keyring, and decodes it within limits.
 
 use prost::Message;
+use ratoon_api::limits::KIB;
 
 use super::DecodeError;
 use super::fields::count_nested;
-use crate::limits::{CROSS_CERTIFICATES_MAX, KEYRING_BYTES_MAX, NODES_MAX};
+use crate::limits::{CROSS_CERTIFICATES_MAX, NODES_MAX};
 use crate::types::Keyring;
 
 const CROSS_CERTIFICATES_FIELD: u32 = 4;
 const NODES_FIELD: u32 = 7;
+const KEYRING_BYTES_MAX: usize = 64 * KIB;
 
 pub fn encode_keyring(keyring: &Keyring) -> Vec<u8> {
     keyring.encode_to_vec()

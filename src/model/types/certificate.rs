@@ -1,7 +1,10 @@
 //! When a certificate must be renewed.
 
-use crate::limits::{CERTIFICATE_LIFE_MS, CERTIFICATE_RENEWAL_MS};
+use crate::limits::CERTIFICATE_LIFE_MS;
 use crate::types::Keyring;
+
+/// A certificate is renewed once it expires in less than this time.
+const CERTIFICATE_RENEWAL_MS: u64 = CERTIFICATE_LIFE_MS / 3 * 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Validity {

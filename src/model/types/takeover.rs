@@ -2,13 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::types::{Failure, Index};
 use bytes::Bytes;
 
-use crate::limits::{LINEAGE_EPOCHS_MAX, NOTICES_MAX, RIVALS_MAX};
+use crate::limits::NOTICES_MAX;
 use crate::proto::internal::v1::{Authority, TakeOver};
 use crate::proto::v1::Lineage;
-use crate::types::{Code, Keyring};
+use crate::types::{Code, Failure, Index, Keyring};
+
+/// Epochs in the lineage of a takeover.
+const LINEAGE_EPOCHS_MAX: usize = 256;
+/// Rival takeovers that a cluster records.
+const RIVALS_MAX: usize = 16;
 
 impl TakeOver {
     /// Adds the lineage. `replaced` are the takeovers that this takeover replaces, in

@@ -2,11 +2,12 @@
 //! a clock that is wrong expires nothing.
 
 use raft::eraftpb::MessageType;
-use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN, TIME_STEP_MS_MAX};
+use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN};
 use ratoon_model::storage::LogStorage as _;
 use ratoon_model::types::{ConfState, Role};
 
 use super::{ELECTION_TICKS, START, TICK_MS, Tester, boot, message, start};
+use crate::clock::TIME_STEP_MS_MAX;
 use crate::config::Boot;
 use crate::io::{Input, Output};
 

@@ -6,8 +6,8 @@ use ratoon_model::log::HardState;
 use ratoon_model::types::{Code, Command, MembershipChange, Name, NodeId, Role};
 
 use super::{ELECTION_TICKS, TICK_MS, Tester, boot, entry, message};
+use crate::conf_changes::FIRST_ANSWER_MS_MAX;
 use crate::io::{CheckedClient, ClientRequest, Input};
-use crate::membership::FIRST_ANSWER_MS_MAX;
 
 #[test]
 fn a_node_with_many_unapplied_entries_does_not_campaign() {

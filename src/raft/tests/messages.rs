@@ -4,13 +4,13 @@
 use proptest::prelude::*;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
-use ratoon_model::limits::{ENTRY_BYTES_MAX, REQUEST_BYTES_MAX, TERM_LEAP_MAX};
+use ratoon_model::limits::{ENTRY_BYTES_MAX, REQUEST_BYTES_MAX};
 use ratoon_model::types::{Code, NodeId};
 
 use super::{Tester, entry, message};
 use crate::config::Halt;
 use crate::io::Input;
-use crate::message_validation::{LocalState, READ_CONTEXT_BYTES, validate};
+use crate::message_validation::{LocalState, READ_CONTEXT_BYTES, TERM_LEAP_MAX, validate};
 
 const LOCAL: LocalState = LocalState { node: NodeId(3), term: 3, last: 4, leads: true };
 

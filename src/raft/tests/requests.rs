@@ -1,10 +1,7 @@
 //! Reads, and requests that wait for a leader.
 
 use raft::eraftpb::{Message, MessageType};
-use ratoon_model::limits::{
-    APPEND_BYTES_MAX, FORWARDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX,
-    REQUESTS_WAITING_BYTES_MAX,
-};
+use ratoon_model::limits::{APPEND_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX};
 use ratoon_model::log::{HardState, LogWrite};
 use ratoon_model::storage::LogStorage as _;
 use ratoon_model::types::{Code, EncodedResponse, NodeId};
@@ -12,6 +9,7 @@ use ratoon_model::types::{Code, EncodedResponse, NodeId};
 use super::{ELECTION_TICKS, Tester, boot, entry, message};
 use crate::core::Core;
 use crate::io::{Answer, ClientRequest, Input, Output, RequestId, Route};
+use crate::proposals::{FORWARDED_BYTES_MAX, REQUESTS_WAITING_BYTES_MAX};
 use crate::wire;
 
 impl Tester {

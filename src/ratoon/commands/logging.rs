@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use ratoon_model::limits::LOG_LINES_WAITING_MAX;
 use ratoon_node::LOST_LOG_LINES;
 use slog::{
     BorrowedKV, Drain, KV, Key, Logger, Never, OwnedKVList, Record, RecordStatic, Serializer, b, o,
@@ -23,6 +22,8 @@ use crate::config::{Log, LogFormat, LogLevel};
 
 /// Bounds the flush: a pipe that nobody reads would block it forever.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(3);
+/// Log lines of a node that wait for a slow stderr. Further lines are dropped and counted.
+const LOG_LINES_WAITING_MAX: usize = 8_192;
 
 /// Writes the remaining lines when it is dropped, for at most `FLUSH_TIME_MAX`.
 pub struct FlushGuard(Option<AsyncGuard>);

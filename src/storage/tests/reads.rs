@@ -1,7 +1,7 @@
 //! Reads that use cursors over rows: RocksDB and its in-memory fake return the same.
 
 use bytes::Bytes;
-use ratoon_core::features::branches;
+use ratoon_core::features::branches::{self, log};
 use ratoon_core::store::stored::Applied;
 use ratoon_core::store::{Genesis, State, genesis, read};
 use ratoon_model::codec::{encode_entry, encode_request};
@@ -138,7 +138,7 @@ fn rocksdb_and_its_fake_agree_on_histories_and_dropped_collections() {
     assert!(versions > 10, "{versions}");
     let [on_disk, in_memory] = views.each_ref().map(|view| {
         let whole = read::details(view.as_ref(), &collection("e")).unwrap();
-        let dropped = branches::log(view.as_ref(), &"default".parse().unwrap(), u64::MAX).unwrap();
+        let dropped = log::log(view.as_ref(), &"default".parse().unwrap(), u64::MAX).unwrap();
         (whole, dropped)
     });
     assert_eq!(on_disk, in_memory);

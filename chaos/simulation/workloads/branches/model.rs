@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::features::branches;
+use ratoon_core::features::branches::{self, log};
 use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::proto::{collection_from, v1};
@@ -332,10 +332,8 @@ impl Model {
     /// history says.
     fn check_log(&self, view: &dyn View) -> Result<()> {
         for namespace in self.now.keys() {
-            for entry in branches::log(view, &(&name(namespace)).into(), Index::MAX)?
-                .entries
-                .into_iter()
-                .take(4)
+            for entry in
+                log::log(view, &(&name(namespace)).into(), Index::MAX)?.entries.into_iter().take(4)
             {
                 let name = collection_from(entry.collection)?;
                 for index in entry.undo_index.into_iter().flat_map(|before| [before, entry.index]) {

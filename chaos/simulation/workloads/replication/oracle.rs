@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::features::branches::{self, Against, DiffOptions};
+use ratoon_core::features::branches::{self, Against, DiffOptions, log};
 use ratoon_core::features::mirrors;
 use ratoon_core::features::mirrors::messages::Page;
 use ratoon_core::store::read;
@@ -586,7 +586,7 @@ fn has_replaced_collection(entry: &Entry, view: &dyn View) -> bool {
     if !matches!(entry.command, Some(Command::Restore(_) | Command::AdvanceMerge(_))) {
         return false;
     }
-    let Ok(log) = branches::log(view, &(&name(NAMESPACE)).into(), entry.index + 1) else {
+    let Ok(log) = log::log(view, &(&name(NAMESPACE)).into(), entry.index + 1) else {
         return false;
     };
     log.entries.iter().any(|logged| {

@@ -2,10 +2,7 @@
 
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};
-use ratoon_model::limits::{
-    BACKUP_EVERY_MS_MIN, BACKUP_KEEP_MS_DEFAULT, BACKUP_LATE_MS, BACKUP_PROOF_MS_MAX, BACKUPS_MAX,
-    BULK_RATE_MIN, TTL_MS_MAX,
-};
+use ratoon_model::limits::{BACKUP_LATE_MS, BULK_RATE_MIN, TTL_MS_MAX};
 use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_model::types::{
     BackupCommand, Code, CommitTime, Failure, Index, ShownTime, validate_store_url,
@@ -17,6 +14,11 @@ use crate::store::error::{RequestError, StateError};
 use crate::store::key::Key;
 use crate::store::rows;
 use crate::store::transaction::Transaction;
+
+const BACKUPS_MAX: usize = 16;
+const BACKUP_EVERY_MS_MIN: u64 = 1_000;
+const BACKUP_KEEP_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
+const BACKUP_PROOF_MS_MAX: u64 = 24 * 3_600_000;
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
     let row = rows::message(view, &Key::Backup(url.to_owned()))?;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{LOG_PAGE_ENTRIES, NOTES_ANSWER_BYTES_MAX};
+use ratoon_model::limits::NOTES_ANSWER_BYTES_MAX;
 use ratoon_model::proto::internal::v1::LogRow;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::proto::v1::{LogEntry, LogResponse};
@@ -21,6 +21,10 @@ use crate::store::key::{AuditPart, Expiring, Key};
 use crate::store::read::{self, expires_unix_ms};
 use crate::store::stored::AuditEntry;
 use crate::store::{catalog, rows};
+
+/// Entries in one page of the commit history. A page may exceed it so as not to split the entries
+/// of one index.
+pub const LOG_PAGE_ENTRIES: usize = 200;
 
 /// One page of the entries below an index. The caller sets the field `index`.
 pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse, RequestError> {

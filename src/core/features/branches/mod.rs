@@ -5,7 +5,7 @@
 pub(crate) mod commands;
 pub mod compare;
 pub(super) mod hooks;
-mod log;
+pub mod log;
 pub mod merge;
 #[cfg(test)]
 mod tests;

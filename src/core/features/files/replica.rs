@@ -21,7 +21,7 @@ use parking_lot::MutexGuard;
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::PutMode;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MAX, PACK_ADD_MS_MIN, UPLOAD_IDLE_MS};
+use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MIN, UPLOAD_IDLE_MS};
 use ratoon_model::pack::{Pack, PackId, StoredChunk};
 use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_model::types::{
@@ -39,6 +39,9 @@ use crate::store::{RequestError, read};
 
 /// The time that must be left before the deadline of a stored pack, for the entry that adds it.
 const ADD_MS: u64 = 2_000;
+/// Upper bound of the extended deadline for a pack that has missed its first deadline. A pack that
+/// is never added takes disk space for this long.
+const PACK_ADD_MS_MAX: u64 = 6 * 3_600_000;
 
 /// The client and the namespace that store or read chunks.
 #[derive(Clone, Debug)]

@@ -4,9 +4,8 @@
 //! refused if there was a later change.
 
 use prost::Message;
-use ratoon_model::limits::{
-    EPOCHS_MAX, LAG_MS_MIN, NODES_MAX, REMOTE_BYTES_MAX, REPLICATION_RATE_MIN,
-};
+use ratoon_api::limits::{KIB, REPLICATION_HEARTBEAT_MS};
+use ratoon_model::limits::{EPOCHS_MAX, NODES_MAX};
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::{
     DecodeError, check_address, failure_from_proto, invalid, revision_from, v1,
@@ -17,6 +16,12 @@ use super::state::{self, PushTarget, failover, pushes, start, upload};
 use crate::store::audit::Audit;
 use crate::store::commands::enumerated;
 use crate::store::commands::plan::{Planned, Rules};
+
+/// The lowest maximum lag: several heartbeats.
+const LAG_MS_MIN: u64 = 5 * REPLICATION_HEARTBEAT_MS;
+const REMOTE_BYTES_MAX: usize = 16 * KIB;
+/// The lowest rate limit of a replication, bytes per second.
+const REPLICATION_RATE_MIN: u64 = KIB as u64;
 
 /// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
 /// cluster call a remote again.

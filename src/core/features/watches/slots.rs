@@ -8,9 +8,7 @@
 use std::cmp::Reverse;
 
 use ratoon_model::kv::View;
-use ratoon_model::limits::{
-    LAG_GUARDS_MAX, SLOT_BYTES_DEFAULT, SLOT_IDLE_MS_MAX, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX,
-};
+use ratoon_model::limits::{SLOT_BYTES_DEFAULT, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, SetSlot,
@@ -22,6 +20,10 @@ use crate::store::key::Key;
 use crate::store::stored::{LagGuard, Layer, MirrorReport, Slot};
 use crate::store::transaction::Transaction;
 use crate::store::{catalog, permissions, rows, visibility};
+
+pub const SLOT_IDLE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+/// Mirrors with a maximum lag. Every write checks all of them.
+const LAG_GUARDS_MAX: usize = 100;
 
 /// All slots, by namespace and name.
 pub struct Slots(Vec<(CollectionName, Slot)>);

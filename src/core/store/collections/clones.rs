@@ -5,10 +5,9 @@
 //! clone sees the versions up to a maximum, and a retention reference protects them from garbage
 //! collection. Layers without a visible version are omitted to limit the depth.
 
-use crate::store::hooks::{self, Event, Proposal};
 use std::collections::{BTreeMap, BTreeSet};
 
-use ratoon_model::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX, DEPENDANTS_LISTED_MAX};
+use ratoon_model::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Name,
@@ -25,6 +24,7 @@ use super::{
 use crate::store::catalog::{self, name_in};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::ahead;
+use crate::store::hooks::{self, Event, Proposal};
 use crate::store::key::RetainedBy;
 use crate::store::read::read_view::{
     ReadView, index_of, read_view_at, resolve, revision_collected,
@@ -35,6 +35,9 @@ use crate::store::stored::{
 use crate::store::transaction::Transaction;
 use crate::store::visibility::{Published, adoption, publications, require_idle, times};
 use crate::store::{namesakes, protection, rows};
+
+/// Clones that the error message lists if a collection cannot be dropped because of them.
+const DEPENDANTS_LISTED_MAX: usize = 20;
 
 /// A collection at the revision of the clone.
 struct Source {

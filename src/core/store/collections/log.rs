@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_model::limits::LOG_ENTRIES_MAX;
 use ratoon_model::proto::internal::v1::{LayerAt, LogRow};
 use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
@@ -26,6 +25,9 @@ use crate::store::transaction::Transaction;
 
 /// The entries beyond the history among which each new entry looks for outdated deletions.
 const PRUNED_ENTRIES_MAX: usize = 16;
+/// Entries in the commit history of one collection, not counting its tags. A new entry beyond this
+/// evicts the oldest.
+pub const LOG_ENTRIES_MAX: u64 = 10_000;
 
 /// Counts all records of a layer as changed by an entry.
 pub fn count_all(entry: &mut LogEntry, layer: &Layer) {

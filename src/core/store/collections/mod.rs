@@ -15,11 +15,10 @@ pub mod materialize;
 pub mod retention;
 pub mod temporary_tags;
 
-use crate::store::hooks::{self, Event, Proposal};
-use ratoon_api::limits::EVENTS_MAX;
+use ratoon_api::limits::{EVENTS_MAX, KIB};
 use ratoon_model::limits::{
     COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
-    RANGE_BOUNDS_BYTES_MAX, RANGES_PER_LAYER_MAX, UNDO_MS_DEFAULT, VALUE_BYTES_MAX,
+    RANGES_PER_LAYER_MAX, VALUE_BYTES_MAX,
 };
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
@@ -39,10 +38,17 @@ use super::stored::{
 use super::transaction::Transaction;
 use super::visibility::{require_idle, times};
 use super::{catalog, change_log, deadlines, protection, rows, write};
+use crate::store::hooks::{self, Event, Proposal};
 
 pub use disposal::Disposal;
 pub use log::count_all;
 pub use materialize::next_step;
+
+/// Total size of the start and end keys of a layer's range tombstones. Every reader of the layer
+/// holds them in memory.
+pub const RANGE_BOUNDS_BYTES_MAX: usize = 256 * KIB;
+/// How long the content before a merge, a restore or a replacing import stays readable.
+pub const UNDO_MS_DEFAULT: u64 = 30 * 24 * 3600 * 1000;
 
 pub fn create_namespace(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
     add_namespace(tx, name, None)

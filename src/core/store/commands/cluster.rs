@@ -2,7 +2,7 @@
 //! scrubs.
 
 use bytes::Bytes;
-use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODE_KEY_BYTES_MAX, PRIORITY_MAX};
+use ratoon_model::limits::ADDRESS_BYTES_MAX;
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::keyring::decode_keyring;
 use ratoon_model::proto::{DecodeError, addresses_from, node_id, v1};
@@ -10,7 +10,12 @@ use ratoon_model::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 
 use super::{Effect, Planned, Rules, hash_from};
 use crate::store::audit::{self, Audit};
-use crate::store::{feature_level, keyring, membership, rivals, tokens};
+use crate::store::{feature_level, keyring, membership, pins, rivals, tokens};
+
+/// A node's leader priority is at most this far from 0.
+const PRIORITY_MAX: u32 = 100;
+/// Size of one key of a node, or of the cluster secret when it is encrypted for the node.
+const NODE_KEY_BYTES_MAX: usize = 128;
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
 pub fn create_token(message: internal::CreateToken) -> Planned<()> {
@@ -114,13 +119,13 @@ pub fn set_pin(message: internal::SetPin) -> Planned<()> {
             Some((ratoon_snapshot::Digest(hash_from("snapshot id", id)?), node_id(source)?))
         }
     };
-    Ok(Rules::admin().call(move |tx| membership::set_pin(tx, receiver, index, snapshot)))
+    Ok(Rules::admin().call(move |tx| pins::set_pin(tx, receiver, index, snapshot)))
 }
 
 pub fn release_pin(message: internal::ReleasePin) -> Planned<()> {
     let receiver = node_id(message.receiver)?;
     Ok(Rules::admin().call(move |tx| {
-        membership::release_pin(tx, receiver);
+        pins::release_pin(tx, receiver);
         Ok(())
     }))
 }

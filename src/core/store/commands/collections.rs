@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_model::limits::{GUESTS_MAX, TTL_MS_MAX};
+use ratoon_model::limits::TTL_MS_MAX;
 use ratoon_model::proto::{
     collection_from, invalid, namespace_from, revision_from, settings_from, v1,
 };
@@ -18,6 +18,9 @@ use crate::features::quotas::accounts;
 use crate::store::audit::Audit;
 use crate::store::collections::{self, Disposal, clones, disposal, materialize};
 use crate::store::{catalog, protection};
+
+/// Guests: clients to which the creator of a cloned namespace grants a permission in it.
+const GUESTS_MAX: usize = 16;
 
 pub fn create_namespace(
     request: v1::CreateNamespaceRequest,

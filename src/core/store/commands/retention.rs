@@ -1,12 +1,14 @@
 //! Commands on tags, which keep a revision of a collection readable.
 
-use ratoon_model::limits::{TEMPORARY_TAG_TTL_MS_MAX, TTL_MS_MAX};
+use ratoon_model::limits::TTL_MS_MAX;
 use ratoon_model::proto::{invalid, note_from, revision_from, scope_from, v1};
 use ratoon_model::types::{Failure, Name, Note, Permission, Scope};
 
 use super::{Planned, Rules};
 use crate::store::audit::Audit;
 use crate::store::collections::retention;
+
+pub const TEMPORARY_TAG_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 
 pub fn create_tag(request: v1::CreateTagRequest) -> Planned<v1::CreateTagResponse> {
     let scope = scope_from(request.collection, &request.namespace)?;

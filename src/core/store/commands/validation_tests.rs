@@ -5,6 +5,7 @@ use ratoon_model::limits;
 use ratoon_model::proto::{DecodeError, v1};
 use ratoon_model::types::{Code, Failure};
 
+use super::retention::TEMPORARY_TAG_TTL_MS_MAX;
 use super::{Plan, Planned};
 
 fn users() -> Option<v1::CollectionName> {
@@ -34,7 +35,7 @@ fn the_ttl_of_a_tag_is_checked() {
         let tag = tag.to_owned();
         v1::CreateTagRequest { collection: users(), tag, ttl_ms, ..Default::default() }
     };
-    let day_ms = limits::TEMPORARY_TAG_TTL_MS_MAX;
+    let day_ms = TEMPORARY_TAG_TTL_MS_MAX;
     for valid in [tag("v1", 0), tag("v1", day_ms + 1), tag("tmp-a", day_ms)] {
         assert!(Plan::of(valid.into()).is_ok());
     }

@@ -8,12 +8,11 @@
 mod planner;
 pub mod rules;
 
-use crate::store::hooks::{self, Event};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use ratoon_model::kv::{Family, View};
-use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX, HORIZONS_MOVED_MAX};
+use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX};
 use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime};
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
@@ -40,12 +39,15 @@ use super::visibility::{
 use super::write::earliest;
 use crate::features::mirrors::Holds;
 use crate::features::watches::slots::Slots;
+use crate::store::hooks::{self, Event};
 
 pub use planner::{Planner, Step, StepSizes};
 
 /// The maximum number of changes that one entry trims: the planner's step, plus the rest of the
 /// step's last batch.
 const TRIMMED_CHANGES_MAX: usize = GARBAGE_STEP_ROWS_MAX + BATCH_WRITES_MAX;
+/// Layers whose GC horizons one entry reads and advances, before commit times are deleted.
+pub const HORIZONS_MOVED_MAX: usize = 1_000;
 
 /// Applies one step of a pass. A step that does not start where the last step ended deletes
 /// nothing: the leader that proposed it had not applied an earlier step yet.

@@ -25,12 +25,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ratoon_api::limits::HISTORY_MS_DEFAULT;
 use ratoon_model::codec::encode_request;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{
-    CURSOR_PROOF_MS, GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, LAYERS_PER_PLAN_MAX,
-    PASS_INTERVAL_MS_MIN, PASS_UNCOUNTED_ROWS_PER_MS, SUPERFLUOUS_SHARE, TIME_STEP_MS_MIN,
-    TIMES_TRIMMED_MIN,
+    GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, SUPERFLUOUS_SHARE, TIMES_TRIMMED_MIN,
 };
 use ratoon_model::proto::internal::v1::{
     AdvanceLayer, AdvanceMerge, Expire, TrimChanges, TrimTimes,
@@ -65,6 +64,20 @@ const BUSY_STEPS_PER_TURN: u32 = 20;
 /// The maximum time by which the size of a layer delays its next pass. Without this limit, garbage
 /// would delay its own collection.
 const PASS_DELAY_MS_MAX: u64 = 20_000;
+/// Minimum time between the starts of two passes over one layer. Each pass reads the whole layer.
+const PASS_INTERVAL_MS_MIN: u64 = 5_000;
+/// Expired records and range deletions are not counted, so a pass for them may delete little. Such
+/// passes read at most this many rows per millisecond on average, a tenth of what a leader can
+/// read.
+const PASS_UNCOUNTED_ROWS_PER_MS: u64 = 10;
+/// Layers that the planner of garbage collection inspects in one call.
+const LAYERS_PER_PLAN_MAX: usize = 2_000;
+/// Minimum interval between entries that an idle cluster commits only to let records expire.
+const TIME_STEP_MS_MIN: u64 = 3_000;
+/// A cluster with slots keeps its commit times at least this long, to validate the cursors of
+/// replications. Otherwise a slow replication from a source without history would restart its
+/// comparison with each request.
+const CURSOR_PROOF_MS: u64 = HISTORY_MS_DEFAULT;
 
 /// A step for the leader to propose.
 #[derive(Clone, PartialEq, Debug)]

@@ -6,9 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{
-    COLLECTIONS_PAGE_MAX, LINEAGE_LISTED_MAX, NOTES_ANSWER_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX,
-};
+use ratoon_model::limits::{NOTES_ANSWER_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, LayerId, Name, Scope, SettingsChange,
@@ -27,6 +25,10 @@ use crate::store::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, T
 
 /// The budget of `recount`: about 100 ms of reading.
 const RECOUNT_BUDGET: ScanBudget = ScanBudget { rows: 250_000, bytes: SCAN_PAGE_READ_BYTES_MAX };
+/// Ancestors that the description of a clone lists.
+const LINEAGE_LISTED_MAX: usize = 64;
+/// Collections in one page of a list.
+pub const COLLECTIONS_PAGE_MAX: usize = 1_000;
 
 /// One page of the collections of one namespace or of all, sorted by full name. Neither the page nor its
 /// cursor names a collection in a namespace for which `may_read` is false.

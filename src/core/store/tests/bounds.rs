@@ -5,20 +5,21 @@ use prost::Message;
 use ratoon_api::files::Chunk;
 use ratoon_model::limits::{
     BATCH_READ_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, NOTES_ANSWER_BYTES_MAX,
-    RANGE_BOUNDS_BYTES_MAX, RANGE_CACHE_BYTES_MAX,
+    RANGE_CACHE_BYTES_MAX,
 };
 use ratoon_model::proto::internal::v1::{FeedCursor, ReceivePage, Upload};
 use ratoon_model::proto::v1;
 
 use crate::features::branches::merge::messages::Merge;
 use crate::features::branches::merge::messages::merge::Phase;
-use crate::features::branches::{self, Against, DiffOptions};
+use crate::features::branches::{self, Against, DiffOptions, log};
 use crate::features::mirrors::UploadPages;
 use crate::features::mirrors::messages::Page;
 use crate::features::quotas::tests::accounting::{
     content, list_of, put_file, sweep_after, two_namespaces, upload, upload_list,
 };
 use crate::features::watches;
+use crate::store::collections::RANGE_BOUNDS_BYTES_MAX;
 use crate::store::commands::stores_data;
 use crate::store::key::Key;
 use crate::store::read::lookup::Lookup;
@@ -182,9 +183,9 @@ fn too_many_tags_of_one_index_end_a_page_of_the_log_and_fail_the_next() {
     }
     let later = replica.state.applied();
     replica.run(long_tag("later", later)).unwrap();
-    let page = branches::log(&replica.view(), &namespace(), Index::MAX).unwrap();
+    let page = log::log(&replica.view(), &namespace(), Index::MAX).unwrap();
     assert_eq!((page.entries.len(), page.next), (1, later));
-    assert_refused(branches::log(&replica.view(), &namespace(), later), Code::LimitReached);
+    assert_refused(log::log(&replica.view(), &namespace(), later), Code::LimitReached);
     assert_refused(read::list_tags(&replica.view(), namespace()), Code::LimitReached);
 }
 

@@ -1,11 +1,11 @@
 //! Slots, feeds and merges: what the simulation of pairs does not check.
 
 use ratoon_model::kv::Family;
-use ratoon_model::limits::SLOT_IDLE_MS_MAX;
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::proto::v1;
 
 use crate::features::watches;
+use crate::features::watches::slots::SLOT_IDLE_MS_MAX;
 use crate::store::change_log::changes_from;
 use crate::store::key::{MERGE, RETENTION, WATERMARK};
 use crate::store::read::ScanBudget;

@@ -1,10 +1,10 @@
 //! Metadata of collections: settings, lineage, GC horizon, retention, and dropped collections.
 
 use bytes::Bytes;
-use ratoon_model::limits::COLLECTIONS_PAGE_MAX;
 use ratoon_model::proto::v1::Collection;
 
 use crate::store::read;
+use crate::store::read::describe::COLLECTIONS_PAGE_MAX;
 use crate::store::testing::*;
 
 fn describe(replica: &Replica, name: &str) -> Collection {

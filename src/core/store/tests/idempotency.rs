@@ -1,9 +1,9 @@
 //! Commands with an idempotency key.
 
 use ratoon_model::kv::Family;
-use ratoon_model::limits::IDEMPOTENCY_KEYS_MAX;
 
 use crate::store::Outcome;
+use crate::store::idempotency::IDEMPOTENCY_KEYS_MAX;
 use crate::store::key::{KEY_ORDER, KEYED_ANSWER, Key};
 use crate::store::stored::{self, UsedKey};
 use crate::store::testing::*;

@@ -1,11 +1,13 @@
 //! The commit history of a collection, what it keeps readable, and tags of a whole namespace.
 
 use ratoon_model::kv::Family;
-use ratoon_model::limits::{LOG_PAGE_ENTRIES, UNDO_MS_DEFAULT};
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
 
 use crate::features::branches;
+use crate::features::branches::log::{self, LOG_PAGE_ENTRIES};
+use crate::store::collections::UNDO_MS_DEFAULT;
+use crate::store::collections::log::LOG_ENTRIES_MAX;
 use crate::store::testing::*;
 use crate::store::{key, read};
 
@@ -17,7 +19,7 @@ fn tag_namespace(tag: &str, revision: Revision) -> v1::CreateTagRequest {
 }
 
 fn log(replica: &Replica, scope: &str, before: Index) -> v1::LogResponse {
-    branches::log(&replica.view(), &scope.parse().unwrap(), before).unwrap()
+    log::log(&replica.view(), &scope.parse().unwrap(), before).unwrap()
 }
 
 /// A collection without a history, in which an import has replaced `k=old`. Returns the index before it.
@@ -132,7 +134,7 @@ fn imports_do_not_displace_the_entries_of_owners() {
     replica.put("k", "new");
     replica.run(Command::restore(&collection("c"), Revision::Index(before), 0)).unwrap();
     let first_import = replica.import("first", "", Note::default()).unwrap();
-    for key in 1..ratoon_model::limits::LOG_ENTRIES_MAX {
+    for key in 1..LOG_ENTRIES_MAX {
         replica.import(&key.to_string(), "", Note::default()).unwrap();
         replica.write_batch();
     }

@@ -7,8 +7,9 @@ use ratoon_model::proto::internal::v1::{AddChunks, FeedCursor, NewPack};
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 
+use crate::features::branches::{self, log};
 use crate::features::quotas::{self, UsageOptions};
-use crate::features::{branches, files, watches};
+use crate::features::{files, watches};
 use crate::store::read::{self, ScanBudget};
 use crate::store::testing::*;
 
@@ -92,7 +93,7 @@ impl Past {
         };
         let as_client =
             read::view_for(client.clone().into(), std::sync::Arc::new(self.replica.view()));
-        let log = branches::log(&*as_client, &pr(), Index::MAX).unwrap_or_default();
+        let log = log::log(&*as_client, &pr(), Index::MAX).unwrap_or_default();
         let usage = quotas::usage(view, &UsageOptions { client, namespace: None }).unwrap();
         let slots = watches::list_slots(view, self.replica.state.time(), |_| true).unwrap();
         let ways = [

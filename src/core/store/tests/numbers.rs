@@ -8,7 +8,7 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 
-use crate::features::branches::{self, Against, DiffOptions, Direction};
+use crate::features::branches::{self, Against, DiffOptions, Direction, log};
 use crate::features::mirrors::messages::{PageRequest, WantedRange};
 use crate::features::mirrors::{self, state};
 use crate::features::watches::{self, feed};
@@ -106,7 +106,7 @@ impl Walk<'_> {
         let view = self.view;
         let scope = &self.scope.clone();
         for number in self.numbers.clone() {
-            self.check("log", &number, || branches::log(view, scope, number));
+            self.check("log", &number, || log::log(view, scope, number));
             self.check("audit", &number, || Ok(branches::audit(view, number)?));
             self.check("merge", &number, || {
                 branches::describe_merge(view, &scope.namespace, number)

@@ -1,9 +1,8 @@
 //! The planner of garbage collection: when a pass is due, the size of steps, and termination.
 
 use ratoon_model::kv::Family;
-use ratoon_model::limits::HORIZONS_MOVED_MAX;
 
-use crate::store::gc::{Planner, Step, StepSizes};
+use crate::store::gc::{HORIZONS_MOVED_MAX, Planner, Step, StepSizes};
 use crate::store::read::{self, describe};
 use crate::store::testing::*;
 use crate::store::{catalog, key, rows, stored};

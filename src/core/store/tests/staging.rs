@@ -2,7 +2,7 @@
 
 use ratoon_model::kv::Family;
 
-use crate::features::branches;
+use crate::features::branches::{self, log};
 use crate::store::testing::*;
 
 const MERGED: &str = "a=2 b=2 c=2 d=2";
@@ -93,7 +93,7 @@ fn a_write_during_a_reset_comes_before_it_and_the_log_can_bring_it_back() {
     replica.edit("c", "a=3 d=3 x=3");
     replica.finish_merge(began).unwrap();
     replica.assert_shows("c", "a=1 b=1 c=1 d=1");
-    let log = branches::log(&replica.view(), &(&collection("c")).into(), Index::MAX).unwrap();
+    let log = log::log(&replica.view(), &(&collection("c")).into(), Index::MAX).unwrap();
     let replaced = replica.shown_at("c", Revision::Index(log.entries[0].undo_index.unwrap()));
     assert_eq!(replaced.unwrap(), "a=3 b=2 c=2 d=3 x=3");
 }

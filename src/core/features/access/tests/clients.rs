@@ -1,6 +1,6 @@
 //! Clients and their permissions, as they are checked when an entry is applied.
 
-use ratoon_model::limits::{AUDIT_ENTRIES_MAX, SESSIONS_MAX};
+use ratoon_model::limits::SESSIONS_MAX;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     CloneCollection, Code, CollectionName, Command, Dependants, EncodedResponse, Failure, Grants,
@@ -8,6 +8,7 @@ use ratoon_model::types::{
 };
 
 use crate::features::branches;
+use crate::store::audit::AUDIT_ENTRIES_MAX;
 use crate::store::testing::*;
 use crate::store::{Outcome, State, read};
 

@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};
-use ratoon_model::limits::DIFF_CHANGES_MAX;
 use ratoon_model::types::{Index, LayerId};
 
 use crate::store::catalog;
@@ -31,6 +30,10 @@ use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::range_deletions::RangeDeletion;
 use crate::store::read::read_view::ReadView;
 use crate::store::stored::{Layer, LayerRef};
+
+/// Changes between two revisions that a diff looks up individually. If there are more, it scans the
+/// layer.
+const DIFF_CHANGES_MAX: usize = 40_000;
 
 pub struct Candidates {
     /// The candidates. The set is complete only before `end`. Keys from `end` on must be ignored,

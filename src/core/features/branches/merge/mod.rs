@@ -37,12 +37,10 @@ mod replace;
 pub mod steps;
 pub mod undo;
 
-use crate::store::collections::estimate::ROW_COST_BYTES;
-use crate::store::hooks::{self, Proposal};
 use bytes::Bytes;
 use prost::Message;
+use ratoon_api::limits::MIB;
 use ratoon_model::kv::View;
-use ratoon_model::limits::MERGES_OF_CLIENT_BYTES_MAX;
 use ratoon_model::proto::internal::v1::LayerAt;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
@@ -60,8 +58,10 @@ use super::compare::branch::{
     Branch, Direction, Member, Pair, is_changed_since, members, source_of,
 };
 use super::compare::diff::{Choice, Comparison, Difference, Resolver};
-use crate::store::collections::{clones, estimate, log, retention};
+use crate::store::collections::estimate::{self, ROW_COST_BYTES};
+use crate::store::collections::{clones, log, retention};
 use crate::store::error::{RequestError, StateError};
+use crate::store::hooks::{self, Proposal};
 use crate::store::key::{Key, RetainedBy};
 use crate::store::read::lookup::Value;
 use crate::store::read::merge_iterator::ScanBudget;
@@ -72,6 +72,9 @@ use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 use crate::store::visibility::require_idle;
 use crate::store::write::{self, Values, shown_key};
 use crate::store::{gaps, namesakes, rows};
+
+/// The stored state of the running merges and restores of one client, with their rules.
+const MERGES_OF_CLIENT_BYTES_MAX: usize = 2 * MIB;
 
 /// The status of a merge, restore or load that has taken several entries. Its request has named `namespace`.
 pub fn describe_merge(

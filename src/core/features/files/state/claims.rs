@@ -20,7 +20,6 @@
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
-use ratoon_model::limits::CHUNK_NAMESPACES_MAX;
 use ratoon_model::proto::internal::v1::SweepChunks;
 use ratoon_model::types::{CollectionId, CommitTime, Name};
 
@@ -36,6 +35,9 @@ use crate::store::transaction::Transaction;
 /// The maximum number of collections that a claim remembers: the first ones that hold it, and the
 /// latest.
 const CLAIM_COLLECTIONS_MAX: usize = 8;
+/// Namespaces that a chunk records as its users. A client in any other namespace must upload the
+/// chunk again.
+pub const CHUNK_NAMESPACES_MAX: usize = 64;
 
 /// The time in the queue of a chunk without references, or of a claim that is not held.
 #[derive(Clone, Copy)]

@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 
 use ratoon_model::kv::View;
-use ratoon_model::limits::PACK_JOURNAL_ROWS;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::v1::FileStorage;
 
@@ -20,6 +19,10 @@ use crate::store::key::Key;
 use crate::store::rows;
 use crate::store::stored::Encoded;
 use crate::store::transaction::Transaction;
+
+/// Changes of packs that the state keeps in its journal. A job that has missed more reads the rows
+/// of all packs.
+const PACK_JOURNAL_ROWS: u64 = 100_000;
 
 /// Appends a pack to the journal. The caller stores `totals`.
 pub(super) fn note_pack_change(tx: &mut Transaction<'_>, id: PackId, totals: &mut FileStorage) {

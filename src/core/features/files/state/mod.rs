@@ -22,7 +22,7 @@ mod sharing;
 pub(crate) mod tests;
 pub(crate) mod uploads;
 
-use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, FILE_STORES_MAX};
+use ratoon_model::limits::CLONES_PER_COMMAND_MAX;
 use ratoon_model::proto::internal::v1::DropBucket;
 use ratoon_model::types::{
     Code, CollectionName, Dependants, Failure, FileCommand, Name, Scope, validate_store_url,
@@ -52,6 +52,7 @@ pub use uploads::{blocking_uploads, expired_uploads};
 
 /// The name of the collection, in each namespace, that holds the parts of unfinished S3 uploads.
 pub const UPLOADS_COLLECTION: &str = "s3.uploads";
+const FILE_STORES_MAX: usize = 1_000;
 
 fn miscounted() -> StateError {
     StateError::corrupt("the references to a chunk or pack are miscounted")

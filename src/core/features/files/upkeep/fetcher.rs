@@ -13,8 +13,9 @@ use futures::channel::mpsc;
 use futures::future::try_join;
 use futures::stream::FuturesUnordered;
 use ratoon_api::fault::{self, Point};
+use ratoon_api::limits::MIB;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{PACK_FETCH_BYTES_MAX, PACK_FETCHES_MAX};
+use ratoon_model::limits::PACK_FETCHES_MAX;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::HoldPacks;
 use ratoon_model::types::{Code, Failure, FileCommand};
@@ -29,6 +30,7 @@ use crate::store::read;
 const REPORTED_MAX: usize = 256;
 /// One step of a search reads this many pages of packs. No fetches run between two steps.
 const SEARCHED_PAGES: usize = 20;
+const PACK_FETCH_BYTES_MAX: u64 = 24 * MIB as u64;
 
 pub(super) struct Fetcher {
     packs: Packs,

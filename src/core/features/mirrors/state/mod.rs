@@ -40,10 +40,9 @@ pub(crate) mod upload;
 mod without_files;
 
 use prost::Message;
+use ratoon_api::limits::VALUE_BYTES_MAX;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{
-    REMOTES_MAX, REPLICATION_BYTES_MAX, REPLICATION_COLLECTIONS_MAX, REPLICATIONS_MAX,
-};
+use ratoon_model::limits::{REPLICATION_COLLECTIONS_MAX, REPLICATIONS_MAX};
 use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, CollectionName, Failure, Index, Name, Scope};
@@ -69,6 +68,10 @@ pub use status::{
     list_replications, may_answer_ahead, next_request, remote, request_after, step_of_copy,
 };
 pub use upload::UploadPages;
+
+const REMOTES_MAX: usize = 1_000;
+/// Size of the stored state of a replication.
+const REPLICATION_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replication>, StateError> {
     rows::message(view, &Key::Replication(scope.clone()))

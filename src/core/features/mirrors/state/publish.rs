@@ -11,7 +11,6 @@
 //!    one-time copy (a fetch or push) *thaws* the layer: it removes the watermark, and allows writes.
 //! 3. Give each new member its name. Until then it is *hidden*.
 
-use ratoon_model::limits::REPLICATION_VERIFY_MS;
 use ratoon_model::types::{
     Code, CollectionName, CommitTime, Failure, LayerId, Name, Scope, SettingsChange,
 };
@@ -32,6 +31,9 @@ use crate::store::read::has_tags;
 use crate::store::stored::Layer;
 use crate::store::transaction::Transaction;
 use crate::store::visibility::watermarks;
+
+/// A mirror compares itself with its source this often.
+const REPLICATION_VERIFY_MS: u64 = 24 * 3600 * 1000;
 
 /// Makes the staged rows, names and settings of all members visible. `time` is the source's.
 pub(super) fn publish(

@@ -3,10 +3,10 @@
 
 use proptest::prelude::*;
 use ratoon_api::files::{Chunk, ChunkRef, chunks_of};
-use ratoon_model::limits::CHUNK_NAMESPACES_MAX;
 use ratoon_model::proto::internal::v1::{AddChunks, SweepChunks};
 
 use super::claims::sees;
+use crate::features::files::state::claims::CHUNK_NAMESPACES_MAX;
 use crate::features::files::state::sharing;
 use crate::features::quotas;
 use crate::features::quotas::tests::accounting::{
