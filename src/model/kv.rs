@@ -88,7 +88,7 @@ pub trait View: Send + Sync {
     }
 
     /// The client whose permissions limit the history that clones inherit; see
-    /// `state/read/sources.rs`. `None` means that there is no limit.
+    /// `store/read/sources.rs`. `None` means that there is no limit.
     fn reader(&self) -> Option<&RegisteredClient> {
         None
     }

@@ -1,5 +1,5 @@
 //! Detects and rewrites the files of this node that were deleted or corrupted.
-//! `ratoon_core::integrity::OwnFiles` decides when.
+//! `ratoon_core::features::integrity::OwnFiles` decides when.
 
 use ratoon_core::host::LostFile;
 use ratoon_core::replica::flush;

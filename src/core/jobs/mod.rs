@@ -5,14 +5,14 @@
 //! | health, chain, self-check, own-files, repair | every node | `integrity` |
 //! | ranges | every node | `ranges` |
 //! | packs, stores | every node | `files` |
-//! | log-retention | every node | `backup` |
+//! | log-retention | every node | `backups` |
 //! | conditions | every node | `conditions.rs` |
 //! | collector | the leader | `collector.rs` |
 //! | scrub | the leader | `integrity` |
 //! | take-over, rivals | the leader, after a takeover | `recovery` |
-//! | backup | the leader, for each destination | `backup` |
-//! | replication | the leader, for each fetch and mirror, and each mirror that it pushes | `replication` |
-//! | push | the node that a client has asked, while that client waits | `replication` |
+//! | backup | the leader, for each destination | `backups` |
+//! | replication | the leader, for each fetch and mirror, and each mirror that it pushes | `mirrors` |
+//! | push | the node that a client has asked, while that client waits | `mirrors` |
 
 mod collector;
 mod conditions;

@@ -11,7 +11,7 @@ use crate::store::{gaps, read};
 /// An immutable view of the state at one applied index.
 #[derive(Clone)]
 pub struct StateView {
-    /// Input of the functions in `state::read`.
+    /// Input of the functions in `store::read`.
     pub view: Arc<dyn View>,
     /// The last applied index in the view.
     pub index: Index,

@@ -1,33 +1,28 @@
-//! The replicated state machine: namespaces, collections, records, sessions, nodes, pins, join
-//! tokens. The state machine turns committed entries into writes to the state database, and answers
-//! reads from views of that database. It is deterministic. All replicas that apply the same entries
-//! store the same rows, however the entries are batched: nothing here reads a clock, draws a random
-//! number or depends on the order of a hash map. It does not depend on Raft or the network, and its
-//! caller writes the batch.
+//! The store: the replicated state machine with its namespaces, collections, records, sessions and
+//! nodes. It turns committed entries into writes to the state database, and answers reads from views
+//! of that database.
+//!
+//! It is deterministic. All replicas that apply the same entries store the same rows, however the
+//! entries are batched: nothing here reads a clock, draws a random number or depends on the order of
+//! a hash map. It does not depend on Raft or the network, and its caller writes the batch.
 //!
 //! | to | see |
 //! |---|---|
 //! | apply an entry | `State::apply`, `apply.rs` |
 //! | find what a command needs and does | `commands/` |
+//! | see what a command can use | `transaction.rs` |
+//! | see where features take part | `hooks.rs` |
 //! | write records | `write/` |
 //! | find the keys that a version has written | `change_log.rs` |
 //! | find the records that expire at an index | `expiries/` |
 //! | read records, or what is known about collections | `read/` |
 //! | create, clone, materialize, retain and drop collections | `collections/` |
-//! | merge, update, restore and revert them | `merge/` |
 //! | let only merges change a namespace | `protection.rs` |
 //! | expire what has a TTL | `deadlines.rs` |
 //! | publish the writes of many entries atomically | `visibility/` |
-//! | copy or mirror collections of another cluster | `replication/` |
-//! | count the chunks of files, and know where they are | `files/` |
-//! | find the collection of an S3 key | `prefixes.rs` |
-//! | check permissions | `clients.rs`, `access_tokens.rs`, `s3_keys.rs`, `guests.rs`, `namesakes.rs` |
-//! | limit what a reader or writer keeps alive | `isolation.rs` |
-//! | charge what is stored, and limit it | `quotas/` |
+//! | check permissions | `permissions.rs`, `namesakes.rs` |
 //! | collect garbage | `gc/` |
-//! | prove that replicas are equal | `digest.rs`, `scrub.rs` |
 //! | know which formats entries write | `feature_level.rs` |
-//! | continue a restored or recovered state | `epochs.rs` |
 //! | find the rows of all this | `key/`, `rows.rs`, `catalog.rs` |
 
 pub mod apply;

@@ -11,7 +11,7 @@
 //! | a drop that cascades to clones; a fetch or mirror by an administrator | a check in its effect |
 //! | a running load, restore or replication | the refusal to protect until it has ended |
 //! | the expiry of a clone | the removal of its TTL |
-//! | a merge that drops a collection with tags | `read/arrangement.rs`, and again in its last entry |
+//! | a merge that drops a collection with tags | `branches/compare/arrangement.rs`, and again in its last entry |
 
 use crate::store::hooks::{self, Proposal};
 use ratoon_model::types::{Code, CollectionName, Failure, Name};

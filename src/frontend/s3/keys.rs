@@ -7,7 +7,7 @@
 //! | `photos/` | `s3.root` | `photos/` |
 //! | `user7/a.jpg`, without a collection `user7` | `s3.root` | `user7/a.jpg` |
 //!
-//! `ratoon_core::state::prefixes` decides which prefixes get collections, and `revisions.rs` which
+//! `ratoon_core::features::files::prefixes` decides which prefixes get collections, and `revisions.rs` which
 //! prefixes show an earlier revision.
 
 use std::fmt;

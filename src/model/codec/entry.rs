@@ -38,7 +38,7 @@ pub fn encode_request(request: &Request) -> Bytes {
     bytes.into()
 }
 
-/// Decodes a request. It does not validate the fields of the command; `state::plan_request` does.
+/// Decodes a request. It does not validate the fields of the command; `store::plan_request` does.
 pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
     if bytes.len() > REQUEST_BYTES_MAX {
         return Err(DecodeError::Refused(Failure::new(

@@ -53,7 +53,7 @@ pub struct Applied {
     pub term: u64,
     pub time: CommitTime,
     pub clock: ClockSteps,
-    /// The hash of all writes so far: see `state::chained`.
+    /// The hash of all writes so far: see `store::chained`.
     pub chain: u64,
 }
 

@@ -1,6 +1,6 @@
 //! Converts between protobuf messages and the types of this crate. It includes `ratoon_api::proto`.
 //!
-//! A conversion from a message validates it. Commands stay messages: `state/commands` validates them.
+//! A conversion from a message validates it. Commands stay messages: `store/commands` validates them.
 
 mod bounded;
 mod builders;

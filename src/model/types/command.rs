@@ -8,7 +8,7 @@ use super::{Code, Failure, Principal, SessionSequence};
 pub use crate::messages::internal::v1::backup_command::Kind as BackupCommand;
 pub use crate::messages::internal::v1::file_command::Kind as FileCommand;
 /// One deterministic change of the replicated state, as the log contains it. One command is one log
-/// entry. `state/commands` has the rules and the effect of each.
+/// entry. `store/commands` has the rules and the effect of each.
 pub use crate::messages::internal::v1::request::Command;
 pub use crate::messages::internal::v1::scrub_command::Kind as ScrubCommand;
 pub use crate::messages::internal::v1::{CopyBelow, Purge, Purged};

@@ -5,7 +5,7 @@ use bincode::{BorrowDecode, Encode};
 
 /// The commit time of an entry by the clocks of the replicated state. They differ only after a
 /// machine's clock was wrong, or while a step (jump) of the wall-clock time is not confirmed: see
-/// `state/clock.rs`.
+/// `model/clock.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Encode, BorrowDecode)]
 pub struct CommitTime {
     /// Running time, and confirmed forward steps. Never decreases.

@@ -1,4 +1,4 @@
-//! Commands on slots, merges and loads. `changes.proto` explains their fields.
+//! Commands on merges, restores and loads. `changes.proto` explains their fields.
 
 use ratoon_model::limits::LOAD_IDLE_MS_MAX;
 use ratoon_model::proto::internal::v1::AdvanceMerge;

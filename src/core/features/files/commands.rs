@@ -1,4 +1,4 @@
-//! Commands on the content of files, and on backups. Their effects validate the fields.
+//! The commands on the content of files. Their effects validate the fields.
 
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::types::{FileCommand, Permission, Purged};

@@ -3,7 +3,7 @@
 //!
 //! The data travels in *pages*: batches of changed records. In a *fetch* the receiver asks for them
 //! once, and in a *mirror* continuously. In a *push* the source makes the calls.
-//! `state::replication` decides what is requested, sent and applied, and
+//! `state/` decides what is requested, sent and applied, and
 //! docs/internals/replication.md explains the protocol.
 //!
 //! | to | see |

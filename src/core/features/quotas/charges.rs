@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a layer | its versions with their files (visible, staged or old), and its change log | its `owner` |
 //! | metadata (`metadata.rs`) | its size | the `owner` of its collection |
-//! | an upload (`files/uploads.rs`) | the size of its chunk | the namespace that has sent it |
+//! | an upload (`files/state/uploads.rs`) | the size of its chunk | the namespace that has sent it |
 //! | a chunk in its grace period | its size | the namespaces that have sent it |
 //! | the replication of a push | its size, as metadata | the namespace of its scope |
 //! | a lock | its size, as metadata | the namespace in its name |

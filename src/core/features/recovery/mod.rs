@@ -4,10 +4,10 @@
 //! | to | see |
 //! |---|---|
 //! | apply the whole log of a survivor | `replay.rs` |
-//! | give the state to a new node, in a new *epoch* | `state/epochs.rs` |
+//! | give the state to a new node, in a new *epoch* | `recovery/epochs.rs` |
 //! | stop the nodes of the old epoch if they return | `notice.rs` |
 //! | notice a second takeover of the same cluster | `rivals.rs` |
-//! | know what the lost writes may have changed | `state/lost_time.rs` |
+//! | know what the lost writes may have changed | `recovery/lost_time.rs` |
 
 pub mod epochs;
 pub mod lost_time;

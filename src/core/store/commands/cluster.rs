@@ -1,5 +1,4 @@
-//! Commands on the cluster itself: join tokens, nodes, pins, the clock, the feature level and
-//! scrubs.
+//! Commands on the cluster itself: join tokens, nodes, pins, the clock and the feature level.
 
 use bytes::Bytes;
 use ratoon_model::limits::ADDRESS_BYTES_MAX;

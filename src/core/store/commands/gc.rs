@@ -1,4 +1,4 @@
-//! Commands of the leader: steps of garbage collection, of materializations and of merges.
+//! Commands of the leader: steps of garbage collection and of materializations.
 
 use ratoon_model::proto::internal::v1::{
     AdvanceLayer, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,

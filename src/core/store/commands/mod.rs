@@ -1,9 +1,10 @@
 //! All replicated commands. A command is one protobuf message, from the API to the Raft log and the
 //! state machine.
 //!
-//! Each command has a function of the same name in one of these modules, which validates its message
-//! and returns a [`Plan`]; `build.rs` generates the dispatch. These functions never read the state:
-//! whether a collection exists is checked by the effect of the plan.
+//! Each command has a function of the same name in one of these modules or in the `commands.rs` of
+//! its feature. That validates the message and returns a [`Plan`]; `build.rs` generates the dispatch.
+//! These functions never read the state: whether a collection exists is checked by the effect of the
+//! plan.
 
 pub mod cluster;
 mod collections;

@@ -2,7 +2,7 @@
 //!
 //! Expiry is lazy, and needs no log entry: reads compare its deadline with the commit time. So the
 //! change log knows nothing of an expiry, and a watch derives the event from this index instead
-//! (`read/feed/expiries.rs`). That needs no write at the deadline, and so it also works for the
+//! (`watches/feed/expiries.rs`). That needs no write at the deadline, and so it also works for the
 //! records that a clone inherits, and in a mirror.
 //!
 //! ```text

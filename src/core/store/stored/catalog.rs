@@ -15,7 +15,7 @@ pub struct Namespace {
     pub guests: Vec<String>,
     /// The index at which one of its collections was last dropped, restored or renamed; 0: never.
     pub rearranged_index: u64,
-    /// The index since which the namespace is protected; 0 if it is not. See `state/protection.rs`.
+    /// The index since which the namespace is protected; 0 if it is not. See `store/protection.rs`.
     pub protected_index: u64,
 }
 
@@ -28,7 +28,7 @@ pub struct SourceNamespace {
     pub created_index: u64,
 }
 
-/// When something expires. See `state/deadlines.rs`.
+/// When something expires. See `store/deadlines.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Deadline(pub RunningTime);
 
@@ -43,7 +43,7 @@ pub struct CollectionEntry {
     pub ranges: bool,
     /// The layers below it, as in the layer's own row.
     pub below: Vec<LayerRef>,
-    /// The commit that readers see, if the layer is frozen. See `state/visibility/watermarks.rs`.
+    /// The commit that readers see, if the layer is frozen. See `store/visibility/watermarks.rs`.
     pub watermark: Option<Commit>,
     /// The version under which a running merge stages rows in the layer.
     pub staged: Option<u64>,

@@ -12,11 +12,11 @@ pub struct ChangeLog {
     pub trimmed_to: u64,
     /// Index of the layer's oldest `Watermark`; 0: it has none.
     pub first_watermark: u64,
-    /// The end of the layer's last window; 0: it has had none. See `state/visibility/windows.rs`.
+    /// The end of the layer's last window; 0: it has had none. See `store/visibility/windows.rs`.
     pub last_window_end: u64,
 }
 
-/// The rows that a running merge has written to a layer. See `state/visibility/windows.rs`.
+/// The rows that a running merge has written to a layer. See `store/visibility/windows.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Staging {
     /// The version under which all these rows are stored.
@@ -29,7 +29,7 @@ pub struct Staging {
     pub blocks_writers: bool,
 }
 
-/// A layer that clients cannot write to. See `state/visibility/watermarks.rs`.
+/// A layer that clients cannot write to. See `store/visibility/watermarks.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Frozen {
     pub reason: FreezeReason,
@@ -122,7 +122,7 @@ pub struct LagGuard {
 }
 
 /// Changes of the same kind in one version; layer, index and the last user key are the key. See
-/// `state/change_log.rs`.
+/// `store/change_log.rs`.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct ChangeGroup<'a> {
     pub change: Change,

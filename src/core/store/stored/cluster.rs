@@ -65,7 +65,7 @@ pub struct Cluster {
     pub gaps: Vec<Gap>,
 }
 
-/// Indexes that the cluster has skipped. `state/epochs.rs` explains the fields.
+/// Indexes that the cluster has skipped. `recovery/epochs.rs` explains the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Gap {
     pub committed: u64,
@@ -82,7 +82,7 @@ pub struct Counters {
     pub collections: u64,
     /// Id of the next collection or layer; never reused.
     pub next_layer: u64,
-    /// The highest fencing token so far. See `state/locks.rs`.
+    /// The highest fencing token so far. See `features/locks/mod.rs`.
     pub last_fence: u64,
     /// The number of entries in each part of the audit log.
     pub audited: [u64; 3],

@@ -1,4 +1,4 @@
-//! Values of the rows of the state database, one struct per kind of row. `state/key` has the
+//! Values of the rows of the state database, one struct per kind of row. `store/key` has the
 //! keys.
 //!
 //! They are separate from the domain types, because a change of a stored type requires a new format

@@ -1,8 +1,8 @@
-//! Rows of quotas. `state/quotas` explains them.
+//! Rows of quotas. `features/quotas` explains them.
 
 use bincode::{BorrowDecode, Encode};
 
-/// A quota with its exact use; its pattern is the key. See `state/quotas`.
+/// A quota with its exact use; its pattern is the key. See `features/quotas`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Account {
     pub bytes_max: u64,

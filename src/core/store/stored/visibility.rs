@@ -1,4 +1,4 @@
-//! Rows that say when records became visible. See `state/visibility`.
+//! Rows that say when records became visible. See `store/visibility`.
 
 use bincode::{BorrowDecode, Encode};
 

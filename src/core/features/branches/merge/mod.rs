@@ -6,7 +6,7 @@
 //!
 //! | | *ours*, the target | *theirs* | *base* |
 //! |---|---|---|---|
-//! | merge | the source | the clone | their last common content: see `read/branch.rs` |
+//! | merge | the source | the clone | their last common content: see `compare/branch.rs` |
 //! | update | the clone | the source | the same |
 //! | restore | the scope | the scope at the earlier revision, or its copy from a backup | none |
 //! | revert | the scope | the scope before an entry of its commit history | the scope after that entry |

@@ -1,5 +1,5 @@
-//! Drops, renames and restores collections as `read/arrangement.rs` has decided, and keeps the base of a cloned
-//! namespace (`read/pairing.rs`).
+//! Drops, renames and restores collections as `compare/arrangement.rs` has decided, and keeps the base of a cloned
+//! namespace (`compare/pairing.rs`).
 //!
 //! The first entry of a merge decides, and its last entry acts, together with all its records.
 //! Clients keep working in between, so the last entry checks again what each decision has relied

@@ -1,4 +1,4 @@
-//! Begins a restore or a revert. `read/restore.rs` and `read/reversal.rs` find their sides, and from
+//! Begins a restore or a revert. `compare/restore.rs` and `compare/reversal.rs` find their sides, and from
 //! then on each is a merge like any other.
 
 use ratoon_model::proto::invalid;

@@ -1,4 +1,4 @@
-//! Lists the deadlines that pass in one span of a feed, in order. `state/expiries` explains their index.
+//! Lists the deadlines that pass in one span of a feed, in order. `store/expiries` explains their index.
 //!
 //! It merges all series of the layers that the collection reads. The results are only *candidates*: a version
 //! may have been replaced before its deadline, or be invisible to a clone.
