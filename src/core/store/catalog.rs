@@ -210,9 +210,10 @@ pub fn gc_horizon(view: &dyn View, id: CollectionId) -> Result<Commit, StateErro
             if of_layer.index.max(since) >= until {
                 break;
             }
-            horizon = match of_layer.index >= since {
-                true => of_layer,
-                false => Commit { index: since, time: time_of(view, since)? },
+            horizon = if of_layer.index >= since {
+                of_layer
+            } else {
+                Commit { index: since, time: time_of(view, since)? }
             };
         }
         until = since;

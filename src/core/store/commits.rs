@@ -149,10 +149,10 @@ pub fn oldest_timed_index(view: &dyn View) -> Result<Index, StateError> {
 
 /// The commit time of an index, None if it is no longer known.
 pub fn known_time_of(view: &dyn View, index: Index) -> Result<Option<CommitTime>, StateError> {
-    match index >= oldest_timed_index(view)? {
-        true => time_of(view, index).map(Some),
-        false => Ok(None),
+    if index < oldest_timed_index(view)? {
+        return Ok(None);
     }
+    time_of(view, index).map(Some)
 }
 
 /// The commit time of an index whose time is stored.
@@ -173,9 +173,10 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
     while low < high {
         let middle = low + (high - low) / 2;
         let found = first_from(middle)?;
-        match found.index >= index {
-            true => high = middle,
-            false => low = found.time.monotonic_ms + 1,
+        if found.index >= index {
+            high = middle;
+        } else {
+            low = found.time.monotonic_ms + 1;
         }
     }
     Ok(first_from(low)?.time)

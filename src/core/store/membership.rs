@@ -40,10 +40,7 @@ pub fn change_membership(
             add_learner(tx, node, &before)
         }
         Effect::Membership(MembershipChange::Promote(node)) => {
-            match tx.state.nodes.contains_key(&node) {
-                true => Ok(()),
-                false => Err(node_not_found(node)),
-            }
+            if tx.state.nodes.contains_key(&node) { Ok(()) } else { Err(node_not_found(node)) }
         }
         Effect::Membership(MembershipChange::Remove(node)) => {
             keyring::remove_node_keys(tx, node)?;

@@ -83,10 +83,10 @@ impl<'a> Transaction<'a> {
             other => return Ok(other.clone()),
         };
         let previous: Applied = rows::required(&self.rows, &Key::Applied)?;
-        Ok(match unix_ms >= previous.time.unix_ms {
-            true => Revision::Index(previous.index),
-            false => Revision::Time(unix_ms),
-        })
+        if unix_ms >= previous.time.unix_ms {
+            return Ok(Revision::Index(previous.index));
+        }
+        Ok(Revision::Time(unix_ms))
     }
 
     /// The row after all earlier writes, including those of this entry.

@@ -97,12 +97,12 @@ fn put_client(tx: &mut Transaction<'_>, client: RegisteredClient) -> Result<(), 
 /// Fails if no other client is an administrator: only administrators can change clients.
 fn require_other_administrator(tx: &Transaction<'_>, than: &Name) -> Result<(), Failure> {
     let mut others = tx.state.register.clients.values().filter(|client| client.name != *than);
-    match others.any(|client| client.is_administrator()) {
-        true => Ok(()),
-        false => Err(Failure::new(
-            Code::InvalidArgument,
-            format!("{than} is the last administrator of the cluster"),
-        )
-        .hint("give another client the grant admin first")),
+    if others.any(|client| client.is_administrator()) {
+        return Ok(());
     }
+    Err(Failure::new(
+        Code::InvalidArgument,
+        format!("{than} is the last administrator of the cluster"),
+    )
+    .hint("give another client the grant admin first"))
 }

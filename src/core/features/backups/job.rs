@@ -496,9 +496,10 @@ impl Session {
         writer.manifest.is_scheduled = backup.every_ms > 0;
         let may_inspect = is_complete && snapshot_result.is_ok() && !is_reading;
         // A listing that fails must not keep this point from being published.
-        let proof = match may_inspect {
-            true => self.choose_proof(writer, request, now).await,
-            false => Ok(Proof::None),
+        let proof = if may_inspect {
+            self.choose_proof(writer, request, now).await
+        } else {
+            Ok(Proof::None)
         };
         writer.compact_logs().await?;
         self.publish(destination, writer).await?;

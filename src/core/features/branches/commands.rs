@@ -97,9 +97,10 @@ pub fn merge(request: v1::MergeRequest) -> Planned<v1::MergeResponse> {
         note: note_from(request.note)?,
     };
     Direction::of(options.update, &options.revision)?;
-    let audit = match options.update {
-        true => Audit::data("update clone", &clone).within(clone.clone()),
-        false => Audit::data("merge clone", &clone),
+    let audit = if options.update {
+        Audit::data("update clone", &clone).within(clone.clone())
+    } else {
+        Audit::data("merge clone", &clone)
     };
     Ok(Rules::needs(Permission::Own, &clone.namespace)
         .despite_protection()

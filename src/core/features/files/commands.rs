@@ -19,9 +19,10 @@ pub fn file(message: internal::FileCommand) -> Planned<Purged> {
                 .stores_data_if(has_content && add.replaces.is_empty())
         }
         FileCommand::DropBucket(bucket) => {
-            let action = match bucket.collections.is_empty() {
-                true => "drop namespace",
-                false => "drop empty collections",
+            let action = if bucket.collections.is_empty() {
+                "drop namespace"
+            } else {
+                "drop empty collections"
             };
             Rules::needs_in_unparsed(Permission::Own, &bucket.namespace)
                 .audit(Audit::data(action, &bucket.namespace))

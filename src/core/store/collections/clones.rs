@@ -149,9 +149,10 @@ fn sources(
                 .hint("clone its collections one by one, all at the same index")
                 .into());
         }
-        let read_view = match index == tx.index() {
-            true => current_read_view(tx, id)?,
-            false => read_view_at(tx, &name, id, index)?,
+        let read_view = if index == tx.index() {
+            current_read_view(tx, id)?
+        } else {
+            read_view_at(tx, &name, id, index)?
         };
         sources.push(source(tx, id, name, read_view)?);
     }

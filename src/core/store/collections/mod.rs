@@ -360,10 +360,10 @@ pub fn require_free(tx: &Transaction<'_>, name: &CollectionName) -> Result<(), R
 }
 
 pub fn require_capacity(tx: &Transaction<'_>, more: u64) -> Result<(), Failure> {
-    match tx.state.counters.collections + more > COLLECTIONS_MAX as u64 {
-        true => Err(limit_reached("collections", COLLECTIONS_MAX as u64)),
-        false => Ok(()),
+    if tx.state.counters.collections + more > COLLECTIONS_MAX as u64 {
+        return Err(limit_reached("collections", COLLECTIONS_MAX as u64));
     }
+    Ok(())
 }
 
 /// Fails if one more collection would exceed the limit up to which a namespace supports clones,

@@ -210,9 +210,10 @@ pub fn rename_collection(
 pub fn drop_collection(request: v1::DropCollectionRequest) -> Planned<v1::DropCollectionResponse> {
     let name = collection_from(request.collection)?;
     let dependants: Dependants = enumerated("dependants", request.dependants)?;
-    let (action, disposal) = match request.purge {
-        true => ("purge collection", Disposal::Purge),
-        false => ("drop collection", Disposal::Keep),
+    let (action, disposal) = if request.purge {
+        ("purge collection", Disposal::Purge)
+    } else {
+        ("drop collection", Disposal::Keep)
     };
     Ok(Rules::needs(Permission::Own, &name.namespace)
         .stores_data_if(dependants == Dependants::Materialize)

@@ -69,9 +69,10 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     // no longer known.
     layer.counts.inexact |= layer.is_out_of_history();
     let keys = keys_of(tx, purge, pass.next_above)?;
-    let decisions = match pass.everything {
-        true => keys.iter().map(|key| vec![GcDecision::Delete; key.versions.len()]).collect(),
-        false => decide(tx, &keys, purge.layer, &layer, &deletions)?,
+    let decisions = if pass.everything {
+        keys.iter().map(|key| vec![GcDecision::Delete; key.versions.len()]).collect()
+    } else {
+        decide(tx, &keys, purge.layer, &layer, &deletions)?
     };
     let mut removed = Removed::default();
     let horizon = for_all_readers(tx, purge.layer, &layer, layer.gc_horizon)?;
@@ -371,16 +372,15 @@ pub fn trim_changes(
         return Ok(removed.purged(true));
     };
     let slots = Slots::load(tx)?;
-    let to = match is_dead(tx, id, &layer)? {
-        true => to,
-        false => {
-            // The GC horizon does not move during a pass.
-            if layer.pass.is_none() {
-                advance_horizon(tx, &mut layer)?;
-            }
-            let horizon = layer.gc_horizon.index;
-            to.min(slots.trim_limit(tx, (id, &layer), horizon, tx.time())?)
+    let to = if is_dead(tx, id, &layer)? {
+        to
+    } else {
+        // The GC horizon does not move during a pass.
+        if layer.pass.is_none() {
+            advance_horizon(tx, &mut layer)?;
         }
+        let horizon = layer.gc_horizon.index;
+        to.min(slots.trim_limit(tx, (id, &layer), horizon, tx.time())?)
     };
     // All changes of a large merge have one version.
     let versions = change_log::version_floor(&layer)..=to;

@@ -518,10 +518,10 @@ impl Inspector<'_> {
         let start = position(id, &pass.next_key, pass.next_above);
         let left = KeyRange { start, ..rows::records(id) };
         let has_records = versions(self.view, &left).next().transpose()?.is_some();
-        match !has_records && first_to_trim(self.view, id, layer)?.is_some() {
-            true => self.trim_changes(id, layer, Index::MAX),
-            false => self.purge(id, &[], &pass.next_key, pass.next_above),
+        if !has_records && first_to_trim(self.view, id, layer)?.is_some() {
+            return self.trim_changes(id, layer, Index::MAX);
         }
+        self.purge(id, &[], &pass.next_key, pass.next_above)
     }
 
     fn is_pass_due(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<bool, StateError> {

@@ -138,10 +138,10 @@ impl GcRules {
             return Ok(superseded);
         }
         let with_hiding = self.decide_hiding(key, superseded.clone());
-        match with_hiding != superseded && hides_value()? {
-            true => Ok(superseded),
-            false => Ok(with_hiding),
+        if with_hiding != superseded && hides_value()? {
+            return Ok(superseded);
         }
+        Ok(with_hiding)
     }
 
     /// Decides which of the superseded versions to delete.

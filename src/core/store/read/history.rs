@@ -99,9 +99,10 @@ pub fn history(
     let is_first = options.cursor.is_empty();
     let revision = if is_first { &options.revision } else { &Revision::Now };
     let (collection_id, read_view) = resolve(view, collection, revision)?;
-    let HistoryCursor { below, mut oldest } = match is_first {
-        true => HistoryCursor { below: Index::MAX, oldest: Vec::new() },
-        false => HistoryCursor::decode(&options.cursor, collection_id)?,
+    let HistoryCursor { below, mut oldest } = if is_first {
+        HistoryCursor { below: Index::MAX, oldest: Vec::new() }
+    } else {
+        HistoryCursor::decode(&options.cursor, collection_id)?
     };
     let spans = layer_spans(view, collection_id, read_view.clone())?;
     let oldest_layers = spans.last().map_or(&[][..], |span| &span.layers);
@@ -250,9 +251,10 @@ impl HistoryReader<'_> {
             return Ok(false);
         }
         self.bytes += bytes;
-        let unix_ms = match version >= self.oldest_timed {
-            true => Some(time_of(self.view, version)?.unix_ms),
-            false => None,
+        let unix_ms = if version >= self.oldest_timed {
+            Some(time_of(self.view, version)?.unix_ms)
+        } else {
+            None
         };
         self.page.versions.push(KeyVersion { version, unix_ms, record });
         Ok(true)
@@ -429,9 +431,10 @@ impl HistoryReader<'_> {
         };
         Change::Put(Record {
             key: self.options.key.clone(),
-            value: match self.options.keys_only {
-                true => Bytes::new(),
-                false => Bytes::copy_from_slice(value),
+            value: if self.options.keys_only {
+                Bytes::new()
+            } else {
+                Bytes::copy_from_slice(value)
             },
             version,
             content_type: content_type.to_owned(),

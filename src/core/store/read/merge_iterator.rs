@@ -271,10 +271,8 @@ impl<'a> MergeIterator<'a> {
         for (depth, layer) in self.layers.iter().enumerate() {
             let Some(key) = layer.key() else { continue };
             let order = best.map_or(Ordering::Less, |(_, known)| key.cmp(known));
-            let is_before = match self.backward {
-                false => order.is_lt(),
-                true => best.is_none() || order.is_gt(),
-            };
+            let is_before =
+                if self.backward { best.is_none() || order.is_gt() } else { order.is_lt() };
             if is_before {
                 best = Some((depth, key));
             }
@@ -328,10 +326,11 @@ impl<'a> LayerIterator<'a> {
         let (start, end) = keys.rows(layer.layer);
         let deletions = RangeDeletionMap::of(view, &layer)?;
         let mut cursor = view.cursor(Family::Records);
-        match backward {
+        if backward {
             // No row equals `end`, which has no version.
-            true => cursor.seek_for_prev(&end),
-            false => cursor.seek(&start),
+            cursor.seek_for_prev(&end);
+        } else {
+            cursor.seek(&start);
         }
         cursor.status()?;
         Ok(LayerIterator {

@@ -239,9 +239,10 @@ pub fn multi_get(
     let read_bytes = Cell::new(0);
     let take = |value: &[u8]| {
         read_bytes.set(read_bytes.get() + value.len() as u64);
-        match digests_only {
-            true => Bytes::copy_from_slice(blake3::hash(value).as_bytes()),
-            false => Bytes::copy_from_slice(value),
+        if digests_only {
+            Bytes::copy_from_slice(blake3::hash(value).as_bytes())
+        } else {
+            Bytes::copy_from_slice(value)
         }
     };
     for (position, key) in keys.iter().enumerate() {
@@ -262,10 +263,7 @@ pub fn multi_get(
 fn record_of(visible: VisibleRecord<'_>, time: CommitTime, without_value: bool) -> Record {
     Record {
         key: visible.key,
-        value: match without_value {
-            true => Bytes::new(),
-            false => Bytes::copy_from_slice(visible.value),
-        },
+        value: if without_value { Bytes::new() } else { Bytes::copy_from_slice(visible.value) },
         version: visible.published.index,
         content_type: visible.content_type.to_owned(),
         expires_unix_ms: visible.expires.map(|deadline| deadline.unix_at(time)),

@@ -29,23 +29,23 @@ pub fn scan(
         start: options.start.clone(),
         end: options.end.clone(),
     };
-    let (collection_id, read_view) = match options.cursor.is_empty() {
-        true => resolve(view, collection, &options.revision)?,
-        false => {
-            let collection_id = catalog::collection(view, collection)?.collection_id;
-            let cursor = PageCursor::decode(&options.cursor, collection_id)?;
-            if cursor.key.is_empty() {
-                return Err(invalid("is malformed").into());
-            }
-            if !keys.contains(&cursor.key) {
-                return Err(invalid("is outside of the scan's bounds").into());
-            }
-            match options.reverse {
-                false => keys.start = cursor.key,
-                true => keys.end = successor(&cursor.key),
-            }
-            (collection_id, read_view_at(view, collection, collection_id, cursor.position)?)
+    let (collection_id, read_view) = if options.cursor.is_empty() {
+        resolve(view, collection, &options.revision)?
+    } else {
+        let collection_id = catalog::collection(view, collection)?.collection_id;
+        let cursor = PageCursor::decode(&options.cursor, collection_id)?;
+        if cursor.key.is_empty() {
+            return Err(invalid("is malformed").into());
         }
+        if !keys.contains(&cursor.key) {
+            return Err(invalid("is outside of the scan's bounds").into());
+        }
+        if options.reverse {
+            keys.end = successor(&cursor.key);
+        } else {
+            keys.start = cursor.key;
+        }
+        (collection_id, read_view_at(view, collection, collection_id, cursor.position)?)
     };
     let budget = ScanBudget { rows: SCAN_PAGE_ROWS_MAX, bytes: SCAN_PAGE_READ_BYTES_MAX };
     let mut records = MergeIterator::new(view, &read_view, &keys, options.reverse, budget)?;

@@ -262,9 +262,10 @@ fn check(
         Action::Delete => Effect::Delete,
         Action::Put { value, content_type, expiry } => Effect::Put {
             expires: deadline(tx, *expiry)?,
-            content_type: match content_type.is_empty() {
-                true => settings.content_type.clone(),
-                false => content_type.clone(),
+            content_type: if content_type.is_empty() {
+                settings.content_type.clone()
+            } else {
+                content_type.clone()
             },
             value: value.clone(),
         },
@@ -545,9 +546,12 @@ fn updated(
     expires_if_new: Option<RunningTime>,
 ) -> Effect {
     let document = live.and_then(|old| old.taken.document.as_ref());
-    let default = || match settings.content_type.is_empty() {
-        true => JSON.to_owned(),
-        false => settings.content_type.clone(),
+    let default = || {
+        if settings.content_type.is_empty() {
+            JSON.to_owned()
+        } else {
+            settings.content_type.clone()
+        }
     };
     Effect::Put {
         expires: live.map_or(expires_if_new, |old| old.expires),
@@ -558,9 +562,12 @@ fn updated(
 
 /// The counts after removing a record and adding another; `removed` and `added` are their bytes.
 fn updated_counts(counts: Counts, removed: Option<u64>, added: Option<u64>) -> Option<Counts> {
-    let update = |count: u64, removed: u64, added: u64| match counts.inexact {
-        true => Some(count.saturating_sub(removed).saturating_add(added)),
-        false => count.checked_sub(removed)?.checked_add(added),
+    let update = |count: u64, removed: u64, added: u64| {
+        if counts.inexact {
+            Some(count.saturating_sub(removed).saturating_add(added))
+        } else {
+            count.checked_sub(removed)?.checked_add(added)
+        }
     };
     Some(Counts {
         records: update(counts.records, removed.is_some().into(), added.is_some().into())?,

@@ -142,10 +142,11 @@ fn stage_or_fail(
     is_disk_full: bool,
 ) -> Result<Progress, StateError> {
     let mut next = merge.clone();
-    let staged = match is_disk_full {
+    let staged = if is_disk_full {
         // The merge fails instead of waiting, because its target cannot free space while it runs.
-        true => Err(Failure::new(Code::DiskFull, "a disk became full during the merge")),
-        false => tx.attempt(|tx| stage_step(tx, &mut next))?,
+        Err(Failure::new(Code::DiskFull, "a disk became full during the merge"))
+    } else {
+        tx.attempt(|tx| stage_step(tx, &mut next))?
     };
     match staged {
         Ok(progress) => {

@@ -215,10 +215,8 @@ pub(super) fn sweep_chunks(
     for digest in expired_chunks(tx, sweep, tx.time(), SWEEP_ROWS_MAX)? {
         let mut row = take_chunk(tx, &digest)?.ok_or_else(miscounted)?;
         let reference = ChunkRef { digest: digest.clone(), size: row.size, level: row.level };
-        let children = match reference.is_list() {
-            true => list(tx, &reference)?.children(),
-            false => Vec::new(),
-        };
+        let children =
+            if reference.is_list() { list(tx, &reference)?.children() } else { Vec::new() };
         end_claims(tx, &mut row, &children, sweep)?;
         if row.has_expired(sweep, tx.time()) {
             delete_chunk(tx, digest, &row, &children)?;

@@ -102,9 +102,10 @@ fn drop_bucket(tx: &mut Transaction<'_>, bucket: &DropBucket) -> Result<(), Requ
     if names.len() > CLONES_PER_COMMAND_MAX {
         return Err(limit_reached("collections in one drop", CLONES_PER_COMMAND_MAX as u64).into());
     }
-    let scopes = match is_whole {
-        true => vec![Scope::from(&namespace)],
-        false => names.iter().map(Scope::from).collect(),
+    let scopes = if is_whole {
+        vec![Scope::from(&namespace)]
+    } else {
+        names.iter().map(Scope::from).collect()
     };
     for scope in scopes {
         if feed::has_changed(tx, &scope, bucket.empty_at)? {

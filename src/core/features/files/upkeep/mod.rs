@@ -113,10 +113,10 @@ impl Job for Upkeep {
         }
         self.update_join_progress()?;
         result?;
-        Ok(match self.fetcher.is_searching() {
-            true => JobStep::Worked { pause_ms: 0 },
-            false => JobStep::Idle { pause_ms: PAUSE_MS },
-        })
+        if self.fetcher.is_searching() {
+            return Ok(JobStep::Worked { pause_ms: 0 });
+        }
+        Ok(JobStep::Idle { pause_ms: PAUSE_MS })
     }
 
     /// Returns a constant backoff, so that one failing task does not delay the others.

@@ -174,9 +174,10 @@ impl<'a> Content<'a> {
                 let stored_bytes = self.stored_bytes(&chunk)?;
                 found.saved += chunk.size - stored_bytes;
                 let is_hidden = hides_duplicates && self.is_duplicate(&chunk)?;
-                match is_hidden || self.is_in_store(&chunk)? {
-                    true => found.in_store += stored_bytes,
-                    false => found.on_node += stored_bytes,
+                if is_hidden || self.is_in_store(&chunk)? {
+                    found.in_store += stored_bytes;
+                } else {
+                    found.on_node += stored_bytes;
                 }
             }
         }
