@@ -44,9 +44,11 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     for address in [&node.addresses.raft, &node.addresses.bulk, &node.addresses.api] {
         assert!(address.len() <= ADDRESS_BYTES_MAX, "the configuration limits addresses");
     }
+
     let default =
         Name::parse("namespace", DEFAULT_NAMESPACE).expect("the constant is a valid name");
     let conf_state = ConfState { voters: vec![node.id.0], ..ConfState::default() };
+
     let mut batch = Batch::default();
     let mut put = |key: Key, row: Vec<u8>| batch.put(key.family(), key.encode(), row);
     put(
@@ -78,6 +80,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
             ..stored::Namespace::default()
         }),
     );
+
     let applied = Applied {
         index: GENESIS_INDEX,
         term: GENESIS_TERM,

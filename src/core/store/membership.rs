@@ -28,11 +28,13 @@ pub fn change_membership(
     if context.is_empty() {
         return Ok(Ok(()));
     }
+
     let request = match apply::open(tx, context)? {
         Ok(Some((request, _))) => request,
         Ok(None) => return Ok(Ok(())),
         Err(failure) => return Ok(Err(failure)),
     };
+
     let PlannedRequest { client, plan, .. } = request;
     let changed = match plan.effect {
         Effect::Membership(MembershipChange::AddLearner(node)) => {
@@ -51,6 +53,7 @@ pub fn change_membership(
             "a conf change contains a command that is not a membership change",
         )),
     };
+
     if let (Ok(()), Some(audit)) = (&changed, plan.rules.audit) {
         // The node that received the request has checked the permissions. Raft has made the
         // change anyway.

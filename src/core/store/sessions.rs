@@ -58,6 +58,7 @@ pub fn admit_and_execute(
     {
         return Ok((index, Err(failure)));
     }
+
     if !request.runs_despite_rivals
         && let Err(failure) = tx.state.register.keyring.require_no_rival()
         && !is_repeated(tx, &request)?
@@ -69,12 +70,14 @@ pub fn admit_and_execute(
     {
         return Ok((index, Err(failure)));
     }
+
     let Some(position) = request.session else {
         return Ok((index, apply::execute(tx, request.plan)?));
     };
     if let Some((client, key)) = idempotency::idempotency_key(tx, position) {
         return idempotency::run_keyed(tx, client, key, request.plan, bytes);
     }
+
     let key = Key::Session(position.session);
     let session = tx.find::<stored::Session>(&key)?;
     let Some(mut session) = session.filter(|it| it.client == tx.client_name()) else {
@@ -83,6 +86,7 @@ pub fn admit_and_execute(
             .hint("check what the command did, then open a new session");
         return Ok((index, Err(failure)));
     };
+
     touch(tx, position.session, &mut session);
     let executed = if position.sequence > session.sequence {
         let result = if request.opens_session {
@@ -106,6 +110,7 @@ pub fn admit_and_execute(
         );
         (index, Err(Failure::new(Code::SequenceStale, message)))
     };
+
     // A client that has dropped itself has no sessions any more.
     if tx.state.session_uses.contains_key(&session.client) {
         tx.rows.put_session(&key, &session);

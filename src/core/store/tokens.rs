@@ -117,6 +117,7 @@ pub fn redeem_token(
     if let Some(node) = joined? {
         return Ok(node);
     }
+
     levels.require("the new node", "the cluster", tx.state.feature_level())?;
     let key = Key::Token(*secret_hash);
     let token: Token = rows::required(tx, &key)?;
@@ -124,6 +125,7 @@ pub fn redeem_token(
         let message = format!("the cluster has reached its limit of {NODES_MAX} nodes");
         return Err(Failure::new(Code::LimitReached, message).hint("remove a node first").into());
     }
+
     let id = keyring::add_node_keys(tx, keys)?;
     tx.put(&key, &Token { used_by: Some(id.0), ..token });
     put_node(

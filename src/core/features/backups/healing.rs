@@ -64,6 +64,7 @@ impl Writer {
         let check = |object: ObjectRef| async move { (store.is_lost(&object).await, object) };
         let results = self.uploader.for_one_round(self.unread.clone(), check).await;
         let read_count = results.len();
+
         let mut suspects = Vec::new();
         let mut failures = Vec::new();
         for (is_lost, object) in results {
@@ -73,15 +74,18 @@ impl Writer {
                 Err(failure) => failures.push((object, failure)),
             }
         }
+
         if !suspects.is_empty() {
             let needed = self.timeline.objects();
             suspects.retain(|object| needed.contains(object));
         }
         let lost = self.confirm_lost(suspects).await?;
+
         let points_before = restore_points(&self.timeline.summaries()).len();
         for object in &lost {
             self.heal(object).await?;
         }
+
         self.unread.drain(..read_count);
         // An object that the store refuses to read must not keep the others from being healed.
         self.unread.extend(failures.iter().map(|(object, _)| object.clone()));
@@ -91,6 +95,7 @@ impl Writer {
         {
             return Err(failure.into());
         }
+
         let names: Vec<_> = lost.iter().map(|object| data_name(object.id())).collect();
         if let [first, ..] = &names[..] {
             let points = points_before - restore_points(&self.timeline.summaries()).len();

@@ -258,6 +258,7 @@ impl BackupJob {
             has_new_node: last_node != self.last_node,
         };
         let due = due(row, known, destination.host.now().monotonic_ms);
+
         if let Due::Nothing | Due::EndSession = due {
             if let Some(session) = &mut self.session {
                 session.tidy(destination).await?;
@@ -267,9 +268,11 @@ impl BackupJob {
             }
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         }
+
         if due == Due::Round(Request::Prune) {
             backup.keep_ms = row.prune_keep_ms;
         }
+
         // The row names the valid session. If this job has a different session, it must begin a new
         // one.
         self.session.take_if(|session| session.index != row.job);
@@ -277,6 +280,7 @@ impl BackupJob {
             Some(session) => session,
             none => none.insert(Session::begin(destination).await?),
         };
+
         let step = session.work(destination, &backup, due).await?;
         if session.writer.as_ref().is_some_and(|writer| writer.timeline.head().is_some()) {
             self.last_node = last_node;
@@ -465,6 +469,7 @@ impl Session {
             }
             self.prepared = backup.requested;
         }
+
         let snapshot_age_ms_max = match request {
             Request::Prune => backup.keep_ms,
             Request::None | Request::Backup | Request::Heal => backup.keep_ms.max(PERIODS_MS[0]),
@@ -476,12 +481,14 @@ impl Session {
             snapshot_result.clone()?;
         }
         writer.advance().await?;
+
         let is_complete = writer.timeline.head().is_some() && !writer.is_storing_snapshot();
         let is_reading = request == Request::Heal && !writer.unread.is_empty();
         let serves_request = is_complete && request != Request::None && !is_reading;
         let last = writer.timeline.points.last_mut().expect("the round has added a point");
         last.summary.is_manual = serves_request;
         let logged_index = last.summary.index;
+
         if serves_request || now.monotonic_ms >= self.thinned_ms + PERIODS_MS[0] {
             // Without a schedule, nothing expires until an operator asks for that.
             let expires = request == Request::Prune || backup.every_ms > 0;
@@ -493,6 +500,7 @@ impl Session {
             }
             self.thinned_ms = now.monotonic_ms;
         }
+
         writer.manifest.is_scheduled = backup.every_ms > 0;
         let may_inspect = is_complete && snapshot_result.is_ok() && !is_reading;
         // A listing that fails must not keep this point from being published.
@@ -501,11 +509,13 @@ impl Session {
         } else {
             Ok(Proof::None)
         };
+
         writer.compact_logs().await?;
         self.publish(destination, writer).await?;
         if proof == Ok(Proof::Inspection) {
             writer.publish().await?;
         }
+
         self.progress.manifest = writer.manifest.number;
         self.progress.logged_index = logged_index;
         if let Some(head) = writer.timeline.head() {
@@ -516,6 +526,7 @@ impl Session {
             self.note_current(now);
         }
         self.report(destination).await?;
+
         snapshot_result?;
         let is_proved = match proof? {
             Proof::None => false,
@@ -632,6 +643,7 @@ impl Session {
             }
             return Ok(false);
         }
+
         let prunes = request == Request::Prune;
         if prunes || self.is_inspection_due(now) {
             self.undeleted = writer.choose_deletions(unreferenced, prunes);
@@ -642,6 +654,7 @@ impl Session {
             self.choose_reads(writer);
             self.inspected_ms = now.monotonic_ms;
         }
+
         self.progress.proved_unix_ms = now.unix_ms;
         self.progress.missing_object.clear();
         self.lossy_rounds = 0;

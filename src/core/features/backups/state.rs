@@ -102,6 +102,7 @@ pub fn backup_command(
             (&report.url, row)
         }
     };
+
     tx.put_message(&Key::Backup(url.clone()), &row);
     Ok(())
 }
@@ -110,6 +111,7 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
     validate_store_url(&set.url)?;
     let key = Key::Backup(set.url.clone());
     let invalid = |it: &str| Err(Failure::new(Code::InvalidArgument, it).into());
+
     let mut row = match destination(tx, &set.url) {
         Err(RequestError::Refused(_)) if !set.key.is_empty() => {
             if rows::backups().rows(tx).count() >= BACKUPS_MAX {
@@ -124,6 +126,7 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
         }
         row => row?,
     };
+
     let backup = row.status.get_or_insert_default();
     if !set.key.is_empty() && set.key != row.key {
         if set.key.len() != 32 || backup.progress.as_ref().is_some_and(|it| it.manifest > 0) {
@@ -134,6 +137,7 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
         row.key = set.key.clone();
         row.job = 0;
     }
+
     backup.every_ms = set.every_ms.unwrap_or(backup.every_ms).min(TTL_MS_MAX);
     let keep_ms = set.keep_ms.unwrap_or(backup.keep_ms).min(TTL_MS_MAX);
     match set.action() {
@@ -150,6 +154,7 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
             "the interval of backups is at least 1 s, and their rate at least 16 KiB/s",
         );
     }
+
     match set.action() {
         BackupAction::Unspecified => {}
         BackupAction::Create => backup.requested = tx.index(),
@@ -167,6 +172,7 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
             return Ok(());
         }
     }
+
     tx.put_message(&key, &row);
     Ok(())
 }

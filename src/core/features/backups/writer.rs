@@ -309,6 +309,7 @@ impl Writer {
         let (cluster, keyring) = read::cluster(&*host.state()?)?;
         let cluster = Bytes::copy_from_slice(&cluster.0);
         let progress = backup.progress.clone().unwrap_or_default();
+
         // The number of the last manifest that the cluster has recorded; 0 if there is none.
         let known = progress.manifest;
         let Manifests { newest, last_number, .. } = store.manifests(known).await?;
@@ -317,6 +318,7 @@ impl Writer {
         {
             refuse_rival(&host, manifest).await?;
         }
+
         let mut manifest = match newest {
             Some(manifest) if manifest.cluster != cluster => return Err(of_other_cluster(backup)),
             Some(manifest) if manifest.epoch() > keyring.epoch() => {
@@ -328,6 +330,7 @@ impl Writer {
             None if known == 0 => BackupManifest { cluster, ..BackupManifest::default() },
             _ => return Err(not_found(&host, backup)),
         };
+
         // Prefer a manifest that the cluster has recorded, because a newer manifest may have been
         // written to a wrong store. But a state from before a takeover has recorded a manifest that
         // may have been pruned since.
@@ -342,6 +345,7 @@ impl Writer {
             newest if newest > known + 1 => Some(newest - 1),
             _ => Some(known - 1),
         };
+
         let points = std::mem::take(&mut manifest.points);
         let mut writer = Writer {
             uploader: Uploader::new(host.clone(), store, session),
@@ -358,6 +362,7 @@ impl Writer {
             unread: Vec::new(),
             lost_point: None,
         };
+
         let newest = restore_points(&points).pop().map(|(_, point)| point.clone());
         writer.timeline = writer.load(points).await?;
         // If a point loses its contents, all later points lose the packs that it added.
@@ -371,6 +376,7 @@ impl Writer {
             Some(newest) if has_lost_contents => writer.note_lost_point(&newest),
             _ => {}
         }
+
         if witness.is_some() && writer.manifest.epoch() < keyring.epoch() {
             writer.timeline.keep_last_restore_point();
             // The old cluster may still write here. It would always take the next manifest number
@@ -425,6 +431,7 @@ impl Writer {
         // writes.
         self.uploader.yields_to_clients =
             self.host.is_busy() && restore_points(&self.timeline.summaries()).is_empty();
+
         let feature_level = read::feature_level(&*self.host.state()?)?;
         if self.pending.is_none() && self.needs_snapshot(keep_ms, feature_level) {
             let snapshot = PendingSnapshot::build(&self.host, &self.timeline).await?;
@@ -434,6 +441,7 @@ impl Writer {
             self.add_point(point).await?;
             self.pending = Some(snapshot);
         }
+
         let Some(snapshot) = &mut self.pending else { return Ok(()) };
         if let Err(failure) = snapshot.store_some(&self.uploader).await {
             // A corrupt snapshot can never be completed, so the next round builds another.
@@ -442,6 +450,7 @@ impl Writer {
             }
             return Err(failure);
         }
+
         if let Some(parts) = snapshot.stored_parts() {
             let mut points = self.timeline.points.iter_mut();
             let point = points.rfind(|point| point.summary.index == snapshot.index);

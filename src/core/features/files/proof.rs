@@ -154,6 +154,7 @@ impl Packs {
             packs.into_iter().partition(|pack| pack.row.is_corrupt);
         let mut proof =
             Proof { lost: corrupt.iter().map(|pack| pack.id).collect(), ..Proof::default() };
+
         let began_ms = self.host.elapsed_ms();
         let results: Vec<_> = stream::iter(others)
             .take_while(|_| ready(self.host.elapsed_ms() - began_ms < ms_max))
@@ -161,6 +162,7 @@ impl Packs {
             .buffer_unordered(CONCURRENT)
             .collect()
             .await;
+
         let mut newly_lost = Vec::new();
         for (result, Sought { id, row, .. }) in results {
             match result {
@@ -173,6 +175,7 @@ impl Packs {
                 },
             }
         }
+
         self.mark_corrupt(&newly_lost).await?;
         proof.lost.extend(newly_lost);
         Ok(proof)

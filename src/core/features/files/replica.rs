@@ -257,6 +257,7 @@ impl Packs {
         if !quotas::refusals_of_pack(view, &user.namespace, cost)?.is_empty() {
             self.make_room(user, cost).await?;
         }
+
         let store = user.store(view)?;
         let sent: Vec<_> = new.iter().map(|chunk| chunk.reference.clone()).collect();
         let stored = new.into_iter().map(StoredChunk::new).collect();
@@ -267,10 +268,12 @@ impl Packs {
         let (pack, mut proof) =
             try_join(self.write_pack(store, stored), self.prove(&*view, &duplicates, u64::MAX))
                 .await?;
+
         proof
             .present
             .insert(PackId { deadline_ms: pack.deadline_ms, digest: Digest::of(&pack.index) });
         add.pack = Some(pack);
+
         match self.add(user, add.clone()).await {
             // Another pack has used up the quota meanwhile.
             Err(Failure { code: Code::QuotaExceeded, .. }) => {
@@ -279,6 +282,7 @@ impl Packs {
             }
             other => other?,
         }
+
         self.require_kept_copies(&sent, &proof).await
     }
 

@@ -42,6 +42,7 @@ impl Packs {
         if other_voters.len() < 2 || is_small {
             return self.send_to_each(&voters, pack, linger_ms).await;
         }
+
         let pipeline = &self.host.jobs().pipeline;
         // The guard counts this pack as in flight until the function returns.
         let (_queued, bytes) = pipeline.queue(pack.size() as u64);
@@ -100,6 +101,7 @@ impl Packs {
             self.put(Place::Node(NodeId(node)), pack).await.map(|()| node)
         };
         let mut puts: FuturesUnordered<_> = voters.iter().copied().map(put).collect();
+
         let mut holders = Vec::new();
         let mut failure = Failure::new(Code::Unavailable, "there are no voters");
         while !state::is_quorum(voters, &holders) {
@@ -112,6 +114,7 @@ impl Packs {
                 }
             }
         }
+
         let quorum_ms = self.host.elapsed_ms() - began_ms;
         let mut late_puts = puts.take_until(self.host.sleep(wait_ms(quorum_ms)));
         while let Some(result) = late_puts.next().await {

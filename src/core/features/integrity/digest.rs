@@ -184,6 +184,7 @@ impl DigestRun {
     ) -> Result<Position, StateError> {
         let budget = ScanBudget { rows: usize::MAX, bytes: stop_at - self.read_bytes };
         let mut records = MergeIterator::new(view, &read_view, &keys, false, budget)?;
+
         let position = loop {
             let record = match records.next()? {
                 Next::Record(record) => record,
@@ -193,6 +194,7 @@ impl DigestRun {
                 }
                 Next::End => break Position::Collections(next),
             };
+
             self.hasher.frame(&record.key);
             self.hasher.add(&record.version.to_le_bytes());
             let expires = record.expires.unwrap_or_default();
@@ -200,9 +202,11 @@ impl DigestRun {
             self.hasher.add(&expires.assumed_ahead_ms.to_le_bytes());
             self.hasher.frame(record.content_type.as_bytes());
             self.hasher.frame(record.value);
+
             self.records = self.records.saturating_add(1);
             self.bytes = self.bytes.saturating_add(record.bytes());
         };
+
         self.read_bytes += records.spent.bytes;
         Ok(position)
     }

@@ -175,8 +175,10 @@ impl ChainVote {
         let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
         let history = async |node| (node, ask(host, node, &call, VOTE_MS).await);
         let own = history(host.id()).await.1?.chain;
+
         let mut answers: FuturesUnordered<_> =
             voters.iter().copied().map(NodeId).map(history).collect();
+
         // The voters by the value of their chain at `index`.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         let mut earliest_difference = None;
@@ -186,6 +188,7 @@ impl ChainVote {
                 silent.push(node);
                 continue;
             };
+
             let group = groups.entry(theirs.first().copied()).or_default();
             group.push(node);
             group.sort_unstable();
@@ -196,11 +199,13 @@ impl ChainVote {
                 Some(_) => self.dissenters.insert(node),
                 None => self.dissenters.remove(&node),
             };
+
             let is_quorum = 2 * group.len() > voters.len();
             if !is_quorum {
                 earliest_difference = earliest_difference.or(difference);
                 continue;
             }
+
             // A snapshot may have replaced the state meanwhile.
             let is_current = health.lock().chain.back_from(index).next() == own.first().copied();
             if is_current && let Some(difference) = difference {
@@ -213,6 +218,7 @@ impl ChainVote {
             self.dissenters.clear();
             return Ok(Vote::Settled);
         }
+
         self.dissenters.retain(|node| voters.contains(&node.0));
         silent.sort_unstable();
         Ok(Vote::Open { difference: earliest_difference, silent })

@@ -79,6 +79,7 @@ fn visit(
     let mut bytes = 0;
     let mut hash = 0_u128;
     let mut after_last_row = Vec::new();
+
     let mut cursor = view.cursor(family);
     cursor.seek(&range.start);
     let stop = loop {
@@ -91,10 +92,12 @@ fn visit(
             }
         };
         on_row(key, value);
+
         let value = compared(family, key, value);
         hash = hash.wrapping_add(row_hash(key, &value));
         rows += 1;
         bytes += (key.len() + value.len()) as u64;
+
         // This is `after(key)`, without an allocation for each row.
         key.clone_into(&mut after_last_row);
         after_last_row.push(0);
@@ -108,6 +111,7 @@ fn visit(
         }
         cursor.next();
     };
+
     let rest = match stop {
         Stop::EndOfRange => Bytes::new(),
         Stop::Corruption if rows == 0 => Bytes::new(),

@@ -95,11 +95,13 @@ impl Job for Repair {
             }
             return Ok(JobStep::Idle { pause_ms: POLL_MS });
         };
+
         self.may_have_staged = true;
         let running = match &mut self.running {
             Some(running) => running,
             none => none.insert(Running::start(host.clone(), corruption.reason).await),
         };
+
         host.sleep(running.next_attempt_ms.saturating_sub(host.elapsed_ms())).await;
         let began_ms = host.elapsed_ms();
         let reason = match running.attempt().await {
@@ -110,10 +112,12 @@ impl Job for Repair {
                 return Err(Failure { code: Code::Unavailable, ..failure });
             }
         };
+
         discard_staged(host);
         info!(host.logger(), "the state is repaired"; "wire_bytes" => running.wire_bytes);
         running.publish(REPAIR_COMPLETED, reason).await;
         self.running = None;
+
         // Whatever has corrupted the state may also have hit the Raft log, which only a restart
         // rewrites.
         if health.log_corruption().is_some() {
@@ -218,17 +222,20 @@ impl Running {
         let health = host.live().health();
         let trusted = health.lock().trusted();
         let is_alone = host.nodes().len() < 2;
+
         if is_alone && self.obstacle.is_none() {
             // A single node cannot expect a repair. Reporting that first lets it serve its clients
             // while it searches for the corruption.
             health.update(|findings| findings.repair_failure = "there is no other node".to_owned());
             self.obstacle = self.first_unreadable().await?;
         }
+
         if std::mem::take(&mut self.has_outrun_log) {
             // After a failure the node serves clients, and compacts its log. Under steady writes, every attempt
             // would fail like the last. This quarantines the node again, which keeps the log.
             health.update(|findings| findings.repair_failure.clear());
         }
+
         let mut copies = match trusted {
             Some(node) => Copies::open_trusted(host, node).await?,
             None => {
@@ -241,10 +248,12 @@ impl Running {
             self.require_one_release_in_dispute(&copies)?;
         }
         copies.patience_ms = LONG_PATIENCE_MS;
+
         // The log is checked before and after the copying. If it fails now, copying would be
         // wasted.
         self.has_outrun_log = host.disk().log().start().index > copies.opened.index;
         self.await_log(&copies.opened).await?;
+
         let rebuilt = self.rebuild(&copies).await;
         self.wire_bytes += copies.tally().wire_bytes;
         if rebuilt.is_err()
@@ -253,6 +262,7 @@ impl Running {
             copies.end_trust_if_corrupt(node);
         }
         let rebuilt = rebuilt?;
+
         self.await_log(&copies.opened).await?;
         let reason = health.status().corruption;
         self.install(copies.opened.index, rebuilt).await.map(|()| reason)

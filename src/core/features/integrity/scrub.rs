@@ -246,15 +246,18 @@ impl Scrubber {
         let ends_ms = self.host.elapsed_ms() + STEP_MS;
         let ranges = stored::ranges(&*view, &scrub.collection)?;
         let mut absent_after_first_read = None;
+
         loop {
             let bytes_before = scrub.bytes;
             let next = match remaining(&ranges, &position) {
                 Some(range) => Some(compare(copies, &range, scrub).await),
                 None => self.verify_next_pack(copies, &*view, &position, scrub).await?,
             };
+
             add_nodes(&mut scrub.corrupt_nodes, copies.tally().corrupt.iter().map(|node| node.0));
             let absent = absent_nodes(copies);
             let work_ms = std::mem::take(&mut copies.tally().work_ms);
+
             let absent_at_first = *absent_after_first_read.get_or_insert(absent.len());
             let has_lost_a_node = absent.len() > absent_at_first;
             if has_lost_a_node {
@@ -262,9 +265,11 @@ impl Scrubber {
                 scrub.bytes = bytes_before;
                 return Ok(Some(position));
             }
+
             // A corrupt node does not count as missed, because its repair compares all its rows.
             let missed = absent.into_iter().filter(|node| !scrub.corrupt_nodes.contains(node));
             add_nodes(&mut scrub.missed_nodes, missed);
+
             if !scrub.now {
                 pace(&self.host, scrub.bytes - bytes_before, work_ms).await;
             }
@@ -292,11 +297,13 @@ impl Scrubber {
                 outdated.insert(PackList { scrub_index: scrub.index, ids })
             }
         };
+
         let is_done = |id: &PackId| position.family == PACKS && id.to_bytes() < position.key;
         let done_count = packs.ids.partition_point(is_done);
         let Some(id) = packs.ids.get(done_count).copied() else { return Ok(None) };
         let next = ScrubPosition { family: PACKS, key: after(&id.to_bytes()) };
         let Some(row) = files::pack(view, id)? else { return Ok(Some(next)) };
+
         if row.store.is_empty() {
             // Other nodes that are corrupt are skipped, because they verify their packs after their
             // repair.
@@ -308,6 +315,7 @@ impl Scrubber {
             scrub.bytes += row.bytes;
             return Ok(Some(next));
         }
+
         match Packs::new(self.host.clone()).verify_in_store(id).await {
             Ok(true) => scrub.bytes += row.bytes,
             Ok(false) => scrub.corrupt_packs += 1,

@@ -35,6 +35,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
     let began_ms = host.elapsed_ms();
     let mut answer = ScrubAnswer::default();
     let view = || health.lock().view(index, is_stale);
+
     match kind.ok_or_else(malformed)? {
         CallKind::Open(refreshes) => {
             if is_stale {
@@ -78,6 +79,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
             }
         }
     }
+
     host.live().note_failed_reads();
     let release = host.live().release();
     Ok(ScrubAnswer {

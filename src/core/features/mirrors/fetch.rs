@@ -85,6 +85,7 @@ impl Job for Fetch {
         if !self.host.leads() {
             return Ok(JobStep::Idle { pause_ms: REPLICATION_HEARTBEAT_MS });
         }
+
         let (replication, mut request) =
             match replication_request(&self.host, &self.scope, LOCAL_READ).await {
                 Ok((replication, Some(request))) => (replication, request),
@@ -95,10 +96,12 @@ impl Job for Fetch {
                 }
                 Err(failure) => return Err(failure),
             };
+
         self.pacer.size(&mut request, replication.rate);
         let began_ms = self.host.elapsed_ms();
         let replication_index = request.step;
         let crossed_bytes_before = self.meter.crossed_bytes();
+
         // This is a long poll: the source may hold a request until its next heartbeat. A command
         // such as a promotion must not wait for that, so a change of the replication cancels the
         // round.
@@ -108,6 +111,7 @@ impl Job for Fetch {
             Either::Left((received, _)) => Some(received),
             Either::Right(_) => None,
         };
+
         match received {
             Some(Ok(arrived)) => {
                 self.apply(&replication, replication_index, arrived, began_ms).await

@@ -419,6 +419,7 @@ impl<S: PushSource> Push<S> {
         let clock = self.source.clock();
         let replication_index = outgoing.replication_index;
         let options = TransferOptions { rate: self.rate(), meter: self.meter.clone() };
+
         if !outgoing.has_begun && !outgoing.roots.is_empty() {
             let upload = receiver.upload(&self.scope.namespace, options.clone());
             let copying = upload.copy(self.source.chunks(), &outgoing.roots);
@@ -432,10 +433,12 @@ impl<S: PushSource> Push<S> {
                 return Err(self.drop_if_hopeless(receiver, failure).await);
             }
         }
+
         let is_repeated = std::mem::replace(&mut outgoing.has_begun, true);
         if !is_repeated {
             self.source.throttle(outgoing.pages.len()).await;
         }
+
         let pages = outgoing.pages.clone();
         let writing =
             receiver.write_pages(&self.scope, replication_index, pages, is_repeated, options);

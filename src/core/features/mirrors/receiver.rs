@@ -60,6 +60,7 @@ pub(super) async fn apply_pages(
             // Pause as long as the last page took, which leaves half of the time to clients.
             host.sleep(last_took_ms).await;
         }
+
         let began_ms = host.elapsed_ms();
         let receive = ReceivePage {
             scope: scope.to_string(),
@@ -69,6 +70,7 @@ pub(super) async fn apply_pages(
             // The first page accounts for the bytes of all pages.
             wire_bytes: std::mem::take(&mut wire_bytes),
         };
+
         let command = Command::ReceivePage(receive);
         host.jobs().load.lock().note_job_proposal();
         let (index, _) =

@@ -254,6 +254,7 @@ impl PushSource for NodeSource {
                 state
             }
         };
+
         // The receiver can prolong a push, and meanwhile another scope may take the name of its
         // source.
         let scope_id = read::scope_id(&*state.view, &request.scope.parse()?)?;
@@ -262,6 +263,7 @@ impl PushSource for NodeSource {
             let hint = "run the same command again at the source";
             return Err(Failure::new(Code::Diverged, message).hint(hint));
         }
+
         let mut pages = read_pushed_pages(&state, &request, hold)?;
         drop(state);
         if hold.is_some_and(|hold| hold.index < hold.skips_until) {

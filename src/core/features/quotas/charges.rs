@@ -139,11 +139,13 @@ pub fn count(
         }
     }
     charges.retain(|namespace, _| is_wanted(namespace));
+
     let mut collections = BTreeSet::new();
     for row in rows::layers().rows(view) {
         let (_, layer) = row?;
         collections.insert(layer.collection_id);
     }
+
     for id in collections {
         if let Some(owner) = owner(view, id)?
             && is_wanted(&owner.namespace)

@@ -40,10 +40,12 @@ pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survi
         let message = "the log of this node begins after its state";
         return Err(Failure::new(Code::Corrupt, message).hint("use another survivor, or a backup"));
     }
+
     let committed = log.hard_state().commit.max(state.applied());
     let mut tail = Tail::default();
     let mut corruption = None;
     let mut read_bytes = READ_BYTES;
+
     while state.applied() < log.last_index() && corruption.is_none() {
         let is_tail = state.applied() >= committed;
         let last = if is_tail { log.last_index() } else { committed.min(log.last_index()) };
@@ -59,6 +61,7 @@ pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survi
                 continue;
             }
         };
+
         let mut batch = Batch::default();
         for entry in entries {
             let logged = logged_entry(&entry)
@@ -71,5 +74,6 @@ pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survi
         }
         db.write(&batch)?;
     }
+
     Ok(Survivor { term: state.applied_term(), index: state.applied(), tail, corruption })
 }

@@ -138,6 +138,7 @@ fn sources(
             ids.insert(id);
         }
     }
+
     let mut sources = Vec::new();
     for id in ids {
         let Some(name) = name_at(tx, id, index, namespace)? else { continue };
@@ -149,6 +150,7 @@ fn sources(
                 .hint("clone its collections one by one, all at the same index")
                 .into());
         }
+
         let read_view = if index == tx.index() {
             current_read_view(tx, id)?
         } else {
@@ -253,6 +255,7 @@ fn create_over(
 ) -> Result<CollectionId, RequestError> {
     let Source { read_view, .. } = source;
     ahead::require_no_revival(tx, &source.name, read_view)?;
+
     let since = tx.time().since(read_view.time);
     let mut below = Vec::with_capacity(read_view.layers.len());
     let mut counts = source.counts.unwrap_or(Counts { inexact: true, ..Counts::default() });
@@ -266,6 +269,7 @@ fn create_over(
         counts.inexact |= stored.next_expiry.is_some() || stored.retained > 0 || row.pass.is_some();
         below.push(LayerRef { shift: layer.shift.after(since), ..*layer });
     }
+
     if below.len() > CLONE_DEPTH_MAX {
         let message = format!(
             "the clone would read through {} layers, the limit is {CLONE_DEPTH_MAX}",
@@ -273,6 +277,7 @@ fn create_over(
         );
         return Err(Failure::new(Code::DepthExceeded, message).into());
     }
+
     let id = new_id(tx)?;
     for layer in &below {
         retain(tx, layer.layer, layer.max_version, RetainedBy::Layer(id), &source.name)?;
@@ -284,6 +289,7 @@ fn create_over(
     {
         publications::put_adoption(tx, id, adoption);
     }
+
     times::put_arrival(tx, id)?;
     let layer = Layer { below, counts, ..new_layer(tx, id, settings) };
     put_collection(tx, target, id, &layer, origin)?;
@@ -331,6 +337,7 @@ pub fn drop_with_dependants(
                 );
             }
         }
+
         // A clone may be in a namespace in which the client has fewer permissions.
         if let Some(client) = &tx.client {
             client.require_indirect(
@@ -339,6 +346,7 @@ pub fn drop_with_dependants(
                 "the namespace of a clone",
             )?;
         }
+
         require_idle(&name, &tx.layer(entry.layer)?)?;
         hooks::check(tx, Proposal::GiveUpName(&name, entry.collection_id))?;
         drop_one(tx, &name, entry)?;

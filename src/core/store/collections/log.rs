@@ -96,6 +96,7 @@ pub fn append_to_log(
     let undo_ms = tx.layer(after.layers[0].layer)?.settings.undo_ms;
     let before = if undo_ms > 0 { before } else { None };
     let undo_index = before.as_ref().map(|before| before.index);
+
     let mut retained = Vec::new();
     if let Some(before) = before {
         for side in [before, after] {
@@ -110,6 +111,7 @@ pub fn append_to_log(
         }
         deadlines::set_deadline(tx, Expiring::Undo(collection_id, index), Some(undo_ms))?;
     }
+
     let sequence = make_room_in_log(tx, collection_id, entry.kind())?;
     let entry = Some(LogEntry { index, unix_ms, undo_index, ..entry });
     let row = LogRow { entry, sequence, retained, ..LogRow::default() };

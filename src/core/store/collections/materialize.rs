@@ -133,6 +133,7 @@ fn copy_range(
     let below = ReadView::below_layer(&layer, tx.index(), BEFORE_EXPIRY);
     let mut originals = MergeIterator::new(tx, &below, &keys, false, ScanBudget::UNLIMITED)?;
     let adoption = adoption(tx, step.layer)?;
+
     let mut copies = Vec::new();
     let mut expiries = Vec::new();
     let mut bytes = 0;
@@ -142,6 +143,7 @@ fn copy_range(
         let next = &mut layer.stored.next_expiry;
         *next = earliest(*next, original.expires);
         layer.stored.has_expiry |= original.expires.is_some();
+
         let row = version_row(&versions_of(step.layer, &original.key), original.version);
         let copy = Row::Value {
             expires: original.expires,
@@ -156,9 +158,11 @@ fn copy_range(
         }
     }
     drop(originals);
+
     for row in expiries {
         upkeep::put_expiry(tx, row);
     }
+
     layer.stored.versions += copies.len() as u64;
     layer.stored.bytes += bytes;
     let progress = &mut layer.copies;
@@ -166,6 +170,7 @@ fn copy_range(
     progress.bytes += bytes;
     progress.last_from = step.from.to_vec();
     progress.next_key = (!step.to.is_empty()).then(|| step.to.to_vec());
+
     let mut file_bytes = 0_u64;
     for (row, copy, chunks) in copies {
         let named_bytes = hooks::count_references(tx, layer.collection_id, &chunks, 1)?;
@@ -173,6 +178,7 @@ fn copy_range(
         tx.rows.put_bytes(Family::Records, row, copy);
     }
     layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
+
     tx.put(&Key::Layer(step.layer), &layer);
     Ok(())
 }
@@ -273,11 +279,13 @@ fn is_last_range_equal(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bo
     if !layer.copies.have_begun() {
         return Ok(true);
     }
+
     let keys = Keys {
         start: last_from.clone().into(),
         end: next_key.clone().unwrap_or_default().into(),
         ..Keys::default()
     };
+
     let max_version = layer.copies_to();
     let created = catalog::newest_descriptor(view, layer.collection_id)?.created;
     let below = ReadView::below_layer(layer, max_version, created.time);
@@ -289,10 +297,12 @@ fn is_last_range_equal(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bo
         ranges: false,
     };
     let own = ReadView { layers: vec![own], ..below.clone() };
+
     let records =
         |read_view| MergeIterator::new(view, read_view, &keys, false, ScanBudget::UNLIMITED);
     let mut copies = records(&own)?;
     let mut originals = records(&below)?;
+
     loop {
         let copy = copies.next()?;
         let mut original = originals.next()?;

@@ -62,10 +62,12 @@ pub fn delete_expired_ahead(
     let cursor_key = Key::ExpiryCursor(id);
     let cursor = tx.find::<Encoded>(&cursor_key)?;
     let from = cursor.as_ref().map_or(&[][..], |Encoded(from)| from);
+
     let watermark = ReadView::published(id, layer, tx.index(), tx.time());
     let mut lookup = Lookup::new(tx);
     let mut tombstones = Values::new();
     let mut next = None;
+
     // One more row than the budget shows where the next step begins. Nobody reads a closed layer.
     let count_max = if layer.closed_at.is_none() { budget.rows + 1 } else { 0 };
     for row in expired_ahead(tx, tx.time(), &watermark, from, count_max)? {
@@ -73,6 +75,7 @@ pub fn delete_expired_ahead(
             next = Some(row.encode());
             break;
         }
+
         // The row of the expiry index may belong to a version that was replaced since.
         let found = lookup.find(&watermark, &row.key, |_, value| value.len())?;
         let bytes = row.key.len() + found.as_ref().map_or(0, |found| found.taken);
@@ -82,9 +85,11 @@ pub fn delete_expired_ahead(
         }
     }
     drop(lookup);
+
     if !tombstones.is_empty() {
         write::write_values(tx, id, layer, &tombstones, u64::MAX)?;
     }
+
     let is_done = next.is_none();
     match next {
         Some(next) => tx.put(&cursor_key, &Encoded(next)),

@@ -72,6 +72,7 @@ pub fn collect_expiries(
     if !layer.stored.has_expiry {
         return Ok(());
     }
+
     let horizon = oldest_readable(tx, id, layer)?;
     for (key, decisions) in keys.iter().zip(decisions) {
         for (position, version) in key.versions.iter().enumerate() {
@@ -79,6 +80,7 @@ pub fn collect_expiries(
             let row = ExpiryKey::stored(id, &key.key, version.index, deadline);
             let clock = LayerClock { view: tx, id, layer };
             let replaced = || replaced_at(clock, key, position, deletions);
+
             if decisions[position] != GcDecision::Delete {
                 let outlives_successor = decisions[position] == GcDecision::Pinned
                     && decisions[..position]
@@ -90,6 +92,7 @@ pub fn collect_expiries(
                 }
                 continue;
             }
+
             let has_feed = version.index > layer.copies_to() && !layer.is_out_of_history();
             let expired = if has_feed { expired_by(clock, &row, horizon, replaced)? } else { None };
             tx.delete(&Key::Expiry(row.clone()));

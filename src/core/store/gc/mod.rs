@@ -55,6 +55,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         let message = "the step ends before it begins";
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
+
     let Some(mut layer) = tx.find::<Layer>(&Key::Layer(purge.layer))? else {
         return Ok(nothing);
     };
@@ -64,6 +65,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         Some(_) | None => return Ok(nothing),
     };
     pass.met_staging |= layer.staging.is_some();
+
     let deletions = RangeDeletion::all(tx, purge.layer)?;
     // The newest version of a key may be deleted before older ones, so the number of records is
     // no longer known.
@@ -74,6 +76,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     } else {
         decide(tx, &keys, purge.layer, &layer, &deletions)?
     };
+
     let mut removed = Removed::default();
     let horizon = for_all_readers(tx, purge.layer, &layer, layer.gc_horizon)?;
     let oldest = (purge.layer, horizon.time);
@@ -81,6 +84,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         collect_key(tx, oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
     }
     delete_pending(tx, &mut removed);
+
     publications::leave_publications(tx, purge.layer, &removed.of_publications)?;
     upkeep::collect_expiries(tx, purge.layer, &mut layer, &keys, &decisions, &deletions)?;
     if pass.everything
@@ -89,6 +93,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     {
         hooks::announce(tx, Event::ChangesTrimmed(&layer, lost_to.max(layer.changes.trimmed_to)))?;
     }
+
     let has_ended = purge.to.is_empty()
         && !(pass.everything && first_to_trim(tx, purge.layer, &layer)?.is_some());
     if !has_ended {
@@ -203,6 +208,7 @@ fn collect_key(
     let versions_prefix = versions_of(id, &key.key);
     let copies_to = layer.copies_to();
     let removed_before = removed.rows;
+
     for (position, (version, decision)) in key.versions.iter().zip(decisions).enumerate() {
         match decision {
             // The tombstone is deleted later, together with the versions that it hides. They
@@ -218,6 +224,7 @@ fn collect_key(
                 if !version.chunks.is_empty() || !key.is_complete() {
                     delete_pending(tx, removed);
                 }
+
                 let file_bytes =
                     hooks::count_references(tx, layer.collection_id, &version.chunks, -1)?;
                 removed.add(version.bytes);
@@ -227,6 +234,7 @@ fn collect_key(
                 subtract(&mut stored.versions, 1)?;
                 subtract(&mut stored.bytes, version.bytes)?;
                 stored.file_bytes = stored.file_bytes.saturating_sub(file_bytes);
+
                 if let Some(Frozen { published_counts: Some(counts), .. }) = &mut layer.frozen {
                     counts.inexact |= version.expires.is_some();
                 }
@@ -235,6 +243,7 @@ fn collect_key(
                 let may_be_below_staged =
                     layer.staging.is_some() || (key.newer.is_some() && pass.met_staging);
                 layer.counts.inexact |= may_be_below_staged && version.expires.is_some();
+
                 // An expired value counts as a record until it is deleted. A pass that deletes
                 // a whole layer does not update the counts: it may read the newest version of a
                 // key twice.
@@ -248,6 +257,7 @@ fn collect_key(
                 continue;
             }
         }
+
         // A kept value that expired below the horizon is retained, or hides a value in a layer
         // below: it cannot be deleted merely because time passes.
         if let Some(deadline) = version.expires
@@ -256,6 +266,7 @@ fn collect_key(
             pass.next_expiry = earliest(pass.next_expiry, Some(deadline));
         }
     }
+
     if removed.rows > removed_before
         && !key.is_complete()
         && is_newest_invisible(tx, versions_prefix, oldest)?
@@ -371,6 +382,7 @@ pub fn trim_changes(
     let Some(mut layer) = tx.find::<Layer>(&Key::Layer(id))? else {
         return Ok(removed.purged(true));
     };
+
     let slots = Slots::load(tx)?;
     let to = if is_dead(tx, id, &layer)? {
         to
@@ -382,6 +394,7 @@ pub fn trim_changes(
         let horizon = layer.gc_horizon.index;
         to.min(slots.trim_limit(tx, (id, &layer), horizon, tx.time())?)
     };
+
     // All changes of a large merge have one version.
     let versions = change_log::version_floor(&layer)..=to;
     let groups = change_log::oldest_groups(tx, id, versions, TRIMMED_CHANGES_MAX)?;
@@ -391,13 +404,16 @@ pub fn trim_changes(
         layer.changes.trimmed_to = window.map_or(published.unwrap_or(index), |window| window.end);
         hooks::announce(tx, Event::ChangesTrimmed(&layer, layer.changes.trimmed_to))?;
     }
+
     if let Some(lost_to) = upkeep::trim_expiries(tx, id, &mut layer, to)? {
         hooks::announce(tx, Event::ChangesTrimmed(&layer, lost_to.max(layer.changes.trimmed_to)))?;
     }
+
     for group in groups {
         removed.add(group.row_bytes);
         change_log::remove_group(tx, &mut layer, group);
     }
+
     watermarks::trim_watermarks(tx, id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
     windows::trim_windows(tx, id, &layer)?;
     tx.put(&Key::Layer(id), &layer);

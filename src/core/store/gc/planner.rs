@@ -325,12 +325,14 @@ impl Planner {
                 }
                 Inspection::RoundEnded => {}
             }
+
             let round = std::mem::take(&mut self.round);
             self.last_layer = None;
             self.superseded = round.superseded;
             if !round.was_interrupted {
                 self.busy.ids.clear();
             }
+
             if inspector.is_time_step_due(&round) {
                 return Ok(Some(Step::Time));
             }
@@ -529,6 +531,7 @@ impl Inspector<'_> {
         if elapsed_ms < PASS_INTERVAL_MS_MIN {
             return Ok(false);
         }
+
         match layer.closed_at {
             // Until the layer's end is below the horizon, nothing more is superseded; then
             // everything is.
@@ -541,16 +544,19 @@ impl Inspector<'_> {
             }
             None => {}
         }
+
         if layer.copies.have_begun() {
             // Copies of a cancelled or failed materialization.
             return Ok(true);
         }
+
         let horizon = expiries::for_all_readers(self.view, id, layer, horizon)?;
         let stored = &layer.stored;
         // Nothing was written below the horizon, so nothing is superseded there.
         if elapsed_ms < interval_ms(layer) || stored.first_write >= horizon.index {
             return Ok(false);
         }
+
         let delay_ms = stored.versions / PASS_UNCOUNTED_ROWS_PER_MS;
         if stored.superseded > 0 && stored.superseded * SUPERFLUOUS_SHARE >= stored.versions {
             return Ok(elapsed_ms >= delay_ms.min(PASS_DELAY_MS_MAX));
@@ -558,6 +564,7 @@ impl Inspector<'_> {
         if elapsed_ms < delay_ms {
             return Ok(false);
         }
+
         // One superseded version among many may be a large file.
         if stored.superseded > 0 && is_space_scarce(self.view, layer.collection_id)? {
             return Ok(true);
@@ -595,9 +602,11 @@ impl Inspector<'_> {
         let left = KeyRange { start: position(id, from, above), ..rows::records(id) };
         let from = Bytes::copy_from_slice(from);
         let mut purge = Purge { layer: id, from, to: Bytes::new(), to_above: 0 };
+
         let layers = below.to_vec();
         let below = ReadView { index: Index::MAX, time: BEFORE_EXPIRY, layers };
         let mut lookup = Lookup::new(self.view);
+
         let mut rows = 0;
         let mut bytes = 0;
         let mut first_key = None;
@@ -612,6 +621,7 @@ impl Inspector<'_> {
                 purge.to = key;
                 break;
             }
+
             rows += 1;
             bytes += row_bytes;
             if !below.layers.is_empty() && (version.is_tombstone || version.expires.is_some()) {
@@ -619,6 +629,7 @@ impl Inspector<'_> {
                 rows += below.layers.len();
                 bytes += found.map_or(0, |found| found.taken as u64);
             }
+
             first_key.get_or_insert(key);
             last_index = version.index;
         }

@@ -92,17 +92,20 @@ pub fn recount<'a>(
         for below in &own.below {
             stored.push(catalog::layer(view, below.layer)?.stored);
         }
+
         collection.inexact |= stored.iter().any(|stored| stored.has_expiry);
         let has_files = stored.iter().any(|stored| stored.file_bytes > 0);
         if !has_files {
             collection.content_bytes = Some(collection.bytes);
         }
+
         if !(collection.inexact || has_files)
             || budget.bytes == 0
             || stored.iter().map(|stored| stored.versions).sum::<u64>() > budget.rows as u64
         {
             continue;
         }
+
         let read_view = ReadView::of_layer(
             id,
             &own,
@@ -110,6 +113,7 @@ pub fn recount<'a>(
             time,
         );
         let mut records = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)?;
+
         let mut count = 0;
         let mut bytes = 0;
         let mut content_bytes = 0_u64;
@@ -125,6 +129,7 @@ pub fn recount<'a>(
             }
         };
         budget = budget.minus(records.spent).minus_bytes(records.setup_bytes());
+
         if is_complete {
             collection.records = count;
             collection.bytes = bytes;
@@ -183,11 +188,13 @@ pub fn list_tags_up_to(
     let size = |tag: &v1::Tag| size_of::<v1::Tag>() + tag.encoded_len();
     let mut bytes = 0;
     let mut tags = BTreeMap::new();
+
     for (_, entry) in catalog::collections_in(view, &scope)? {
         for row in rows::tags(entry.collection_id).rows(view) {
             let (name, Tag { at, namespace_index, client, author, message, .. }) = row?;
             let index = if scope.name.is_some() { Some(at.index) } else { namespace_index };
             let Some(index) = index else { continue };
+
             let unix_ms = at.time.unix_ms;
             let expiring = Expiring::Tag(entry.collection_id, name.clone());
             let expires_unix_ms = expires_unix_ms(view, expiring)?;
@@ -200,6 +207,7 @@ pub fn list_tags_up_to(
                 message,
                 expires_unix_ms,
             };
+
             bytes += size(&tag);
             if let Some(replaced) = tags.insert(name.clone(), tag) {
                 bytes -= size(&replaced);

@@ -104,6 +104,7 @@ pub fn history(
     } else {
         HistoryCursor::decode(&options.cursor, collection_id)?
     };
+
     let spans = layer_spans(view, collection_id, read_view.clone())?;
     let oldest_layers = spans.last().map_or(&[][..], |span| &span.layers);
     let mut reader = HistoryReader {
@@ -117,14 +118,17 @@ pub fn history(
         bytes: 0,
         page: HistoryPage { index: read_view.index, ..HistoryPage::default() },
     };
+
     let is_last = reader.read_spans(&spans)?;
     if is_first && is_last {
         return Ok(reader.page);
     }
+
     let kept = reader.kept_ranges(&spans)?;
     if is_first {
         oldest = kept.iter().map(|range| *range.start()).collect();
     }
+
     let mut page = reader.page;
     match oldest.iter().find(|version| !kept.iter().any(|range| range.contains(*version))) {
         // The page ends before the gap, and the next one fails.
@@ -132,6 +136,7 @@ pub fn history(
         None if is_last => return Ok(page),
         None => {}
     }
+
     let last = page.versions.last().ok_or_else(|| collected(collection, below))?;
     page.cursor = HistoryCursor { below: last.version, oldest }.encode(collection_id);
     Ok(page)

@@ -190,6 +190,7 @@ impl<'a> Lookup<'a> {
                     None => continue,
                 }
             };
+
             if deleted_at.is_some_and(|index| index > version) {
                 return Ok(None);
             }
@@ -197,6 +198,7 @@ impl<'a> Lookup<'a> {
             else {
                 return Ok(None);
             };
+
             let nearer = read_view.layers[..depth].iter().map(|nearer| nearer.layer);
             let published = self.publications.of_row(nearer, layer.layer, version, stamp)?;
             let expires = layer.shifted(expires);

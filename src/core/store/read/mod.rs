@@ -233,6 +233,7 @@ pub fn multi_get(
     digests_only: bool,
 ) -> Result<(Vec<Record>, usize), RequestError> {
     let (_, read_view) = resolve(view, collection, revision)?;
+
     let mut lookup = Lookup::new(view);
     let mut records = Vec::new();
     let mut bytes = 0;
@@ -245,6 +246,7 @@ pub fn multi_get(
             Bytes::copy_from_slice(value)
         }
     };
+
     for (position, key) in keys.iter().enumerate() {
         if read_bytes.get() > SCAN_PAGE_READ_BYTES_MAX {
             return Ok((records, position));

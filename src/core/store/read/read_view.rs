@@ -98,12 +98,14 @@ pub fn resolve(
 ) -> Result<(CollectionId, ReadView), RequestError> {
     let CollectionEntry { collection_id, layer, ranges, below, watermark, staged } =
         catalog::collection(view, name)?;
+
     if let (Revision::Time(unix_ms), Some(_)) = (revision, watermark)
         && let Some(index) =
             visibility::watermark_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
     {
         return resolve(view, name, &Revision::Index(index));
     }
+
     let index = match revision {
         Revision::Now => {
             let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
@@ -146,6 +148,7 @@ pub fn resolve(
             row.at.index
         }
     };
+
     Ok((collection_id, read_view_at(view, name, collection_id, index)?))
 }
 
@@ -186,6 +189,7 @@ pub fn index_of(
     revision: &Revision,
 ) -> Result<Index, RequestError> {
     let applied: Applied = rows::required(view, &Key::Applied)?;
+
     match (revision, scope.collection()) {
         (Revision::Now, _) => Ok(applied.index),
         (Revision::Index(index), _) => Ok(*index),
@@ -250,6 +254,7 @@ pub fn read_view_at(
     if require_applied(view, index)?.index > index {
         gaps::require_kept(view, index)?;
     }
+
     let collected = || revision_collected(view, name, id, &format!("index {index}"));
     let mut source = id;
     let mut shift = RunningTime::default();
@@ -269,6 +274,7 @@ pub fn read_view_at(
                 })?;
             return Ok(read_view.shifted(shift));
         }
+
         let (created_at, first) = match oldest_descriptor(view, source)? {
             Some((at, first)) if at == first.created.index => (at, first),
             // At least the first layer was removed.
@@ -277,15 +283,18 @@ pub fn read_view_at(
         let Some(origin) = first.origin else {
             return Err(absent(name, index, &format!("it was created at index {created_at}")));
         };
+
         let layer = catalog::layer(view, first.layer)?;
         if layer.copies.complete {
             let hint = "it was materialized, so its history begins with its creation; try to read its source instead";
             return Err(collected()?.hint(hint).into());
         }
+
         if index >= origin.at.index {
             let read_view = ReadView::below_layer(&layer, index, first.created.time);
             return Ok(read_view.shifted(shift));
         }
+
         if !sources::may_read(view, origin.collection_id)? {
             return Err(sources::refusal(name, index, origin.at.index).into());
         }

@@ -29,6 +29,7 @@ pub fn scan(
         start: options.start.clone(),
         end: options.end.clone(),
     };
+
     let (collection_id, read_view) = if options.cursor.is_empty() {
         resolve(view, collection, &options.revision)?
     } else {
@@ -40,6 +41,7 @@ pub fn scan(
         if !keys.contains(&cursor.key) {
             return Err(invalid("is outside of the scan's bounds").into());
         }
+
         if options.reverse {
             keys.end = successor(&cursor.key);
         } else {
@@ -47,6 +49,7 @@ pub fn scan(
         }
         (collection_id, read_view_at(view, collection, collection_id, cursor.position)?)
     };
+
     let budget = ScanBudget { rows: SCAN_PAGE_ROWS_MAX, bytes: SCAN_PAGE_READ_BYTES_MAX };
     let mut records = MergeIterator::new(view, &read_view, &keys, options.reverse, budget)?;
     let mut page = ScanPage { index: read_view.index, ..ScanPage::default() };
@@ -72,6 +75,7 @@ fn fill(
         0 => SCAN_PAGE_RECORDS_MAX,
         limit => limit.min(SCAN_PAGE_RECORDS_MAX),
     };
+
     let mut bytes = 0;
     loop {
         let visible = match records.next()? {
@@ -79,6 +83,7 @@ fn fill(
             Next::Paused(key) => return Ok(Some(key)),
             Next::End => return Ok(None),
         };
+
         if options.show == ScanShow::Count {
             page.count += 1;
             page.count_bytes += visible.bytes();
@@ -86,6 +91,7 @@ fn fill(
                 page.count_content_bytes.saturating_add(visible.content_bytes());
             continue;
         }
+
         let record = record_of(visible, time, options.show == ScanShow::Keys);
         let size = record.key.len() + record.value.len() + record.content_type.len();
         let is_full = page.records.len() >= records_max || bytes + size > SCAN_PAGE_BYTES_MAX;

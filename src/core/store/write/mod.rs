@@ -131,6 +131,7 @@ pub fn write(
     validate_writes(batch)?;
     let targets = targets(tx, batch)?;
     let covered = covered_keys(tx, batch, &targets)?;
+
     let mut lookup = Lookup::new(tx);
     let mut checked = Vec::with_capacity(batch.writes.len());
     let mut patched_bytes = 0;
@@ -143,6 +144,7 @@ pub fn write(
                 RequestError::Refused(failure) => at_write(batch, position, failure).into(),
                 other => other,
             })?;
+
         let read = one.old.as_ref().map_or(0, |old| old.taken.bytes);
         read_bytes += read;
         if read_bytes > BATCH_READ_BYTES_MAX {
@@ -151,6 +153,7 @@ pub fn write(
             );
             return Err(batch_too_large(message).into());
         }
+
         if let (Action::Patch { .. }, Effect::Put { value, .. }) = (&write.action, &one.effect) {
             patched_bytes += value.len().max(read);
             if patched_bytes > BATCH_BYTES_MAX {
@@ -159,12 +162,15 @@ pub fn write(
                 return Err(batch_too_large(message).into());
             }
         }
+
         checked.push(one);
     }
     drop(lookup);
+
     let existed = checked.iter().map(|one| one.old.as_ref().is_some_and(|old| !old.is_expired));
     let existed = existed.collect();
     let sums = checked.iter().filter_map(|one| one.sum).collect();
+
     store_batch(tx, batch, checked, targets)?;
     Ok(v1::BatchResponse { version: tx.index(), existed, sums })
 }
@@ -243,6 +249,7 @@ fn check(
     deleted_at: impl Fn(LayerId) -> Option<Index>,
 ) -> Result<CheckedWrite, RequestError> {
     hooks::check(tx, Proposal::Write(write))?;
+
     let needs_value = matches!(write.action, Action::Patch { .. } | Action::Increment { .. });
     let take = |content_type: &str, value: &[u8]| OldValue {
         bytes: value.len(),
@@ -251,9 +258,11 @@ fn check(
     let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
     tx.work_bytes.add(old.as_ref().map_or(0, |old| old.taken.bytes));
     let live = old.as_ref().filter(|old| !old.is_expired);
+
     if !hooks::meets_condition(tx, write)? {
         check_condition(write, live.map(|old| old.published.index))?;
     }
+
     let settings = &target.row.settings;
     let mut sum = None;
     let effect = match &write.action {
@@ -275,6 +284,7 @@ fn check(
             updated(live, settings, new.to_string().into(), deadline(tx, *expiry)?)
         }
     };
+
     if let Effect::Put { value, .. } = &effect
         && value.len() as u64 > settings.value_bytes_max
     {
@@ -289,6 +299,7 @@ fn check(
     if let Effect::Put { content_type, value, .. } = &effect {
         hooks::check(tx, Proposal::StoreValue { content_type, value })?;
     }
+
     // A batch must not keep thousands of old values in memory.
     if let Some(old) = &mut old {
         old.taken.document = None;
@@ -338,6 +349,7 @@ pub fn write_records(
 ) -> Result<WrittenRecords, RequestError> {
     let newest = ReadView::of_layer(id, layer, tx.index(), tx.time());
     let are_all_new = has_no_rows_among(tx, &newest, &records)?;
+
     let mut lookup = Lookup::new(tx);
     let mut checked = Vec::with_capacity(records.len());
     let mut written = ScanBudget::default();
@@ -361,6 +373,7 @@ pub fn write_records(
             let message = format!("the replaced records exceed {read_bytes_max} bytes");
             return Err(batch_too_large(message).into());
         }
+
         match (&old, &record) {
             (None, Record::Tombstone) => continue,
             (Some(old), Record::Value { expires, .. })
@@ -371,6 +384,7 @@ pub fn write_records(
             (Some(_), Record::Tombstone) => written.add(key, &[]),
             (_, Record::Value { value, .. }) => written.add(key, value),
         }
+
         if let Some(Found { depth: 0, taken: value_bytes, .. }) = old {
             let empty_row_bytes = key.len() as u64 + VERSION_OVERHEAD_BYTES;
             let mut row_bytes = empty_row_bytes + value_bytes as u64;
@@ -380,15 +394,18 @@ pub fn write_records(
             }
             obsolete_bytes = obsolete_bytes.saturating_add(row_bytes + old_file_bytes.get());
         }
+
         checked.push(NewVersion { key, record, old });
     }
     tx.count_metadata(lookup.range_bytes);
     drop(lookup);
+
     if written.rows > 0
         && let Some(frozen) = &mut layer.frozen
     {
         frozen.published_counts.get_or_insert(layer.counts);
     }
+
     let version = layer.staging.map_or(tx.index(), |staging| staging.version);
     let visible = publications::join_publication(tx, id, layer, version, checked.len())?;
     store_sorted(tx, id, layer, version, visible, checked)?;
@@ -470,6 +487,7 @@ fn prepare(
     NewVersion { key, record, old }: NewVersion<'_>,
 ) -> Result<(Change, ChainedPut), StateError> {
     let stamp = times::stamp(tx, layer, visible, old.as_ref().map(|old| old.published))?;
+
     let key_bytes = key.len() as u64;
     let removed = old.as_ref().map(|old| key_bytes + old.taken as u64);
     let (change, added) = match record {
@@ -478,6 +496,7 @@ fn prepare(
     };
     row.counts = updated_counts(row.counts, removed, added)
         .ok_or_else(|| StateError::corrupt(format!("the counts of layer {layer} are wrong")))?;
+
     row.type_bytes += type_charge(record.type_bytes());
     let stored = &mut row.stored;
     stored.versions += 1;
@@ -485,6 +504,7 @@ fn prepare(
     if stored.first_write == 0 || index < stored.first_write {
         stored.first_write = index;
     }
+
     let supersedes = old.is_some_and(|old| old.depth == 0);
     if supersedes {
         stored.superseded += 1;
@@ -498,17 +518,20 @@ fn prepare(
             transaction::exempt_tombstone(tx, row.collection_id, key_bytes);
         }
     }
+
     if let Record::Value { expires, .. } = record {
         stored.next_expiry = earliest(stored.next_expiry, expires);
         stored.has_expiry |= expires.is_some();
     }
     upkeep::index_expiry(tx, layer, key, index, &record);
+
     let chunks = rows::references(&record)?;
     let file_bytes = hooks::count_references(tx, row.collection_id, &chunks, 1)?;
     stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
     if !chunks.is_empty() {
         hooks::announce(tx, Event::FileStored(row.collection_id, &chunks))?;
     }
+
     let version = record_row(layer, key, index);
     let encoded = stored::encode_record(record, stamp);
     Ok((change, tx.rows.chain_put(Family::Records, version, encoded)))

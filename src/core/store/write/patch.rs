@@ -46,16 +46,19 @@ fn merge(
         merged.push_str(patch.get());
         return Ok(());
     };
+
     let before = match document {
         Some(document) => members(document)?.unwrap_or_default(),
         None => Vec::new(),
     };
     let parsed = patch.get().len() + document.map_or(0, |document| document.get().len());
     work_bytes.add(parsed + (changes.len() + before.len()) * MEMBER_WORK_BYTES);
+
     // Maps, because both sides may have a hundred thousand members.
     let change_of: BTreeMap<&str, &RawValue> =
         changes.iter().map(|(name, change)| (name.as_str(), *change)).collect();
     let known: BTreeSet<&str> = before.iter().map(|(name, _)| name.as_str()).collect();
+
     merged.push('{');
     let mut first = true;
     let mut member = |name: &str, merged: &mut String| -> Result<(), String> {
@@ -67,6 +70,7 @@ fn merge(
         merged.push(':');
         Ok(())
     };
+
     for (name, value) in &before {
         match change_of.get(name.as_str()) {
             Some(change) if change.get() == "null" => {}
@@ -80,6 +84,7 @@ fn merge(
             }
         }
     }
+
     for (name, change) in &changes {
         if change.get() == "null" || known.contains(name.as_str()) {
             continue;
@@ -87,6 +92,7 @@ fn merge(
         member(name, merged)?;
         merge(None, change, depth + 1, work_bytes, merged)?;
     }
+
     merged.push('}');
     Ok(())
 }

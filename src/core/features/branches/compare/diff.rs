@@ -165,6 +165,7 @@ impl Comparison {
         let end = next_key.clone();
         let is_in_page =
             |key: &Bytes| bounds.contains(key) && end.as_ref().is_none_or(|end| key < end);
+
         let mut lookup = self.lookup(view);
         let work_bytes = WorkBytes::default();
         let mut differences = Vec::new();
@@ -180,6 +181,7 @@ impl Comparison {
             differences.extend(difference);
             choices.extend(choice);
         }
+
         Ok(Page {
             differences,
             choices,

@@ -245,6 +245,7 @@ impl Search<'_> {
         let LayerScan { layer, versions, .. } = *scan;
         // The page ends where an earlier scan ran out of budget, so later keys are of no use.
         let stop_at = range.end.iter().chain(&self.found.end).min().cloned();
+
         // Rows are sorted by layer and key, and the versions of a key from newest to oldest.
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek(&versions_of(layer, &range.start));
@@ -257,17 +258,20 @@ impl Search<'_> {
             if stop_at.as_ref().is_some_and(|stop_at| key >= *stop_at) {
                 break;
             }
+
             // The scan stops only between keys, because the next page begins at a key.
             let is_new_key = previous_key.as_ref() != Some(&key);
             if is_new_key && scan.budget_left.is_spent() {
                 return Ok(Some(key));
             }
+
             let cost = ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 };
             scan.budget_left = scan.budget_left.minus(cost);
             self.found.rows += 1;
             if versions.contains(version) {
                 self.found.keys.insert(key.clone());
             }
+
             if version > versions.up_to {
                 // This version is too new. Skip to the newest one that can matter.
                 cursor.seek(&version_row(&versions_of(layer, &key), versions.up_to));
@@ -280,6 +284,7 @@ impl Search<'_> {
             }
             previous_key = Some(key);
         }
+
         cursor.status()?;
         Ok(None)
     }

@@ -113,6 +113,7 @@ impl Compared {
         if matches!(against, Against::Revert(..) | Against::Restore { .. }) {
             return self.comparison_of_reversal(view, indexes[0], against);
         }
+
         let [ours, theirs] = [0, 1].map(|side| match &self.sides[side] {
             Some(Member { name, id }) if !self.omits_records => {
                 read_view_at(view, name, *id, indexes[side])
@@ -121,9 +122,11 @@ impl Compared {
         });
         let ours = ours?;
         let theirs = theirs?;
+
         let (Against::Source(direction, rules), Some(pair)) = (against, &self.pair) else {
             return Ok(Comparison { ours, theirs, base: None, resolver: Resolver::default() });
         };
+
         let [target, _] = direction.sides(&pair.clone, &pair.source);
         let clone_index = if *direction == Direction::Merge { theirs.index } else { ours.index };
         // The base is read at the time of theirs, so that an expired record does not count as a deletion.
@@ -278,6 +281,7 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
         .as_ref()
         .map_or_else(|| first_indexes(view, options), |position| Ok(position.indexes))?;
     let all = collections(view, options, indexes)?;
+
     let (first, mut start) = match position {
         None => (0, Bytes::new()),
         Some(Position { ids, key, .. }) => {
@@ -290,9 +294,11 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
             )
         }
     };
+
     let mut response =
         v1::DiffResponse { from_index: indexes[0], to_index: indexes[1], ..Default::default() };
     let mut budget = ScanBudget { rows: SCAN_PAGE_RECORDS_MAX, bytes: SCAN_PAGE_BYTES_MAX as u64 };
+
     // A page skips the collections that are equal.
     for (number, compared) in all.iter().enumerate().skip(first) {
         let comparison = compared.comparison(view, indexes, &options.against)?;
@@ -303,6 +309,7 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
             budget,
         )?;
         budget = budget.minus(page.spent).minus_bytes(page.range_bytes);
+
         let times = [comparison.ours.time, comparison.theirs.time];
         response.differences = page
             .differences
@@ -313,6 +320,7 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
             compared.sides.each_ref().map(|side| side.as_ref().map(|member| (&member.name).into()));
         response.new_name = compared.new_name.clone().unwrap_or_default();
         response.conflict = compared.conflict.clone().unwrap_or_default();
+
         let is_unfinished = page.next_key.is_some();
         let next = match page.next_key {
             Some(key) => Some((compared, key)),
@@ -321,6 +329,7 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
         response.cursor = next
             .map(|(next, key)| Position { ids: next.ids(), indexes, key }.encode())
             .unwrap_or_default();
+
         let differs_as_whole = compared.sides.contains(&None)
             || compared.new_name.is_some()
             || compared.conflict.is_some();

@@ -142,6 +142,7 @@ fn match_up(
             ours: take_side(view, &mut ours, our_partner)?,
             theirs: take_side(view, &mut theirs, their_partner)?,
         };
+
         if let Some(Side { member, .. }) = &sides.theirs
             && created_index(view, member.id)? > index
         {
@@ -152,6 +153,7 @@ fn match_up(
         }
         matched.push((sides, our_partner));
     }
+
     // If both sides have added a collection with one name, their records are merged.
     let mut new_in_ours: BTreeMap<_, _> =
         ours.into_values().map(|member| (member.name.name.clone(), member)).collect();

@@ -268,9 +268,11 @@ pub fn merge(
             format_args!("the source of {clone}"),
         )?;
     }
+
     let [target, from] = direction.sides(clone, &source);
     let unchanged_since = check_conditions(tx, target, &options)?;
     let from_index = clones::revision_index(tx, from, &options.revision)?;
+
     let kind = match direction {
         Direction::Update => Kind::Update,
         Direction::Merge => Kind::Merge,
@@ -287,10 +289,12 @@ pub fn merge(
             log::log_entry(tx, kind, options.note),
         )
     };
+
     let Branch { pairs, additions } = plan_branch(tx, &mut merge, clone, direction, from_index)?;
     for pair in &pairs {
         merge.parts.push(new_part(tx, pair, direction, from_index)?);
     }
+
     let mut added_bytes = 0_u64;
     let mut budget = ScanBudget::of_step(0);
     for member in &additions {
@@ -307,9 +311,11 @@ pub fn merge(
             .additions
             .push(MergeAddition { from: Some((&member.name).into()), theirs: Some(theirs.top()) });
     }
+
     if added_bytes > 0 {
         hooks::check(tx, Proposal::Grow { namespace: &target.namespace, bytes: added_bytes })?;
     }
+
     begin_merge(tx, merge)
 }
 
@@ -462,6 +468,7 @@ fn begin_merge(
     mut merge: Merge,
 ) -> Result<v1::MergeResponse, RequestError> {
     tx.allow_overdraft(merge.overdraft_bytes());
+
     let mut budget = merge.budget();
     let mut all = Vec::new();
     let mut choices = Vec::new();
@@ -475,11 +482,13 @@ fn begin_merge(
             break;
         }
     }
+
     if is_complete {
         merge.count(choices);
         publish_merge(tx, &mut merge, all)?;
         return Ok(v1::MergeResponse { index: tx.index(), ..merge.status_mut().clone() });
     }
+
     let first = all
         .iter()
         .flatten()
@@ -488,6 +497,7 @@ fn begin_merge(
         let target: Scope = merge.status_mut().target.parse()?;
         hooks::check(tx, Proposal::Grow { namespace: &target.namespace, bytes: bytes as u64 })?;
     }
+
     merge.kept_collections = merge.status_mut().kept_conflicts;
     begin_attempt(tx, &mut merge, false)?;
     require_merge_capacity(tx, &merge)?;

@@ -83,6 +83,7 @@ fn publish_part(
 ) -> Result<u64, RequestError> {
     let id = part.target_layer;
     let mut layer = tx.layer(id)?;
+
     // Nothing is lost by an import that only adds records, so it retains nothing. Only exact counts
     // can show that.
     let added = layer.staging.map(|staging| staging.records);
@@ -92,10 +93,12 @@ fn publish_part(
     // This entry has not replaced that row yet.
     let previous: Applied = rows::required(tx, &Key::Applied)?;
     let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
+
     windows::publish_staged(tx, id, &mut layer)?;
     let changed =
         part.changed + write::write_values(tx, id, &mut layer, values, u64::MAX)?.rows as u64;
     collections::put_layer(tx, id, &layer)?;
+
     if let Some(theirs) = part.theirs {
         move_base(tx, merge, layer.collection_id, theirs)?;
     }

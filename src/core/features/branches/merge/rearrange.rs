@@ -344,6 +344,7 @@ fn rename_by_merge(
         tx.delete(&Key::Collection(from.clone()));
         unnamed.push((entry, replication));
     }
+
     for ([from, to], (entry, replication)) in renames.iter().zip(unnamed) {
         let id = entry.collection_id;
         collections::require_free(tx, to)?;
@@ -352,6 +353,7 @@ fn rename_by_merge(
         if let Some(replication) = replication {
             tx.put(&Key::Replication(to.into()), &replication);
         }
+
         if log::log_row(tx, id)?.is_none() {
             log::append_to_log(tx, id, merge.common_entry(), None)?;
         }

@@ -287,6 +287,7 @@ fn compare_written(
     let comparison = compares.then(|| super::comparison(tx, merge, part, layer)).transpose()?;
     let bounds = merge.bounds_from(&Bytes::new());
     let mut comparing = comparison.as_ref().map(|comparison| (comparison, comparison.lookup(tx)));
+
     let mut written = Vec::new();
     let from = part.unseen_index;
     let from_key = part.unseen_key.clone();
@@ -296,11 +297,13 @@ fn compare_written(
         if merge.unchanged_since.is_some() {
             return Err(target_has_changed(part.shown(&key)).into());
         }
+
         if budget.is_spent() {
             part.unseen_index = index;
             part.unseen_key = key;
             return Ok((written, false));
         }
+
         let work_bytes = WorkBytes::default();
         let (difference, choice) = match &mut comparing {
             Some((comparison, lookup)) if bounds.contains(&key) => {
@@ -309,14 +312,17 @@ fn compare_written(
             _ => (None, None),
         };
         let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
+
         let staged = windows::staged_row(tx, part.target_layer, layer, &key)?;
         if staged.is_some() {
             refuse_loaded_key(merge, part, &key)?;
         }
+
         let bytes = work_bytes.get().max(staged.map_or(0, |row| row.read_bytes()));
         *budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
         written.push((key, value.map(|_| work_bytes.get()), choice));
     }
+
     if let Some((_, lookup)) = &comparing {
         *budget = budget.minus_bytes(tx.count_metadata(lookup.range_bytes));
     }

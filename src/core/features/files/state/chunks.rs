@@ -141,10 +141,12 @@ pub(super) fn add_chunks(tx: &mut Transaction<'_>, add: &AddChunks) -> Result<()
             tx.allow_overdraft(overdraft_for_packs(tx, &namespace)?);
         }
     }
+
     discard_uploads(tx, &add.discards)?;
     if let Some(pack) = &add.pack {
         add_pack(tx, pack, add)?;
     }
+
     for digest in &add.known {
         let mut row = take_known_chunk(tx, digest)?;
         claim_of(tx, &mut row, &add.namespace)?;
@@ -154,6 +156,7 @@ pub(super) fn add_chunks(tx: &mut Transaction<'_>, add: &AddChunks) -> Result<()
         }
         put_uploaded(tx, digest, row, &add.namespace);
     }
+
     for bytes in &add.lists {
         add_list(tx, bytes, &add.namespace)?;
     }
@@ -212,29 +215,34 @@ pub(super) fn sweep_chunks(
     let mut rows = 0;
     // Counts the swept chunks, and the children of the lists among them.
     let mut work = 0;
+
     for digest in expired_chunks(tx, sweep, tx.time(), SWEEP_ROWS_MAX)? {
         let mut row = take_chunk(tx, &digest)?.ok_or_else(miscounted)?;
         let reference = ChunkRef { digest: digest.clone(), size: row.size, level: row.level };
         let children =
             if reference.is_list() { list(tx, &reference)?.children() } else { Vec::new() };
         end_claims(tx, &mut row, &children, sweep)?;
+
         if row.has_expired(sweep, tx.time()) {
             delete_chunk(tx, digest, &row, &children)?;
             rows += 1;
         } else {
             put_chunk(tx, &digest, &row);
         }
+
         work += 1 + children.len();
         if work >= SWEEP_ROWS_MAX {
             break;
         }
     }
+
     // This comes after the sweep of chunks, so that no chunk outlives its charge.
     let work_left = SWEEP_ROWS_MAX.saturating_sub(work);
     for (namespace, digest) in expired_uploads(tx, sweep, tx.time(), work_left)? {
         refund_upload(tx, &namespace, &digest)?;
         work += 1;
     }
+
     tx.purged = Purged { rows, bytes: 0, done: work < SWEEP_ROWS_MAX };
     Ok(())
 }

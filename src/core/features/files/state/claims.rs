@@ -234,6 +234,7 @@ pub(super) fn end_claims(
     if closed.is_empty() {
         return Ok(());
     }
+
     for ChunkRef { digest, .. } in children {
         let mut child = take_chunk(tx, digest)?.ok_or_else(miscounted)?;
         for (namespace, claim) in &mut child.claims {

@@ -86,6 +86,7 @@ impl Search<'_> {
         if self.read_rows > PAGE_ROWS {
             return Ok(Some(after));
         }
+
         let mut options = ScanOptions { start: after.clone(), ..ScanOptions::default() };
         loop {
             let page = read::scan(self.view, collection, &options)?;
@@ -102,6 +103,7 @@ impl Search<'_> {
                     return Ok(Some(record.key));
                 }
             }
+
             if page.cursor.is_empty() {
                 return Ok(None);
             }

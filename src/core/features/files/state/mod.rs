@@ -102,6 +102,7 @@ fn drop_bucket(tx: &mut Transaction<'_>, bucket: &DropBucket) -> Result<(), Requ
     if names.len() > CLONES_PER_COMMAND_MAX {
         return Err(limit_reached("collections in one drop", CLONES_PER_COMMAND_MAX as u64).into());
     }
+
     let scopes = if is_whole {
         vec![Scope::from(&namespace)]
     } else {
@@ -113,6 +114,7 @@ fn drop_bucket(tx: &mut Transaction<'_>, bucket: &DropBucket) -> Result<(), Requ
             return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
         }
     }
+
     for name in names {
         clones::drop_collection(tx, &name, Dependants::Refuse, Disposal::Keep)?;
     }

@@ -49,6 +49,7 @@ pub(super) fn add_pack(
     let saved_bytes = |index: &[Extent]| index.iter().map(Extent::saved_bytes).sum::<u64>();
     let index = parse_index(&new.index)
         .ok_or_else(|| Failure::new(Code::InvalidArgument, "the index of a pack is malformed"))?;
+
     // After the deadline, nodes delete a pack that no row references.
     if id.deadline_ms < tx.time().monotonic_ms {
         return Err(too_late("storing the content has taken too long"));
@@ -56,6 +57,7 @@ pub(super) fn add_pack(
     if new.store.is_empty() && !is_quorum(&tx.state.conf_state.voters, &new.holders) {
         return Err(too_late("the voters have changed while the content was stored"));
     }
+
     let mut row = pack(tx, id)?.unwrap_or_else(|| PackRow {
         chunks: index.len() as u32,
         bytes: index.iter().map(|extent| extent.length).sum(),
@@ -64,6 +66,7 @@ pub(super) fn add_pack(
         store: new.store.clone(),
         ..PackRow::default()
     });
+
     let pack_id = id.to_bytes();
     let is_upload = add.replaces.is_empty();
     for Extent { chunk: ChunkRef { digest, size, .. }, offset, length } in index {
@@ -71,6 +74,7 @@ pub(super) fn add_pack(
         if is_upload && let Some(old) = &mut known {
             old.is_duplicate |= !old.namespaces.contains(&add.namespace);
         }
+
         let joins_pack = match &known {
             None if is_upload => true,
             // The chunk was deleted while the leader rewrote its pack, and must not be
@@ -81,6 +85,7 @@ pub(super) fn add_pack(
                 old.pack != pack_id && is_same_content && prefers_new_pack(tx, old, new, add)?
             }
         };
+
         if joins_pack && let Some(old) = &known {
             leave_pack(tx, old)?;
         }
@@ -91,6 +96,7 @@ pub(super) fn add_pack(
             chunk.saved_bytes = size - length;
             row.live_bytes += length;
         }
+
         if is_upload {
             claim_of(tx, &mut chunk, &add.namespace)?;
             charge_upload(tx, &Name::parse("namespace", &add.namespace)?, &digest, &chunk)?;
@@ -99,6 +105,7 @@ pub(super) fn add_pack(
             put_chunk(tx, &digest, &chunk);
         }
     }
+
     Ok(put_pack(tx, id, row)?)
 }
 

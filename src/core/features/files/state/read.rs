@@ -309,6 +309,7 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
             *counts.entry(Bytes::copy_from_slice(&chunk.digest)).or_default() += by;
         }
     };
+
     for (layer, _) in rows::layers().all(view)? {
         for chunks in
             rows::records(layer).map(view, |_, row| references(&rows::decode_record(row)?))
@@ -316,6 +317,7 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
             count(chunks?, 1);
         }
     }
+
     let mut is_queue_complete = true;
     for row in rows::chunks().rows(view) {
         let (digest, row) = row?;
@@ -328,6 +330,7 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
             is_queue_complete &= !row.claims.values().any(ChunkClaim::is_held);
             is_queue_complete &= rows::chunk_uses(&digest).first(view)?.is_none();
         }
+
         let chunk = ChunkRef { digest, size: row.size, level: row.level };
         if chunk.is_list() {
             count(list(view, &chunk)?.children(), 1);
@@ -336,6 +339,7 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
         }
         count(vec![chunk], -row.references.cast_signed());
     }
+
     let stored =
         packs(view, |_, _| true)?.into_iter().map(|(id, row)| (id.to_bytes(), row.live_bytes));
     let is_right = is_queue_complete && stored.eq(live) && counts.values().all(|count| *count == 0);

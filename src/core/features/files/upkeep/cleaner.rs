@@ -98,6 +98,7 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
     let view = host.state()?;
     let applied_ms = read::time(&*view)?.monotonic_ms;
     let now_ms = host.now().monotonic_ms;
+
     let mut needs_newer_commit_time = false;
     let mut unused = Vec::new();
     for id in found {
@@ -113,10 +114,12 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
         }
     }
     drop(view);
+
     // A listing may take days, and another cluster may have taken over since it began.
     if matches!(place, Place::Store(_)) && !unused.is_empty() {
         claim_store(packs, place).await?;
     }
+
     // If this node's state may be corrupt, a missing row proves nothing.
     let is_trusted = || host.live().doubt().is_none();
     let objects = packs.objects(place)?;
@@ -126,6 +129,7 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
             objects.delete(&id.to_string()).await?;
         }
     }
+
     if needs_newer_commit_time && is_trusted() {
         // Only an entry advances the commit time, so an idle cluster needs one that changes nothing.
         let empty = HoldPacks { node: host.id().0, ..HoldPacks::default() };

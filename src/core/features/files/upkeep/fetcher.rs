@@ -120,6 +120,7 @@ impl Fetcher {
         let mut result = Ok(());
         // Whether to report at the end that this new node has all packs, so that it may vote.
         let mut is_complete = is_last_of_join;
+
         while let Some(results) = fetched.next().await {
             let mut report = HoldPacks { node: node.0, ..HoldPacks::default() };
             let mut settled = Vec::new();
@@ -132,6 +133,7 @@ impl Fetcher {
                     settled.push(id);
                     continue;
                 };
+
                 // A pack that was deleted meanwhile is no longer needed.
                 let Some(row) = state::pack(&*packs.host.state()?, id)? else { continue };
                 if failure.code == Code::Corrupt {
@@ -156,6 +158,7 @@ impl Fetcher {
                 }
                 result = Err(failure);
             }
+
             let has_news =
                 !report.held.is_empty() || !report.lost.is_empty() || !report.corrupt.is_empty();
             if has_news {
@@ -164,10 +167,12 @@ impl Fetcher {
             } else if let Err(failure @ Failure { code: Code::DiskFull, .. }) = result {
                 return Err(failure);
             }
+
             for id in settled {
                 self.wanted.remove(&id);
             }
         }
+
         // The suspects that remain in this set are settled.
         packs.suspects().retain(|id| !suspects.contains(id));
         if is_complete {

@@ -172,6 +172,7 @@ impl Repacker {
     async fn rewrite(&self, group: Group) -> Result<(), Failure> {
         let view = self.packs.host.state()?;
         let store = group.packs[0].1.store.clone();
+
         let mut chunks = Vec::new();
         let mut replaces = Vec::new();
         let mut result = Ok(());
@@ -186,12 +187,14 @@ impl Repacker {
             } else {
                 self.packs.fetch_chunks(id, &row, is_live).await
             };
+
             match live {
                 Ok(live) => chunks.extend(live),
                 Err(failure) => result = result.and(Err(failure)),
             }
             replaces.push(id.to_bytes());
         }
+
         let mut seen = BTreeSet::new();
         chunks.retain(|chunk| seen.insert(chunk.reference.digest.clone()));
         if !chunks.is_empty() {

@@ -179,6 +179,7 @@ impl Replay<'_> {
             }
             return Ok(vec![self.restart_at(first_index)?]);
         };
+
         let position = if asked.is_initial { asked.index } else { asked.index.saturating_sub(1) };
         // This comes first: the old cluster, before a recovery, may have had an archive of which
         // this cluster knows nothing.
@@ -188,10 +189,12 @@ impl Replay<'_> {
             let restart = self.restart_at(common.min(position).max(self.hold.first_index))?;
             return Ok(vec![Page { lost_after: Some(lost.committed), ..restart }]);
         }
+
         // The receiver chooses only the position, and never a position before the first index.
         if position < self.hold.first_index {
             return Ok(vec![self.restart_at(self.hold.first_index)?]);
         }
+
         let FeedCursor { scope_id, prefix, with_content, with_previous, .. } =
             self.cursor_at(position)?;
         let cursor = FeedCursor { scope_id, prefix, with_content, with_previous, ..asked.clone() };

@@ -47,6 +47,7 @@ pub(super) fn bind_members(
     replication.catalog_hash = page.catalog_hash;
     let catalog = catalog_with_local_names(scope, page);
     replication.wanted.retain(|range| catalog.contains_key(&range.collection_id));
+
     for (id, source) in replication.bind_by_id(catalog) {
         if let Some(same_name) = replication.find_unbound(&source.name) {
             *same_name = source;
@@ -62,6 +63,7 @@ pub(super) fn bind_members(
             add_hidden_member(tx, scope, replication, source)?;
         }
     }
+
     // Readers have never seen a hidden member, so it can be removed before the next publication.
     let is_abandoned = |member: &mut Member| member.is_hidden && member.source_id() == 0;
     for member in replication.members.extract_if(.., is_abandoned) {

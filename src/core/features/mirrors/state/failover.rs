@@ -45,6 +45,7 @@ pub fn change_replication(
     if matches!(action, ReplicationAction::Promote | ReplicationAction::ForcePromote) {
         replication.require_files_to_promote(scope)?;
     }
+
     let phase = replication.phase();
     match action {
         ReplicationAction::Drop => return drop_replication(tx, scope, replication),
@@ -79,6 +80,7 @@ pub fn change_replication(
         ReplicationAction::Verify if can_verify(&replication) => replication.want_all(Kind::Verify),
         _ => return Err(explained(Refusal::WrongPhase)),
     }
+
     put_replication(tx, scope, replication)
 }
 

@@ -40,6 +40,7 @@ pub(super) fn freeze(
             }
         }
     }
+
     let old_members = std::mem::take(&mut replication.members);
     for (name, entry) in collections_of(tx, scope)? {
         let mut layer = tx.layer(entry.layer)?;
@@ -52,6 +53,7 @@ pub(super) fn freeze(
             tx.time(),
         )?;
         collections::put_layer(tx, entry.layer, &layer)?;
+
         // A collection that was a member before keeps what is known about its source.
         let old_member = old_members.iter().find(|member| member.layer == entry.layer);
         let old_source = old_member.and_then(|member| member.source.clone()).unwrap_or_default();

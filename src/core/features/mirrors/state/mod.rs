@@ -192,6 +192,7 @@ pub fn set_remote(
     if new.endpoints.is_empty() {
         return remove_remote(tx, name);
     }
+
     let view = &tx.rows;
     let key = Key::Remote(name.clone());
     let known = rows::message::<v1::Remote>(view, &key)?;
@@ -202,6 +203,7 @@ pub fn set_remote(
         let message = format!("the remote {name} was replaced or removed meanwhile");
         return Err(Failure::new(Code::ConditionFailed, message).into());
     }
+
     match known {
         Some(known) if !replace && known != *new => {
             let failure = Failure::new(Code::AlreadyExists, format!("there is a remote {name}"));

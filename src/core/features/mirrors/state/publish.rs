@@ -41,15 +41,18 @@ pub(super) fn publish(
     time: CommitTime,
 ) -> Result<(), RequestError> {
     require_quota_to_publish(tx, scope, replication, time)?;
+
     let members_before = replication.members.len();
     let renamed = publish_names(tx, scope, replication)?;
     let mut has_changes = replication.members.len() < members_before || !renamed.is_empty();
+
     let phase = replication.phase();
     for member in &mut replication.members {
         let mut layer = tx.layer(member.layer)?;
         let has_new_settings = adopt_settings(&mut layer, member);
         let is_changed = has_staged_rows(&layer) || member.is_hidden || has_new_settings;
         has_changes |= is_changed;
+
         if !phase.is_mirror() {
             watermarks::thaw(tx, member.layer, &mut layer)?;
         } else if is_changed || may_expire(&layer) {
@@ -58,6 +61,7 @@ pub(super) fn publish(
         } else {
             continue;
         }
+
         if member.is_hidden {
             reveal_member(tx, scope, member, layer)?;
         } else {
@@ -69,6 +73,7 @@ pub(super) fn publish(
             }
         }
     }
+
     // A whole namespace needs no check: it equals its source, which has done this check.
     if has_changes && scope.name.is_some() {
         prefixes::require_one_place(tx, scope)?;
@@ -132,6 +137,7 @@ fn publish_names(
         let name = catalog::current_name(tx, id)?;
         let name =
             name.ok_or_else(|| StateError::corrupt("a member of a replication has no name"))?;
+
         let is_dropped_at_source = member.source_id() == 0;
         if is_dropped_at_source {
             let must_stay = must_keep_tags(replication) && has_tags(tx, &name)?;
@@ -147,8 +153,10 @@ fn publish_names(
             tx.delete(&Key::Collection(name));
         }
     }
+
     keep_tagged(tx, scope, replication, &tagged)?;
     replication.members.retain(|member| member.source_id() > 0);
+
     // Two collections may swap their names, so all old names are deleted first.
     for (name, entry) in &renamed {
         collections::put_name(tx, name, entry)?;

@@ -169,6 +169,7 @@ pub fn start_push(
 ) -> Result<(), RequestError> {
     // This fails if there is no such remote.
     remote(tx, target.remote.as_str())?;
+
     let resynchronises = options.overwrite > 0;
     let mut row = PushRow {
         scope_id: catalog::scope_id(tx, &options.source.parse()?)?,
@@ -178,6 +179,7 @@ pub fn start_push(
         options: Some(options),
         ..PushRow::default()
     };
+
     match find_push(tx, target)? {
         Some(old) if old.is_mirror() => {
             let had_hold = old.hold.is_some();
@@ -203,6 +205,7 @@ pub fn start_push(
         }
         _ => {}
     }
+
     tx.put_message(&Key::Push(target.clone()), &row);
     Ok(())
 }

@@ -131,6 +131,7 @@ pub(super) fn receive(
     let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
     validate(scope, &page, has_catalog)?;
     replication.require_sender(scope, &page)?;
+
     // Only the cursor of a watch has a prefix.
     let has_prefix = page.cursor.as_ref().is_some_and(|cursor| !cursor.prefix.is_empty());
     if has_prefix {
@@ -142,11 +143,13 @@ pub(super) fn receive(
     if replication.is_archive() && !page.only_adds() {
         return Err(malformed().into());
     }
+
     replication.failure = None;
     replication.contact_ms = tx.time().assumed_ms;
     if replication.phase().is_promoted() {
         return receive_fence(tx, scope, replication, &page);
     }
+
     // A page has a lineage only if the source is not in the epoch that the request named.
     let is_first_contact = replication.lineage.is_empty();
     let has_lineage = !page.lineage.is_empty();
@@ -162,6 +165,7 @@ pub(super) fn receive(
         // promoted would be in a later epoch, and would have sent its lineage.
         return Err(diverged(tx, scope));
     }
+
     // Only the first page of an answer has the catalog. If that page was not applied, the
     // replication cannot interpret the later ones.
     let knows_catalog = has_catalog || page.catalog_hash == replication.catalog_hash;
@@ -169,6 +173,7 @@ pub(super) fn receive(
         let message = "the page does not continue the last one";
         return Err(Failure::new(Code::ConditionFailed, message).into());
     }
+
     // The source was recovered, and this may be the only copy of its last writes. The sender of
     // a one-time push may lack the permission to create a clone, and replaces the content on
     // purpose.
@@ -177,6 +182,7 @@ pub(super) fn receive(
         replication.lost = clone_lost(tx, scope)?.to_string();
         replication.changed_index = 0;
     }
+
     // The node that has received a pushed page does not know how long it was in flight.
     let age_ms = if replication.is_pushed_mirror() {
         tx.time().assumed_ms.saturating_sub(page.read_ms)
@@ -216,24 +222,29 @@ fn apply_page(
     };
     let offset = *replication.offset.get_or_insert_with(|| offset_from(tx, source_time));
     let time = offset.commit_time(source_time, page.unix_ms);
+
     if page.catalog_hash != replication.catalog_hash {
         bind_members(tx, scope, replication, page)?;
     }
     let layers = replication.layers_by_source_id();
     replication.want_invalidated(&layers, page);
+
     let wanted_before = replication.wanted.len();
     stage_rows(tx, replication, &layers, page)?;
     compare_sums(tx, replication, &layers, page, time)?;
     let comparisons =
         (page.invalidated.len() + page.ranges.len()) * wanted_before.max(replication.wanted.len());
     tx.work_bytes.add(comparisons * COMPARISON_COST_BYTES);
+
     want_own_changes(tx, scope, replication)?;
     if replication.is_archive() {
         // An archive differs from its source on purpose, and gets all records through the feed.
         replication.wanted.clear();
     }
+
     replication.note_position(page);
     replication.source_file_bytes = page.source_file_bytes;
+
     // Ranges of the last kind, `Verify`, are a periodic check that does not delay a
     // publication.
     let is_complete = page.caught_up && !replication.wants_before(Kind::Verify);

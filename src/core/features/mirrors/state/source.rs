@@ -142,6 +142,7 @@ fn slot_commands(
     // before that.
     let interval_ms =
         if lag_ms_max > 0 { SLOT_INTERVAL_MS.min(lag_ms_max / 8) } else { SLOT_INTERVAL_MS };
+
     let mut commands = Vec::new();
     if let Some(slot) = rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
         let is_for_other_collection = slot.collection_id != cursor_after(view, &scope, 0)?.scope_id;
@@ -155,6 +156,7 @@ fn slot_commands(
             return Ok(Vec::new());
         }
     }
+
     // The slot stays at the receiver's published content, not at its cursor. If the receiver is promoted
     // by force, this cluster needs its own changes since that content in order to become a mirror.
     let index = match (request.published_index, &request.cursor) {
@@ -223,12 +225,14 @@ pub fn read_pushed_pages(
     let is_fenced = is_same_epoch && phase.is_fenced_for(&request.slot);
     // A receiver that expects another epoch, or none, is told all epochs.
     let lineage = if is_same_epoch { Vec::new() } else { replication.lineage.clone() };
+
     if request.fence_only {
         // The receiver was promoted by force, and only asks whether the writes here have stopped.
         let is_followed = follows_receiver(view, &scope, request)?;
         let is_fenced = is_fenced || is_followed || (is_same_epoch && phase.is_fenced_by_hand());
         return Ok(vec![Page { lineage, is_fenced, ..Page::default() }]);
     }
+
     let mut source = Source {
         view,
         request,
@@ -246,16 +250,19 @@ pub fn read_pushed_pages(
         },
         scope,
     };
+
     let catalog = source.read_catalog()?;
     if request.epoch.is_some() && !is_same_epoch {
         return Ok(vec![Page { lineage, ..Page::default() }]);
     }
+
     let mut pages = match hold {
         Some(hold) => {
             Replay { view, scope: source.scope, hold, header: source.header }.read(request)?
         }
         None => source.read()?,
     };
+
     pages[0].lineage = lineage;
     if pages[0].catalog_hash != request.catalog_hash {
         pages[0].catalog = catalog;
@@ -351,9 +358,11 @@ impl Source<'_> {
         let mut has_mirror = is_mirror(self.view, &self.scope)?;
         self.header.last_fence =
             rows::required::<Counters>(self.view, &Key::Counters)?.last_fence.max(index);
+
         for (name, entry) in collections_of(self.view, &self.scope)? {
             let layer = catalog::layer(self.view, entry.layer)?;
             has_mirror |= layer.frozen.is_some_and(|frozen| frozen.reason == FreezeReason::Mirror);
+
             let mut read_view =
                 ReadView { time, ..ReadView::published(entry.layer, &layer, index, time) };
             if self.request.revision.is_some() {
@@ -364,17 +373,20 @@ impl Source<'_> {
                 time = read_view.time;
             }
             self.collections.insert(entry.collection_id, read_view);
+
             if self.header.has_ended
                 && let Some(left_ms) = longest_lock_ms(self.view, &name, now)?
             {
                 self.header.locks.push(HeldLocks { collection_id: entry.collection_id, left_ms });
             }
+
             self.header.source_records += layer.published_counts().records;
             self.header.source_bytes += layer.published_counts().bytes;
             if !self.request.without_files {
                 self.header.source_file_bytes =
                     self.header.source_file_bytes.saturating_add(estimate_file_bytes(&layer));
             }
+
             catalog.push(SourceCollection {
                 collection_id: entry.collection_id,
                 name: name.name.to_string(),
@@ -382,6 +394,7 @@ impl Source<'_> {
                 begins_empty: false,
             });
         }
+
         if has_mirror && self.request.is_mirror {
             let message = format!("the source {} is a mirror itself, or contains one", self.scope);
             return Err(refused(
@@ -389,6 +402,7 @@ impl Source<'_> {
                 "run `ratoon mirror create` with the cluster that accepts the writes",
             ));
         }
+
         let header = &mut self.header;
         header.catalog_hash = catalog_hash(&catalog);
         header.index = index;

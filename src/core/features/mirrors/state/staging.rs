@@ -130,10 +130,12 @@ fn add_deletions(
 ) -> Result<(), RequestError> {
     let rows = page_size(page.page_bytes).rows * COPY_READS_PER_ROW;
     let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX / 2 };
+
     for range in page.ranges.iter().flat_map(|sent| &sent.range) {
         if range.kind() != Kind::Copy || !replication.awaits(range) {
             continue;
         }
+
         let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
         let staged = staged_view(tx, id, BEFORE_EXPIRY)?;
         let values = values.entry(id).or_default();
@@ -147,6 +149,7 @@ fn add_deletions(
         };
         budget_left = budget_left.minus(work);
         tx.work_bytes.add(work.bytes as usize);
+
         advance(&mut replication.wanted, range);
         if let Some(start) = rest {
             let kind = Kind::Compare.into();
@@ -177,6 +180,7 @@ pub(super) fn compare_sums(
     let rows = page_size(page.page_bytes).rows * SUM_READS_PER_ROW;
     let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
     let offset = replication.offset.unwrap_or_default();
+
     for sent in &page.ranges {
         let Some(range) = sent.range.as_ref().filter(|range| range.kind() != Kind::Copy) else {
             continue;
@@ -184,12 +188,14 @@ pub(super) fn compare_sums(
         if !has_budget(budget_left) || !replication.is_ready_to_compare(range) {
             continue;
         }
+
         let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
         let staged = staged_view(tx, id, range.sum_time(time, offset))?;
         let mut sum = RangeSum::default();
         let read = range.read(tx, &staged, budget_left, |record| sum.add(&record, offset))?;
         budget_left = budget_left.minus(read.work);
         tx.work_bytes.add(read.work.bytes as usize);
+
         let has_read_all = read.rest.is_none();
         advance(&mut replication.wanted, range);
         if !has_read_all || sum.finish() != sent.sum {
@@ -214,6 +220,7 @@ pub(super) fn want_own_changes(
     if !is_due {
         return Ok(());
     }
+
     let Some(cursor) = replication.tail.take() else { return Ok(()) };
     let is_latest = true;
     let page = match feed(tx, scope, &cursor, is_latest, TAIL_SIZE) {
@@ -225,11 +232,13 @@ pub(super) fn want_own_changes(
         }
         Err(error) => return Err(error),
     };
+
     // Maps the local id of each collection to its id at the source.
     let mut source_ids = BTreeMap::new();
     for member in replication.members.iter().filter(|member| member.source_id() > 0) {
         source_ids.insert(tx.layer(member.layer)?.collection_id, member.source_id());
     }
+
     for event in page.events {
         let Some(id) = source_ids.get(&event.collection_id) else { continue };
         let (kind, end) = match event.kind {
@@ -241,6 +250,7 @@ pub(super) fn want_own_changes(
         let range = WantedRange { start: event.key, end, ..WantedRange::whole(kind, *id) };
         want(&mut replication.wanted, range);
     }
+
     replication.tail = (!page.caught_up).then_some(page.cursor);
     // A slot has kept these changes from being deleted. They are all read now.
     if page.caught_up

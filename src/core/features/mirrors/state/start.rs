@@ -121,10 +121,12 @@ fn is_replaced(
         // No records can be lost. Only a replication that is still running keeps its state.
         return Ok(overwrite > 0 || !replication.is_read_only());
     }
+
     let id = catalog::scope_id(tx, scope)?;
     if overwrite == id {
         return Ok(true);
     }
+
     let refusal = |code, problem: &str| overwrite_refusal(scope, replication, id, code, problem);
     if overwrite > 0 {
         return Err(refusal(Code::AlreadyExists, &format!("does not have the id {overwrite}")));
@@ -135,6 +137,7 @@ fn is_replaced(
     if replication.is_read_only() {
         return Ok(false);
     }
+
     // A writable scope can only continue an earlier copy, and only if it was not written since.
     let (Phase::Copy, Some(published)) = (replication.phase(), &replication.published) else {
         return Err(refusal(Code::AlreadyExists, "exists already, and accepts writes"));

@@ -87,6 +87,7 @@ pub fn next_request(
     if !replication.is_active() {
         return Ok((status, None));
     }
+
     let options = replication.options.clone().unwrap_or_default();
     let is_fencing = replication.phase().is_fencing();
     let fence_only = !replication.phase().is_receiving();
@@ -95,6 +96,7 @@ pub fn next_request(
     let mut newest_first = replication.lineage.iter().rev();
     let epoch = if fence_only { newest_first.nth(1) } else { newest_first.next() };
     let published = replication.published_in_epoch().unwrap_or_default();
+
     let request = PageRequest {
         scope: options.source,
         slot: status.watch.clone(),
@@ -286,6 +288,7 @@ fn describe(
     let is_idle = published.is_recent(now) && published.source_index == replication.contact_index;
     let lag_ms = if is_idle { published.age_ms } else { published.age_at(now) };
     let verified_ago_ms = now.assumed_ms.saturating_sub(replication.verified_ms);
+
     Ok(v1::Replication {
         scope: scope.to_string(),
         remote: options.remote,
@@ -348,6 +351,7 @@ pub fn require_fresh(
         // A collection that accepts writes always has the newest content.
         return Ok(());
     }
+
     let Some(published) = replication.as_ref().and_then(Replication::published_in_epoch) else {
         if is_writable {
             return Err(
@@ -357,6 +361,7 @@ pub fn require_fresh(
         let message = format!("{name} has no content of the cluster that accepts the writes");
         return Err(mirror_behind(message));
     };
+
     match revision {
         Revision::SourceIndex(index) => require_source_index(name, &published, *index),
         Revision::Within(age_ms_max) => {

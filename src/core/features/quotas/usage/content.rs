@@ -84,6 +84,7 @@ impl<'a> Content<'a> {
             parts.iter_mut().filter(|part| part.layer.stored.file_bytes > 0).collect();
         let named =
             parts.iter().map(|part| self.read_layer(part)).collect::<Result<Vec<_>, _>>()?;
+
         let newest = named
             .iter()
             .map(|named| self.count(&named.newest, named.hides_duplicates))
@@ -92,6 +93,7 @@ impl<'a> Content<'a> {
             .iter()
             .map(|named| self.count(&named.older, named.hides_duplicates))
             .collect::<Result<Vec<_>, _>>()?;
+
         let mut unused_bytes = self.storage.bytes;
         // The sizes of the files for which the budget has not sufficed.
         let mut unread = Vec::new();
@@ -108,6 +110,7 @@ impl<'a> Content<'a> {
                     .saturating_sub(newest.total().saturating_add(older.total())),
             );
         }
+
         let all_unread = unread.iter().copied().fold(0, u64::saturating_add);
         let live_bytes = unused_bytes.saturating_sub(self.storage.dead_bytes).min(all_unread);
         for (part, unread) in parts.iter_mut().zip(unread).filter(|(_, unread)| *unread > 0) {
@@ -135,9 +138,11 @@ impl<'a> Content<'a> {
             ranges,
         };
         let deletions = RangeDeletionMap::of(self.view, &whole)?;
+
         let mut named = Named { hides_duplicates: part.hides_duplicates, ..Named::default() };
         let mut last_key = Bytes::new();
         let mut found_bytes = 0_u64;
+
         // A large layer with few files must leave some of the budget to the others.
         let reserved_bytes = self.budget_bytes / 2;
         for row in versions(self.view, &rows::records(part.id)) {
@@ -145,11 +150,13 @@ impl<'a> Content<'a> {
             let deleted_at = deletions.over(&key, whole.max_version);
             let is_deleted = part.layer.closed_at.is_some()
                 || deleted_at.is_some_and(|index| index > version.index);
+
             found_bytes = found_bytes.saturating_add(content_bytes(&version.chunks));
             let chunks =
                 if key == last_key || is_deleted { &mut named.older } else { &mut named.newest };
             chunks.extend(version.chunks);
             last_key = key;
+
             self.spend(version.bytes);
             if found_bytes >= part.layer.stored.file_bytes || self.budget_bytes <= reserved_bytes {
                 break;

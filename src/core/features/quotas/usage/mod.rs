@@ -74,6 +74,7 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
     add_sources_of_clones(&mut parts);
     let is_wanted = |namespace: &Name| options.namespace.is_none_or(|wanted| wanted == namespace);
     parts.retain(|part| is_wanted(&part.name.namespace));
+
     let mut collections = Vec::new();
     for (used, parts) in by_collection(&parts) {
         if is_listed(view, options.client, parts[0])? {
@@ -82,6 +83,7 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
     }
     let omitted_collections = collections.len().saturating_sub(COLLECTIONS_LISTED_MAX) as u64;
     collections.truncate(COLLECTIONS_LISTED_MAX);
+
     let slots = rows::slots().all(view)?;
     let describe = |(used, parts): (UsedBytes, Vec<&Part>)| {
         Ok(v1::CollectionUsage {
@@ -98,6 +100,7 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
             is_estimate: parts.iter().any(|part| part.is_estimate),
         })
     };
+
     let sees_node = options.namespace.is_none() && options.client.require_operate().is_ok();
     let node = v1::NodeUsage {
         metadata_bytes: metadata_bytes(view)?,

@@ -329,6 +329,7 @@ fn read_feed(
     {
         return Err(invalid("is malformed").into());
     }
+
     // The refusal must be temporary, so that the reader fails over to the cluster that has taken
     // over.
     let epoch = gaps::current(view)?;
@@ -336,6 +337,7 @@ fn read_feed(
         let message = format!("this cluster was taken over by that of epoch {}", cursor.epoch);
         return Err(Failure::new(Code::Unavailable, message).hint("stop its nodes").into());
     }
+
     // This replica must not be behind the replica that sent the previous page.
     let applied = require_applied(view, cursor.read_at())?;
     if let Some(gap) = gaps::gap_at(view, cursor.read_at())? {
@@ -352,6 +354,7 @@ fn read_feed(
             "if its cluster was started from old disks, the reader has changes that it has lost";
         return Err(Failure::new(Code::Diverged, message).hint(hint).into());
     }
+
     reader::read_page(
         view,
         scope,

@@ -83,8 +83,10 @@ pub fn read_page(
         catalog_rows: 0,
         setup_bytes: 0,
     };
+
     let caught_up = reader.read(spans)? == Progress::Finished;
     reader.complete_last_event();
+
     let cost_bytes = SCAN_PAGE_READ_BYTES_MAX - reader.reads_left.bytes
         + (reader.catalog_rows * ROW_COST_BYTES) as u64
         + reader.range_bytes();
@@ -150,6 +152,7 @@ impl Reader<'_> {
         self.catalog_rows = event_rows + spans.len() * ROWS_READ_PER_EVENT;
         let layers: Vec<_> =
             spans.iter().map(|span| self.layer_of(span)).collect::<Result<_, _>>()?;
+
         // Has one entry for each unfinished span: the next index at which it has something to
         // report, its collection, and its position in `spans`.
         let mut queue = BTreeSet::new();
@@ -166,14 +169,17 @@ impl Reader<'_> {
             );
             all_pending.push(pending);
         }
+
         // The feed of a dropped namespace reports only the drops: its name may have a new owner already.
         if queue.iter().any(|(_, _, number)| layers[*number].is_some()) {
             catalog::require_namespace(self.view, &self.scope.namespace)?;
         }
+
         while let Some((index, collection_id, number)) = queue.pop_first() {
             let span = &spans[number];
             let layer = &layers[number];
             let pending = &mut all_pending[number];
+
             let position = (self.cursor.index, self.cursor.collection_id);
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
@@ -181,15 +187,18 @@ impl Reader<'_> {
                     return Ok(Progress::PageFull);
                 }
             }
+
             let is_already_sent = (index, collection_id) < position;
             if !is_already_sent && self.read_commit(span, layer, pending)? == Progress::PageFull {
                 return Ok(Progress::PageFull);
             }
+
             if pending.commit == Some(index) {
                 pending.commit = self.next_commit(span, layer, index + 1)?;
             }
             queue.extend(pending.next_index().map(|index| (index, collection_id, number)));
         }
+
         self.move_to(self.applied.index + 1, 0);
         Ok(Progress::Finished)
     }
@@ -328,6 +337,7 @@ impl Reader<'_> {
         if !concerns_prefix(&change, &key, &self.cursor.prefix) {
             return Ok(None);
         }
+
         let index = self.cursor.index;
         if !self.is_latest && version < index && layer.changes.first_watermark > 0 {
             // A replication can stage a key several times. No reader has seen the earlier values.
@@ -336,6 +346,7 @@ impl Reader<'_> {
                 return Ok(None);
             }
         }
+
         let value = match change {
             Change::DeleteRange { end } => {
                 let end = end.unwrap_or_default().into();
@@ -353,6 +364,7 @@ impl Reader<'_> {
             Change::Put => Some(self.written_value(span, layer, &key, version)?),
             Change::Delete => None,
         };
+
         let mut event = match value {
             Some(value) if self.is_published_too_late(span, layer, &value)? => {
                 span.event(Kind::Expire, index, key, None)
@@ -434,11 +446,13 @@ impl Reader<'_> {
             readable_at(self.view, span.layer, layer, index)?
                 .ok_or_else(|| self.gap(layer.gc_horizon.index))?
         };
+
         let start = self.cursor.key.clone();
         let prefix = self.cursor.prefix.clone();
         let keys = Keys { start, prefix, ..Keys::default() };
         let mut records = MergeIterator::new(self.view, &read_view, &keys, false, self.reads_left)?;
         self.setup_bytes += records.setup_bytes();
+
         loop {
             match records.next()? {
                 Next::Record(record) => {
@@ -457,6 +471,7 @@ impl Reader<'_> {
                 Next::End => break,
             }
         }
+
         self.reads_left = self.reads_left.minus(records.spent);
         Ok(Progress::Finished)
     }
@@ -556,6 +571,7 @@ impl<'a> Reader<'a> {
                 return Ok(Progress::PageFull);
             }
             self.reads_left.rows -= 1;
+
             let key = &candidate.position.key;
             // If the time of a mirror goes back, a deadline passes again.
             let is_repeated =
@@ -566,6 +582,7 @@ impl<'a> Reader<'a> {
             {
                 continue;
             }
+
             let mut event = span.event(Kind::Expire, index, key.clone(), None);
             if candidate.is_revived {
                 let Some(value) = self.revived_value(span, layer, &candidate)? else { continue };
@@ -575,6 +592,7 @@ impl<'a> Reader<'a> {
                 let before = before.ok_or_else(|| self.gap(layer.gc_horizon.index))?;
                 event.previous = self.lookup.value(&before, key)?;
             }
+
             let progress = self.push(event);
             if progress == Progress::PageFull {
                 return Ok(Progress::PageFull);

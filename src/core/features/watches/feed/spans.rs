@@ -76,6 +76,7 @@ impl Spans {
         if trimmed_to >= from {
             return Err(gap(scope, cursor, trimmed_to));
         }
+
         let first_span = |id, place: &Placement| Span::new(id, cursor.index, first_kind, place);
         let mut spans: BTreeMap<CollectionId, Vec<Span>> = BTreeMap::new();
         let mut event_rows = 0;
@@ -83,6 +84,7 @@ impl Spans {
         for row in events.rows(view) {
             let ((index, id), CollectionEvent { before, after, is_empty, is_purged }) = row?;
             event_rows += 1;
+
             // The `scope_id` of a namespace is 0.
             let is_watched = cursor.scope_id == 0 || cursor.scope_id == id;
             let is_in_scope =
@@ -92,6 +94,7 @@ impl Spans {
             let Some((kind, place)) = classify(before.as_ref(), after.as_ref(), is_empty) else {
                 continue;
             };
+
             // A collection that was in the scope before its first event has a span up to that event.
             let earlier = before.iter().map(|before| first_span(id, before));
             let of_collection = spans.entry(id).or_insert_with(|| earlier.collect());
@@ -100,6 +103,7 @@ impl Spans {
                 of_collection.iter_mut().for_each(|span| span.is_purged = true);
             }
         }
+
         for (id, place) in current_places(view, scope, cursor)? {
             let all = spans.entry(id).or_insert_with(|| vec![first_span(id, &place)]);
             // A collection may have left the scope and returned. Its spans from before it left are
@@ -108,6 +112,7 @@ impl Spans {
                 span.is_current = span.layer == place.layer;
             }
         }
+
         if spans.is_empty() {
             catalog::require_namespace(view, &scope.namespace)?;
             if scope.name.is_some() {
