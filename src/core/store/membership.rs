@@ -29,11 +29,13 @@ pub fn change_membership(
     if context.is_empty() {
         return Ok(Ok(()));
     }
+
     let request = match apply::open(tx, context)? {
         Ok(Some((request, _))) => request,
         Ok(None) => return Ok(Ok(())),
         Err(failure) => return Ok(Err(failure)),
     };
+
     let PlannedRequest { client, plan, .. } = request;
     let changed = match plan.effect {
         Effect::Membership(MembershipChange::AddLearner(node)) => {
@@ -41,10 +43,7 @@ pub fn change_membership(
             add_learner(tx, node, &before)
         }
         Effect::Membership(MembershipChange::Promote(node)) => {
-            match tx.state.nodes.contains_key(&node) {
-                true => Ok(()),
-                false => Err(node_not_found(node)),
-            }
+            if tx.state.nodes.contains_key(&node) { Ok(()) } else { Err(node_not_found(node)) }
         }
         Effect::Membership(MembershipChange::Remove(node)) => {
             keyring::remove_node_keys(tx, node)?;
@@ -55,6 +54,7 @@ pub fn change_membership(
             "a conf change contains a command that is not a membership change",
         )),
     };
+
     if let (Ok(()), Some(audit)) = (&changed, plan.rules.audit) {
         // The node that received the request has checked the permissions. Raft has made the
         // change anyway.

@@ -141,6 +141,7 @@ fn sources(
             ids.insert(id);
         }
     }
+
     let mut sources = Vec::new();
     for id in ids {
         let Some(name) = name_at(tx, id, index, namespace)? else { continue };
@@ -152,9 +153,11 @@ fn sources(
                 .hint("clone its collections one by one, all at the same index")
                 .into());
         }
-        let read_view = match index == tx.index() {
-            true => current_read_view(tx, id)?,
-            false => read_view_at(tx, &name, id, index)?,
+
+        let read_view = if index == tx.index() {
+            current_read_view(tx, id)?
+        } else {
+            read_view_at(tx, &name, id, index)?
         };
         sources.push(source(tx, id, name, read_view)?);
     }
@@ -255,6 +258,7 @@ fn create_over(
 ) -> Result<CollectionId, RequestError> {
     let Source { read_view, .. } = source;
     ahead::require_no_revival(tx, &source.name, read_view)?;
+
     let since = tx.time().since(read_view.time);
     let mut below = Vec::with_capacity(read_view.layers.len());
     let mut counts = source.counts.unwrap_or(Counts { inexact: true, ..Counts::default() });
@@ -268,6 +272,7 @@ fn create_over(
         counts.inexact |= stored.next_expiry.is_some() || stored.retained > 0 || row.pass.is_some();
         below.push(LayerRef { shift: layer.shift.after(since), ..*layer });
     }
+
     if below.len() > CLONE_DEPTH_MAX {
         let message = format!(
             "the clone would read through {} layers, the limit is {CLONE_DEPTH_MAX}",
@@ -275,6 +280,7 @@ fn create_over(
         );
         return Err(Failure::new(Code::DepthExceeded, message).into());
     }
+
     let id = new_id(tx)?;
     for layer in &below {
         retain(tx, layer.layer, layer.max_version, RetainedBy::Layer(id), &source.name)?;
@@ -286,6 +292,7 @@ fn create_over(
     {
         publications::put_adoption(tx, id, adoption);
     }
+
     times::put_arrival(tx, id)?;
     let layer = Layer { below, counts, ..new_layer(tx, id, settings) };
     put_collection(tx, target, id, &layer, origin)?;
@@ -333,6 +340,7 @@ pub fn drop_with_dependants(
                 );
             }
         }
+
         // A clone may be in a namespace in which the client has fewer permissions.
         if let Some(client) = &tx.client {
             client.require_indirect(
@@ -341,6 +349,7 @@ pub fn drop_with_dependants(
                 "the namespace of a clone",
             )?;
         }
+
         require_idle(&name, &tx.layer(entry.layer)?)?;
         hooks::check(tx, Proposal::GiveUpName(&name, entry.collection_id))?;
         drop_one(tx, &name, entry)?;

@@ -338,12 +338,14 @@ impl Planner {
                 }
                 Inspection::RoundEnded => {}
             }
+
             let round = std::mem::take(&mut self.round);
             self.last_layer = None;
             self.superseded = round.superseded;
             if !round.was_interrupted {
                 self.busy.ids.clear();
             }
+
             if inspector.is_time_step_due(&round) {
                 return Ok(Some(Step::Time));
             }
@@ -531,10 +533,10 @@ impl Inspector<'_> {
         let start = position(id, &pass.next_key, pass.next_above);
         let left = KeyRange { start, ..rows::records(id) };
         let has_records = versions(self.view, &left).next().transpose()?.is_some();
-        match !has_records && first_to_trim(self.view, id, layer)?.is_some() {
-            true => self.trim_changes(id, layer, Index::MAX),
-            false => self.purge(id, &[], &pass.next_key, pass.next_above),
+        if !has_records && first_to_trim(self.view, id, layer)?.is_some() {
+            return self.trim_changes(id, layer, Index::MAX);
         }
+        self.purge(id, &[], &pass.next_key, pass.next_above)
     }
 
     fn is_pass_due(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<bool, StateError> {
@@ -542,6 +544,7 @@ impl Inspector<'_> {
         if elapsed_ms < PASS_INTERVAL_MS_MIN {
             return Ok(false);
         }
+
         match layer.closed_at {
             // Until the layer's end is below the horizon, nothing more is superseded; then
             // everything is.
@@ -554,16 +557,19 @@ impl Inspector<'_> {
             }
             None => {}
         }
+
         if layer.copies.have_begun() {
             // Copies of a cancelled or failed materialization.
             return Ok(true);
         }
+
         let horizon = expiries::for_all_readers(self.view, id, layer, horizon)?;
         let stored = &layer.stored;
         // Nothing was written below the horizon, so nothing is superseded there.
         if elapsed_ms < interval_ms(layer) || stored.first_write >= horizon.index {
             return Ok(false);
         }
+
         let delay_ms = stored.versions / PASS_UNCOUNTED_ROWS_PER_MS;
         if stored.superseded > 0 && stored.superseded * SUPERFLUOUS_SHARE >= stored.versions {
             return Ok(elapsed_ms >= delay_ms.min(PASS_DELAY_MS_MAX));
@@ -571,6 +577,7 @@ impl Inspector<'_> {
         if elapsed_ms < delay_ms {
             return Ok(false);
         }
+
         // One superseded version among many may be a large file.
         if stored.superseded > 0 && is_space_scarce(self.view, layer.collection_id)? {
             return Ok(true);
@@ -608,9 +615,11 @@ impl Inspector<'_> {
         let left = KeyRange { start: position(id, from, above), ..rows::records(id) };
         let from = Bytes::copy_from_slice(from);
         let mut purge = Purge { layer: id, from, to: Bytes::new(), to_above: 0 };
+
         let layers = below.to_vec();
         let below = ReadView { index: Index::MAX, time: BEFORE_EXPIRY, layers };
         let mut lookup = Lookup::new(self.view);
+
         let mut rows = 0;
         let mut bytes = 0;
         let mut first_key = None;
@@ -625,6 +634,7 @@ impl Inspector<'_> {
                 purge.to = key;
                 break;
             }
+
             rows += 1;
             bytes += row_bytes;
             if !below.layers.is_empty() && (version.is_tombstone || version.expires.is_some()) {
@@ -632,6 +642,7 @@ impl Inspector<'_> {
                 rows += below.layers.len();
                 bytes += found.map_or(0, |found| found.taken as u64);
             }
+
             first_key.get_or_insert(key);
             last_index = version.index;
         }

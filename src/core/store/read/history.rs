@@ -99,10 +99,12 @@ pub fn history(
     let is_first = options.cursor.is_empty();
     let revision = if is_first { &options.revision } else { &Revision::Now };
     let (collection_id, read_view) = resolve(view, collection, revision)?;
-    let HistoryCursor { below, mut oldest } = match is_first {
-        true => HistoryCursor { below: Index::MAX, oldest: Vec::new() },
-        false => HistoryCursor::decode(&options.cursor, collection_id)?,
+    let HistoryCursor { below, mut oldest } = if is_first {
+        HistoryCursor { below: Index::MAX, oldest: Vec::new() }
+    } else {
+        HistoryCursor::decode(&options.cursor, collection_id)?
     };
+
     let spans = layer_spans(view, collection_id, read_view.clone())?;
     let oldest_layers = spans.last().map_or(&[][..], |span| &span.layers);
     let mut reader = HistoryReader {
@@ -116,14 +118,17 @@ pub fn history(
         bytes: 0,
         page: HistoryPage { index: read_view.index, ..HistoryPage::default() },
     };
+
     let is_last = reader.read_spans(&spans)?;
     if is_first && is_last {
         return Ok(reader.page);
     }
+
     let kept = reader.kept_ranges(&spans)?;
     if is_first {
         oldest = kept.iter().map(|range| *range.start()).collect();
     }
+
     let mut page = reader.page;
     match oldest.iter().find(|version| !kept.iter().any(|range| range.contains(*version))) {
         // The page ends before the gap, and the next one fails.
@@ -131,6 +136,7 @@ pub fn history(
         None if is_last => return Ok(page),
         None => {}
     }
+
     let last = page.versions.last().ok_or_else(|| collected(collection, below))?;
     page.cursor = HistoryCursor { below: last.version, oldest }.encode(collection_id);
     Ok(page)
@@ -250,9 +256,10 @@ impl HistoryReader<'_> {
             return Ok(false);
         }
         self.bytes += bytes;
-        let unix_ms = match version >= self.oldest_timed {
-            true => Some(time_of(self.view, version)?.unix_ms),
-            false => None,
+        let unix_ms = if version >= self.oldest_timed {
+            Some(time_of(self.view, version)?.unix_ms)
+        } else {
+            None
         };
         self.page.versions.push(KeyVersion { version, unix_ms, record });
         Ok(true)
@@ -429,9 +436,10 @@ impl HistoryReader<'_> {
         };
         Change::Put(Record {
             key: self.options.key.clone(),
-            value: match self.options.keys_only {
-                true => Bytes::new(),
-                false => Bytes::copy_from_slice(value),
+            value: if self.options.keys_only {
+                Bytes::new()
+            } else {
+                Bytes::copy_from_slice(value)
             },
             version,
             content_type: content_type.to_owned(),
