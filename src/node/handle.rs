@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ratoon_core::admin;
-use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall, state};
+use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::features::{backups, files, mirrors, watches};
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
@@ -205,7 +205,7 @@ impl Handle {
 
     /// Returns the status of the scrub; `None` if this node cannot read it.
     fn scrub_status(&self) -> Option<v1::ScrubStatus> {
-        state::status(&*self.shared.live.current()?.1.view()).ok()
+        integrity::scrub_status(&*self.shared.live.current()?.1.view()).ok()
     }
 
     /// Returns the status of file storage and of the backups. Both are empty on a node without a

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::Bytes;
 use ratoon_model::types::{NodeId, SnapshotId};
-use ratoon_raft;
 use ratoon_snapshot::Digest;
 use ratoon_snapshot::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, Sender, cut_frame};
 use ratoon_snapshot::proto::{ByteRange, ChunkHeader};

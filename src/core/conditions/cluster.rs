@@ -7,7 +7,7 @@ use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{ConditionCode as Code, Node, NodeId, ShownSize, ShownTime};
 
 use super::{Finding, Observation, advice, node_name, seconds};
-use crate::features::integrity::state;
+use crate::features::integrity;
 use crate::features::{backups, files, mirrors, quotas, watches};
 use crate::store::{StateError, read};
 
@@ -31,7 +31,11 @@ pub(super) fn findings(
     if let Err(refusal) = read::cluster(view)?.1.require_no_rival() {
         found.push(Finding::new(Code::RivalTakeOver, "", refusal.message));
     }
-    found.extend(scrubs(&state::status(view)?, read::created_unix_ms(view)?, observation));
+    found.extend(scrubs(
+        &integrity::scrub_status(view)?,
+        read::created_unix_ms(view)?,
+        observation,
+    ));
     let backups = backups::list(view, now)?;
     found.extend(backups.iter().filter_map(backup));
     found.extend(backups.iter().filter_map(lost_points));
@@ -58,7 +62,8 @@ pub(super) fn is_undecided(
         // Only the leader reports it.
         Code::ScrubOverdue => {
             let created_unix_ms = read::created_unix_ms(view)?;
-            overdue_scrub_ms(&state::status(view)?, created_unix_ms, observation).is_some()
+            overdue_scrub_ms(&integrity::scrub_status(view)?, created_unix_ms, observation)
+                .is_some()
         }
         // Packs without an intact copy are not reported as missing.
         Code::PacksMissing => files::storage(view)?.lacking(NodeId(observation.status.id)) > 0,

@@ -13,7 +13,7 @@ use ratoon_snapshot::{
 };
 
 use super::RangePull;
-use crate::features::integrity::state;
+use crate::features::integrity;
 use crate::host::{Host, JobId, Priority, Supervised, Task};
 use crate::memory::MemoryHost;
 use crate::memory::testing::{Cluster, noise};
@@ -146,7 +146,7 @@ impl Return {
     }
 
     fn has_started_scrub(&self) -> bool {
-        !state::status(&*self.cluster.view()).unwrap().running.is_empty()
+        !integrity::scrub_status(&*self.cluster.view()).unwrap().running.is_empty()
     }
 }
 

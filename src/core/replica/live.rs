@@ -9,7 +9,7 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Code, Failure, Index, Register, Release, SnapshotId};
 
 use super::{ReplicaError, TransferChoice};
-use crate::features::integrity::state;
+use crate::features::integrity;
 use crate::health::Health;
 use crate::store::{State, StateError};
 
@@ -92,7 +92,7 @@ impl<S: StateStorage> Live<S> {
     pub fn doubt(&self) -> Option<String> {
         let own = self.health.status();
         let scrubbed = self.current().map(|(_, db)| {
-            state::status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
+            integrity::scrub_status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
         });
         [own.corruption, own.alarm].into_iter().chain(scrubbed).find(|it| !it.is_empty())
     }

@@ -4,9 +4,7 @@
 //! snapshots. The state machine cannot refuse a change, because Raft has adopted it already.
 
 use bytes::Bytes;
-use ratoon_model::types::{
-    Code, ConfState, Failure, Index, MembershipChange, NodeId, Pin, SnapshotId,
-};
+use ratoon_model::types::{Code, ConfState, Failure, MembershipChange, NodeId, Pin};
 
 use super::commands::{Effect, PlannedRequest};
 use super::error::{RequestError, StateError};

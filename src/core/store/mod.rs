@@ -25,49 +25,49 @@
 //! | know which formats entries write | `feature_level.rs` |
 //! | find the rows of all this | `key/`, `rows.rs`, `catalog.rs` |
 
-pub mod apply;
-pub mod audit;
-pub mod catalog;
-pub mod change_log;
-pub mod collections;
-pub mod commands;
-pub mod commits;
-pub mod deadlines;
-pub mod error;
-pub mod expiries;
+pub(crate) mod apply;
+pub(crate) mod audit;
+pub(crate) mod catalog;
+pub(crate) mod change_log;
+pub(crate) mod collections;
+pub(crate) mod commands;
+pub(crate) mod commits;
+pub(crate) mod deadlines;
+pub(crate) mod error;
+pub(crate) mod expiries;
 mod feature_level;
 pub mod gaps;
-pub mod gc;
+pub(crate) mod gc;
 mod genesis;
-pub mod hooks;
-pub mod idempotency;
-pub mod json;
-pub mod key;
+pub(crate) mod hooks;
+pub(crate) mod idempotency;
+pub(crate) mod json;
+pub(crate) mod key;
 mod keyring;
-pub mod membership;
-pub mod namesakes;
-pub mod overlay;
-pub mod permissions;
+pub(crate) mod membership;
+pub(crate) mod namesakes;
+pub(crate) mod overlay;
+pub(crate) mod permissions;
 mod pins;
-pub mod protection;
+pub(crate) mod protection;
 pub mod read;
 mod rivals;
-pub mod rows;
+pub(crate) mod rows;
 pub mod sessions;
-pub mod sizes;
+pub(crate) mod sizes;
 pub mod stored;
-pub mod tokens;
-pub mod transaction;
-pub mod visibility;
-pub mod work;
-pub mod write;
+pub(crate) mod tokens;
+pub(crate) mod transaction;
+pub(crate) mod visibility;
+pub(crate) mod work;
+pub(crate) mod write;
 
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_core::features::files::{self, state};
+use ratoon_core::features::files;
 use ratoon_core::features::quotas::{self, UsageOptions};
 use ratoon_core::store::{RequestError, read};
 use ratoon_model::proto::v1::*;
@@ -116,7 +116,7 @@ impl Collections for Services {
             let mut stores = BTreeMap::new();
             let mut quotas = BTreeMap::new();
             if client.grants.admin {
-                stores = state::stores(view)?.current;
+                stores = files::stores(view)?.current;
                 for (pattern, quota) in quotas::list_quotas(view, 0)? {
                     quotas.insert(pattern.to_string(), quota);
                 }

@@ -23,7 +23,7 @@ use ratoon_client::Client;
 use ratoon_core::features::backups::{self, RestoredChunks};
 use ratoon_core::features::files::ChunkSource;
 use ratoon_core::features::mirrors::messages::{Page, PageRequest};
-use ratoon_core::features::mirrors::{Push, PushSource, state};
+use ratoon_core::features::mirrors::{self, Push, PushSource};
 use ratoon_core::host::{Clock, Remote};
 use ratoon_core::store::read::{self, describe};
 use ratoon_model::kv::View;
@@ -392,7 +392,7 @@ impl PushSource for &Sender<'_> {
     }
 
     async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure> {
-        Ok(state::read_pages(&*self.view, &request, 0)?)
+        Ok(mirrors::state::read_pages(&*self.view, &request, 0)?)
     }
 
     fn chunks(&self) -> &dyn ChunkSource {

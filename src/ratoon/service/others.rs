@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ratoon_core::features::files::{self, state};
+use ratoon_core::features::files;
 use ratoon_core::features::recovery::lost_time::{LostTime, Risk};
 use ratoon_core::features::{backups, recovery};
 use ratoon_core::store::read;
@@ -103,7 +103,7 @@ impl OtherTakeOvers {
     pub async fn find(view: &dyn View, newest: &Authority) -> Result<OtherTakeOvers, Failure> {
         let (cluster, _) = read::cluster(view)?;
         let mut places = Vec::new();
-        for url in state::stores(view)?.used {
+        for url in files::stores(view)?.used {
             places.push((files::packs_url(&url, cluster), recovery::EPOCHS.to_owned()));
         }
         for backup in backups::list(view, read::time(view)?)? {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::{Objects, PutMode};
 use ratoon_core::features::backups;
-use ratoon_core::features::files::{self, state};
+use ratoon_core::features::files;
 use ratoon_core::features::recovery::epochs::Tail;
 use ratoon_core::features::recovery::lost_time::LostTime;
 use ratoon_core::features::recovery::{Survivor, replay_log};
@@ -119,7 +119,7 @@ async fn find_lost_packs(
 ) -> Result<(BTreeSet<PackId>, Vec<String>), Failure> {
     let mut lost = BTreeSet::new();
     let mut unchecked = Vec::new();
-    for store in [String::new()].into_iter().chain(state::stores(view)?.used) {
+    for store in [String::new()].into_iter().chain(files::stores(view)?.used) {
         let names = match &*store {
             "" => Ok(disk.list("").await?),
             url => async { Store::open(&files::packs_url(url, cluster))?.list("").await }.await,
@@ -346,7 +346,7 @@ async fn download_packs(
     lost: &BTreeSet<PackId>,
     disk: &PackDirectory,
 ) -> Result<(), Failure> {
-    for url in state::stores(view)?.used {
+    for url in files::stores(view)?.used {
         let store = Store::open(&files::packs_url(&url, old))?;
         for (id, _) in files::packs(view, |id, row| row.store == url && !lost.contains(&id))? {
             let name = id.to_string();

@@ -22,7 +22,7 @@ use ratoon_core::features::backups::{
     Download, Manifests, ObjectSnapshotStore, Restore, RestoredPacks,
 };
 use ratoon_core::features::files::messages::PackRow;
-use ratoon_core::features::files::{self, digest_of, state};
+use ratoon_core::features::files::{self, digest_of};
 use ratoon_core::features::recovery::epochs::Tail;
 use ratoon_core::features::recovery::lost_time::LostTime;
 use ratoon_core::host::Host;
@@ -266,7 +266,7 @@ impl<'a> BackupReader<'a> {
         let disk: Arc<dyn Objects> =
             Arc::new(PackDirectory::open(data.path()).map_err(unwritable(data.path()))?);
         let mut places = std::collections::BTreeMap::from([(String::new(), disk.clone())]);
-        for url in state::stores(&*db.view())?.used {
+        for url in files::stores(&*db.view())?.used {
             match mode {
                 StorePacks::Skip => None,
                 StorePacks::Download => places.insert(url, disk.clone()),

@@ -1,7 +1,7 @@
 //! Reads that use cursors over rows: RocksDB and its in-memory fake return the same.
 
 use bytes::Bytes;
-use ratoon_core::features::branches::{self, log};
+use ratoon_core::features::branches::log;
 use ratoon_core::store::stored::Applied;
 use ratoon_core::store::{Genesis, State, genesis, read};
 use ratoon_model::codec::{encode_entry, encode_request};

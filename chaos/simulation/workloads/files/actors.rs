@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use ratoon_core::features::files::{
-    self, File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of, state,
+    self, File, FileWriter, LocalChunks, Upload, User, concatenate, digest_of,
 };
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::store::read::{self, describe};
@@ -115,7 +115,7 @@ impl Files {
     /// notice that.
     fn lose_packs(&mut self, world: &mut World, site: Site, host: &Arc<dyn Host>) -> Result<()> {
         let view = world.clusters[site].reference().newest();
-        if state::stores(&*view)?.current.is_empty() {
+        if files::stores(&*view)?.current.is_empty() {
             world.clusters[site].propose(set_store(STORE));
         }
         self.losses[site].strike(world, site)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, anyhow, ensure};
 use bytes::Buf;
-use ratoon_core::features::files::{self, ChunkSource, File, FileReader, Packs, state};
+use ratoon_core::features::files::{self, ChunkSource, File, FileReader, Packs};
 use ratoon_core::host::Host;
 use ratoon_core::memory::MemoryObjects;
 use ratoon_core::store::read;
@@ -113,7 +113,7 @@ pub async fn some_file(
     let read = checked(&environment, compared);
     // An object store may return wrong results several times in a row.
     if let Err(failure @ Failure { code: Code::Corrupt, .. }) = &read
-        && state::stores(&*host.state()?)?.used.is_empty()
+        && files::stores(&*host.state()?)?.used.is_empty()
     {
         environment.check(Err(anyhow!("a read reports a loss that has not happened: {failure}")));
     }
@@ -162,7 +162,7 @@ pub fn leftover(world: &World, site: Site) -> Result<Option<String>> {
             return Ok(Some(stays(pack, &format!("node {}", node.id))));
         }
     }
-    for url in state::stores(&*view)?.used {
+    for url in files::stores(&*view)?.used {
         if let Some(pack) = any_pack(environment.store(&files::packs_url(&url, state.cluster()))) {
             return Ok(Some(stays(pack, &url)));
         }

@@ -1,12 +1,12 @@
 //! Who may do what: clients, their credentials and grants, and the guests of clones.
 
 pub mod access_tokens;
-pub mod clients;
+pub(crate) mod clients;
 pub(crate) mod commands;
-pub mod guests;
+pub(crate) mod guests;
 pub(super) mod hooks;
-pub mod isolation;
-pub mod s3_keys;
+pub(crate) mod isolation;
+pub(crate) mod s3_keys;
 #[cfg(test)]
 mod tests;
 

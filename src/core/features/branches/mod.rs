@@ -3,10 +3,10 @@
 //! `compare/` works out what has to change, and `merge/` changes it atomically.
 
 pub(crate) mod commands;
-pub mod compare;
+pub(crate) mod compare;
 pub(super) mod hooks;
 pub mod log;
-pub mod merge;
+pub(crate) mod merge;
 #[cfg(test)]
 mod tests;
 

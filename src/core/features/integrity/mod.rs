@@ -28,7 +28,7 @@ mod repair;
 mod scrub;
 mod serve;
 pub(crate) mod staged;
-pub mod state;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 
@@ -47,6 +47,7 @@ pub use own_files::OwnFiles;
 pub use repair::Repair;
 pub use scrub::{Scrubber, SelfCheck};
 pub use serve::answer;
+pub use state::status as scrub_status;
 
 use ratoon_model::kv::View;
 use ratoon_model::types::{Failure, NodeId};

@@ -207,11 +207,11 @@ impl Copies<'_> {
         let bytes_max = self.host.options().scrub.range_bytes;
         // A node without a view has no rows to keep, and fetches all of them.
         let Ok(view) = self.own_view() else { return Ok(Default::default()) };
-        let (sum, rows) = rows_of(&range, &*view, bytes_max)?;
+        let (sum, rows) = rows_of(range, &*view, bytes_max)?;
         if sum.is_unreadable
             && let Some(salvaged) = self.host.disk().salvage()
         {
-            return Ok(rows_of(&range, &*salvaged, bytes_max)?);
+            return Ok(rows_of(range, &*salvaged, bytes_max)?);
         }
         Ok((sum, rows))
     }

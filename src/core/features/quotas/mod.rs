@@ -30,12 +30,12 @@
 //!
 //! A cluster without quotas keeps no accounts.
 
-pub mod accounts;
+pub(crate) mod accounts;
 mod charges;
 pub(super) mod hooks;
 mod metadata;
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 mod usage;
 
 use std::collections::BTreeMap;

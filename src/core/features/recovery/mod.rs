@@ -11,8 +11,8 @@
 
 pub mod epochs;
 pub mod lost_time;
-pub mod notice;
-pub mod replay;
+pub(crate) mod notice;
+pub(crate) mod replay;
 mod rivals;
 #[cfg(test)]
 mod tests;

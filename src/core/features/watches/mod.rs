@@ -1,9 +1,9 @@
 //! Change feeds, and the named watches that retain changes for their readers.
 
 pub(crate) mod commands;
-pub mod feed;
+pub(crate) mod feed;
 pub(super) mod hooks;
-pub mod slots;
+pub(crate) mod slots;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -7,13 +7,13 @@
 //!
 //! Decoding has already checked lengths and names in commands.
 
-pub mod clones;
-pub mod disposal;
-pub mod estimate;
-pub mod log;
-pub mod materialize;
-pub mod retention;
-pub mod temporary_tags;
+pub(crate) mod clones;
+pub(crate) mod disposal;
+pub(crate) mod estimate;
+pub(crate) mod log;
+pub(crate) mod materialize;
+pub(crate) mod retention;
+pub(crate) mod temporary_tags;
 
 use ratoon_api::limits::{EVENTS_MAX, KIB};
 use ratoon_model::limits::{

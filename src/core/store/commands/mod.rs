@@ -6,14 +6,14 @@
 //! These functions never read the state: whether a collection exists is checked by the effect of the
 //! plan.
 
-pub mod cluster;
+pub(crate) mod cluster;
 mod collections;
 #[cfg(test)]
 mod entry_tests;
 #[cfg(test)]
-pub mod fuzz;
+pub(crate) mod fuzz;
 mod gc;
-pub mod plan;
+pub(crate) mod plan;
 #[cfg(test)]
 mod protection_tests;
 mod records;

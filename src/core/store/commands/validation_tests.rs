@@ -1,7 +1,6 @@
 //! Commands with invalid fields have no plan.
 #![allow(clippy::unwrap_used)]
 
-use ratoon_model::limits;
 use ratoon_model::proto::{DecodeError, v1};
 use ratoon_model::types::{Code, Failure};
 

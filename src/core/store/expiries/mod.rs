@@ -17,10 +17,10 @@
 //! order. But those with the same distance between the clocks pass in order. They form a *series*.
 //! Only a step of the time of day begins a new one.
 
-pub mod ahead;
+pub(crate) mod ahead;
 mod layer_clock;
-pub mod set_back;
-pub mod upkeep;
+pub(crate) mod set_back;
+pub(crate) mod upkeep;
 
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};

@@ -6,7 +6,7 @@
 //! indexes are readable.
 
 mod planner;
-pub mod rules;
+pub(crate) mod rules;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -11,7 +11,7 @@
 mod decode;
 mod records;
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 
 use bytes::Bytes;
 use ratoon_model::kv::Family;

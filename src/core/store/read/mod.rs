@@ -4,12 +4,12 @@
 
 pub mod describe;
 mod history;
-pub mod lookup;
-pub mod merge_iterator;
+pub(crate) mod lookup;
+pub(crate) mod merge_iterator;
 mod modified;
-pub mod page_cursor;
-pub mod range_deletions;
-pub mod read_view;
+pub(crate) mod page_cursor;
+pub(crate) mod range_deletions;
+pub(crate) mod read_view;
 mod scan;
 mod sources;
 

@@ -4,7 +4,6 @@ use ratoon_model::kv::Family;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
 
-use crate::features::branches;
 use crate::features::branches::log::{self, LOG_PAGE_ENTRIES};
 use crate::store::collections::UNDO_MS_DEFAULT;
 use crate::store::collections::log::LOG_ENTRIES_MAX;

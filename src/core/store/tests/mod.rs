@@ -30,4 +30,4 @@ mod sessions;
 mod sources;
 mod staging;
 mod tokens;
-pub mod visibility;
+pub(crate) mod visibility;

@@ -9,8 +9,8 @@ use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 
 use crate::features::branches::{self, Against, DiffOptions, Direction, log};
+use crate::features::mirrors;
 use crate::features::mirrors::messages::{PageRequest, WantedRange};
-use crate::features::mirrors::{self, state};
 use crate::features::watches::{self, feed};
 use crate::features::{files, locks};
 use crate::store::error::RequestError;
@@ -255,6 +255,6 @@ impl Walk<'_> {
     fn pages(&mut self, request: PageRequest) {
         let view = self.view;
         self.check("slot of a mirror", &request, || mirrors::prepare(view, &request, 0));
-        self.check("pages of a mirror", &request, || state::read_pages(view, &request, 0));
+        self.check("pages of a mirror", &request, || mirrors::state::read_pages(view, &request, 0));
     }
 }

@@ -7,8 +7,8 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 
 use crate::features::branches::{self, Against, DiffOptions};
+use crate::features::mirrors;
 use crate::features::mirrors::messages::{PageRequest, WantedRange};
-use crate::features::mirrors::state;
 use crate::features::watches;
 use crate::store::read::page_cursor::PageCursor;
 use crate::store::read::{self, ScanBudget};
@@ -131,7 +131,7 @@ impl Clones {
             total_bytes: 1 << 20,
             ..Default::default()
         };
-        format!("{:?}", state::read_pages(view, &request, self.replica.clock_ms))
+        format!("{:?}", mirrors::state::read_pages(view, &request, self.replica.clock_ms))
     }
 }
 

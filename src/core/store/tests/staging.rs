@@ -2,7 +2,7 @@
 
 use ratoon_model::kv::Family;
 
-use crate::features::branches::{self, log};
+use crate::features::branches::log;
 use crate::store::testing::*;
 
 const MERGED: &str = "a=2 b=2 c=2 d=2";

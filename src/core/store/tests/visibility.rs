@@ -4,9 +4,9 @@ use prost::Message;
 use ratoon_api::files::File;
 use ratoon_model::proto::{loaded_to, v1};
 
+use crate::features::mirrors;
 use crate::features::mirrors::messages::PageRequest;
 use crate::features::mirrors::state::tests::{fetch, start};
-use crate::features::mirrors::{self, state};
 use crate::features::watches;
 use crate::store::gc::Planner;
 use crate::store::read::{self, ScanBudget};
@@ -132,7 +132,7 @@ fn receive_one_row(replica: &mut Replica) {
     for preparation in mirrors::prepare(&replica.view(), &request, replica.clock_ms).unwrap() {
         replica.run(preparation.command).unwrap();
     }
-    let pages = state::read_pages(&replica.view(), &request, replica.clock_ms).unwrap();
+    let pages = mirrors::state::read_pages(&replica.view(), &request, replica.clock_ms).unwrap();
     replica.receive("m", &pages[0].encode_to_vec()).unwrap();
 }
 

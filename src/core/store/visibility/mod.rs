@@ -26,10 +26,10 @@
 //! | `publications.rs` | which version clients see for a row | the row exists |
 //! | `times.rs` | which modification time they see | the row exists |
 
-pub mod publications;
-pub mod times;
-pub mod watermarks;
-pub mod windows;
+pub(crate) mod publications;
+pub(crate) mod times;
+pub(crate) mod watermarks;
+pub(crate) mod windows;
 
 use std::ops::RangeInclusive;
 

@@ -1,10 +1,10 @@
 //! Reads that compare two revisions, and work out what a merge, a restore or a revert changes.
 
-pub mod arrangement;
+pub(crate) mod arrangement;
 pub(super) mod branch;
 pub(super) mod diff;
 mod diff_candidates;
-pub mod diff_pages;
+pub(crate) mod diff_pages;
 mod fields;
 pub(super) mod pairing;
 pub(super) mod restore;

@@ -26,16 +26,16 @@
 //! | `rearrange.rs` | drops, renames and restores collections in that entry |
 //! | `undo.rs` | begins a restore or a revert |
 
-pub mod cancel;
+pub(crate) mod cancel;
 mod conflicts;
 mod kept_keys;
-pub mod load;
+pub(crate) mod load;
 pub mod messages;
-pub mod publish;
-pub mod rearrange;
+pub(crate) mod publish;
+pub(crate) mod rearrange;
 mod replace;
-pub mod steps;
-pub mod undo;
+pub(crate) mod steps;
+pub(crate) mod undo;
 
 use bytes::Bytes;
 use prost::Message;

@@ -455,7 +455,7 @@ impl Source<'_> {
         // This cluster may have been started from old disks since, so the receiver must compare
         // everything. It gets the changes first, which normally leave no difference to repair.
         if let Some(cursor) = &self.header.cursor
-            && is_unprovable(&cursor, self.view)?
+            && is_unprovable(cursor, self.view)?
         {
             self.header.has_gap = true;
             self.wanted.clear();

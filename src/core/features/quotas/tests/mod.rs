@@ -1,5 +1,5 @@
 //! Tests that apply commands to a state in memory.
 #![allow(clippy::unwrap_used)]
 
-pub mod accounting;
-pub mod quotas;
+pub(crate) mod accounting;
+pub(crate) mod quotas;

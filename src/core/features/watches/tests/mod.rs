@@ -2,4 +2,4 @@
 #![allow(clippy::unwrap_used)]
 
 mod cursors;
-pub mod feeds;
+pub(crate) mod feeds;

@@ -1,7 +1,7 @@
 //! Tests that apply commands to a state in memory.
 #![allow(clippy::unwrap_used)]
 
-pub mod chunks;
+pub(crate) mod chunks;
 mod claims;
 mod prefixes;
 mod sharing;
