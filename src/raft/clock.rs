@@ -126,6 +126,7 @@ impl Core {
         // here yet.
         let is_settled = |term: &&Leadership| cx.applied() >= term.clock_set_at;
         let Some(term) = cx.leadership.as_ref().filter(is_settled) else { return };
+
         // All nodes were down, and the log contains nothing since.
         let has_time = term.has_time;
         let were_all_off = !has_time && term.first_index == cx.clock.started_after + 1;
@@ -133,6 +134,7 @@ impl Core {
         let shown_ms = cx.clock.unix_ms(cx.now);
         let unix_ms = self.membership.time_of_day(cx, shown_ms).unwrap_or(shown_ms);
         let by_ms = unix_ms.wrapping_sub(shown_ms).cast_signed();
+
         let proposed = if by_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX {
             // A short step after a restart of all nodes needs no confirmation.
             let is_confirmed = were_all_off && by_ms < CLOCK_STEP_MS_MIN.cast_signed();
@@ -148,6 +150,7 @@ impl Core {
             let is_due = !has_time || entry_ms >= cx.clock.newest_ms + TIME_STEP_MS_MAX;
             if is_due { Some(cx.propose(&[])) } else { None }
         };
+
         let Some(term) = &mut cx.leadership else { return };
         match proposed {
             None => term.has_time = true,

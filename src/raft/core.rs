@@ -80,6 +80,7 @@ impl Core {
     ) -> Result<Self, Halt> {
         let hard_state = check_boot(&boot, &*store)?;
         let raft_config = raft_config(&config, boot.applied);
+
         let mut view = LogView::new(store.into(), hard_state, boot.conf_state.clone());
         let source = SnapshotSource { node: config.node.0, address: config.bulk_address.clone() };
         view.offering.source = Some((config.cluster, source));
@@ -88,6 +89,7 @@ impl Core {
             RawNode::new(&raft_config, view, logger).map_err(|e| raft_error("starting", e))
         })?;
         let committed = unless_the_log_fails(|| Ok::<_, Halt>(raw.raft.raft_log.commit_info()))?;
+
         let logger = logger.clone();
         let clock = StateClock::new(boot.time, now, raw.store().last());
         let condition = boot.condition;
@@ -103,6 +105,7 @@ impl Core {
             pacing: Pacing::default(),
         };
         let catch_up = CatchUp::new(cx.log_start());
+
         let mut core = Core {
             cx,
             writes: LogWrites::new(hard_state, boot.hard_state.commit),
@@ -131,8 +134,10 @@ impl Core {
                 elections: 0,
             },
         };
+
         core.progress.set_pins(&mut core.cx, boot.pins);
         core.membership.set_nodes(&mut core.cx, boot.nodes);
+
         core.advance(now)?;
         unless_the_log_fails(|| core.campaign_if_alone())?;
         core.advance(now)?;
@@ -193,6 +198,7 @@ impl Core {
     fn route(&mut self, input: Input) -> Result<(), Halt> {
         let is_raft_running = self.is_raft_running();
         let cx = &mut self.cx;
+
         match input {
             Input::Tick => self.tick(),
             Input::Message { from, bytes, report, embedded } => {
@@ -321,18 +327,22 @@ impl Core {
                 self.install.install(&mut self.cx);
             }
         }
+
         self.continue_repair()?;
         if !self.is_raft_running() {
             return Ok(());
         }
+
         self.draw_election_timeout();
         self.keep_time();
+
         self.notice.note_commit(self.cx.now.monotonic_ms, self.cx.committed());
         let is_paced = self.proposals.pace(&mut self.cx);
         self.send_queued(is_paced);
         if self.notice.take_due(self.cx.now.monotonic_ms) && self.cx.leads() {
             self.cx.raw.raft.bcast_append();
         }
+
         loop {
             self.reads.issue(&mut self.cx);
             self.process_ready()?;
@@ -345,11 +355,13 @@ impl Core {
             }
         }
         self.draw_election_timeout();
+
         let cx = &mut self.cx;
         for (ticket, from, to, max_bytes) in cx.raw.store().take_cold_reads() {
             cx.outputs.push_back(Output::FetchEntries { ticket, from, to, max_bytes });
         }
         self.build.start_if_needed(cx, self.membership.changed_at);
+
         if self.compaction.is_due {
             let built = match cx.condition {
                 Condition::Intact | Condition::Corrupt if !self.repaired.is_busy() => {
@@ -381,6 +393,7 @@ impl Core {
         let cx = &mut self.cx;
         self.membership.count_tick(cx);
         let lost_quorum = self.membership.lost_quorum(cx);
+
         let cancelled = std::mem::take(&mut self.cancelled);
         self.proposals.drop_cancelled(cx, &cancelled);
         self.proposals.tick(cx, &self.log_progress, lost_quorum.as_ref());
@@ -389,12 +402,14 @@ impl Core {
         if !self.is_raft_running() {
             return;
         }
+
         let cx = &self.cx;
         let is_campaign_next = cx.raw.raft.state != StateRole::Leader && cx.is_election_due();
         if !is_campaign_next || self.may_campaign() {
             self.cx.raw.tick();
         }
         self.compare_clocks();
+
         let cx = &mut self.cx;
         let is_hanging = self.writes.is_hanging(cx)
             || (cx.condition == Condition::Frozen && cx.raw.raft.lead_transferee.is_none())
@@ -404,9 +419,11 @@ impl Core {
             slog::error!(cx.logger, "the disk does not respond: another node should lead");
             cx.step_down();
         }
+
         self.writes.speed.update(cx.now.monotonic_ms);
         self.hand_over_if_slow();
         self.hand_over_to_preferred();
+
         let cx = &mut self.cx;
         self.membership.tick(cx);
         if cx.leads() {
@@ -427,6 +444,7 @@ impl Core {
             // Peers retransmit their messages.
             return Ok(());
         }
+
         let message = match self.checked_message(from, bytes) {
             Ok(message) => message,
             Err(problem) => {
@@ -435,11 +453,13 @@ impl Core {
                 return Ok(());
             }
         };
+
         let Some(message) = self.refill.filter(&mut self.cx, message) else { return Ok(()) };
         let kind = message.get_msg_type();
         if kind == MessageType::MsgHeartbeat && !self.has_promised_entries(from, &message)? {
             return Ok(());
         }
+
         self.membership.note_message(&self.cx, from, report);
         let Message { term, commit, .. } = message;
         match kind {
@@ -459,6 +479,7 @@ impl Core {
             }
             _ => self.cx.step(message),
         }
+
         if kind == MessageType::MsgHeartbeat && self.cx.leader() == Some(from) {
             self.catch_up.note_leader_message(report.needed_after);
             self.cx.clock.note_heartbeat(self.cx.now, &report);

@@ -60,6 +60,7 @@ impl FlowControl {
         else {
             return true;
         };
+
         let bytes = message.get_entries().iter().map(|entry| entry.data.len() as u64).sum();
         if progress.state != ProgressState::Replicate {
             // The response to an empty probe also tells where the follower's log ends.
@@ -72,6 +73,7 @@ impl FlowControl {
             // This append follows another that was withheld.
             return false;
         }
+
         let window = self.windows.entry(NodeId(message.to)).or_default();
         let Some(last) = message.get_entries().last() else { return window.admit_empty(now_ms) };
         if window.bytes >= window_bytes {
@@ -80,6 +82,7 @@ impl FlowControl {
             progress.next_idx = message.index.max(progress.matched) + 1;
             return false;
         }
+
         window.push(Append {
             last_index: last.index,
             last_term: last.term,

@@ -207,25 +207,30 @@ impl Install {
         let Some((meta, Step::Draining(generation))) = self.current.take() else {
             unreachable!("called while draining");
         };
+
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
         metadata.index = meta.index;
         metadata.term = meta.term;
         metadata.set_conf_state(conf_state_to_raft(&meta.conf_state));
+
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
         message.from = cx.raw.raft.leader_id;
         message.to = cx.config.node.0;
         message.term = cx.raw.raft.term;
         message.set_snapshot(snapshot);
+
         cx.step(message);
         if cx.raw.snap().is_none_or(|snapshot| snapshot.get_metadata().index != meta.index) {
             // In the meantime the log caught up, or this node left the configuration.
             return self.discard(cx, meta.id, meta.index, "raft-rs refused it");
         }
+
         let ready = cx.raw.ready();
         assert_eq!(ready.snapshot().get_metadata().index, meta.index);
         assert!(ready.entries().is_empty() && ready.committed_entries().is_empty());
+
         slog::info!(cx.logger, "installing a snapshot"; "index" => meta.index,
             "snapshot" => %meta.id, "generation" => generation);
         let start = LogStart { index: meta.index, term: meta.term };

@@ -93,14 +93,17 @@ impl Core {
         if status == self.status {
             return;
         }
+
         self.cx.outputs.push_back(Output::Changed(status.clone()));
         let previous = std::mem::replace(&mut self.status, status);
+
         if previous.role == Role::Leader && (role != Role::Leader || is_new_term) {
             self.cease_to_lead();
         }
         if role == Role::Leader && (previous.role != Role::Leader || is_new_term) {
             self.begin_to_lead();
         }
+
         if is_new_term && previous.leader.or(leader).is_some() {
             self.proposals.note_leader(&mut self.cx, leader);
         }

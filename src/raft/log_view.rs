@@ -305,6 +305,7 @@ impl raft::Storage for LogView {
             return Err(Error::Store(StorageError::Compacted));
         }
         assert!(high <= self.last() + 1, "raft-rs read past the last entry");
+
         let mut entries = Vec::new();
         if low < self.tail_first {
             let to = high.min(self.tail_first);
@@ -320,6 +321,7 @@ impl raft::Storage for LogView {
                 return Ok(entries);
             }
         }
+
         let from = low.max(self.tail_first);
         if from < high {
             let skip = (from - self.tail_first) as usize;
@@ -372,11 +374,13 @@ impl raft::Storage for LogView {
         if self.offering.busy.contains(&to) {
             return unavailable;
         }
+
         let (Some(offer), Some((cluster, source))) = (&self.offering.offer, &self.offering.source)
         else {
             self.snapshot_wanted.set(true);
             return unavailable;
         };
+
         let meta = &offer.meta;
         let fits = meta.index >= request_index
             && meta.index >= self.start.index
@@ -386,6 +390,7 @@ impl raft::Storage for LogView {
             self.snapshot_wanted.set(true);
             return unavailable;
         }
+
         let reference = SnapshotReference {
             id: meta.id,
             cluster: manifest::cluster_id(*cluster),
@@ -394,6 +399,7 @@ impl raft::Storage for LogView {
             manifest_bytes: offer.manifest_bytes,
             sources: vec![source.clone()],
         };
+
         let mut snapshot = Snapshot::default();
         snapshot.data = reference.encode().expect("one source fits a reference");
         let metadata = snapshot.mut_metadata();

@@ -296,6 +296,7 @@ impl Membership {
             MembershipChange::Promote(node) => (ConfChangeType::AddNode, node),
             MembershipChange::Remove(node) => (ConfChangeType::RemoveNode, node),
         };
+
         if !self.conf_state.contains(node) {
             self.check_enrolled(cx, node, kind == ConfChangeType::AddLearnerNode)?;
         }
@@ -306,6 +307,7 @@ impl Membership {
             let message = "another membership change is in progress";
             return Err(Failure::new(Code::MembershipBusy, message).hint("try again"));
         }
+
         let checked_at = client.as_ref().map(|client| client.index);
         let changed_at = cx.leadership.as_ref().map(|term| term.clients_changed_at);
         if checked_at.is_some() && checked_at < changed_at {
@@ -313,16 +315,19 @@ impl Membership {
                 "a client may have changed since the permissions were checked",
             ));
         }
+
         let mut single = ConfChangeSingle::default();
         single.set_change_type(kind);
         single.node_id = node.0;
         let mut conf_change = ConfChangeV2::default();
         conf_change.mut_changes().push(single);
+
         // The state cannot refuse a membership change, so it needs only the name, for the audit.
         let client = client.map(|client| Principal { name: client.name, key: [0; 8] });
         let command = Command::change_membership(change);
         let request = codec::encode_request(&Request { session: None, client, command });
         conf_change.context = codec::encode_entry(cx.clock.stamp(cx.now), &request);
+
         let context = attempt.map(AttemptId::encode).unwrap_or_default();
         let proposed = cx.raw.propose_conf_change(context, conf_change);
         cx.proposed_index(proposed).map(Some)
@@ -349,6 +354,7 @@ impl Membership {
         let refused = |message: String, hint: &str| {
             Err(Failure::new(Code::MembershipRefused, message).hint(hint))
         };
+
         match change {
             MembershipChange::AddLearner(node) => Ok(!self.conf_state.contains(node)),
             MembershipChange::Promote(node) if self.is_voter(node) => Ok(false),

@@ -25,6 +25,7 @@ pub fn validate(message: &Message, from: NodeId, local: LocalState) -> Result<()
     if message.from != from.0 || message.to != local.node.0 || from == local.node {
         return Err(format!("it is addressed from node {} to node {}", message.from, message.to));
     }
+
     let kind = message.get_msg_type();
     // raft-rs treats a message without a term as a local message.
     if message.term == 0 && kind != MessageType::MsgReadIndex {
@@ -33,6 +34,7 @@ pub fn validate(message: &Message, from: NodeId, local: LocalState) -> Result<()
     if message.term > local.term.saturating_add(TERM_LEAP_MAX) {
         return Err(format!("its term is {}, ours is {}", message.term, local.term));
     }
+
     match kind {
         MessageType::MsgAppend => validate_append(message),
         MessageType::MsgSnapshot => {

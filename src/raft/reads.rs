@@ -78,16 +78,19 @@ impl Reads {
         if cx.raw.raft.leader_id == 0 {
             return;
         }
+
         let mut issued = std::mem::take(&mut self.issued);
         let now_ms = cx.now.monotonic_ms;
         for batch in issued.iter_mut().filter(|batch| batch.retry_at_ms <= now_ms) {
             self.attempt(cx, batch);
         }
         self.issued = issued;
+
         let is_probe_due = self.next_probe_ms <= now_ms && self.issued.is_empty();
         if (self.queued.is_empty() && !is_probe_due) || self.issued.len() >= BATCHES_MAX {
             return;
         }
+
         let rounds = self
             .issued
             .iter()
@@ -101,6 +104,7 @@ impl Reads {
         if under_way.is_some_and(|rounds| cx.pacing.holds(now_ms, self.queued.len(), rounds)) {
             return;
         }
+
         self.next_probe_ms = now_ms + PROBE_MS;
         let reads = std::mem::take(&mut self.queued);
         let probe_ends_ms = if reads.is_empty() { cx.refusal_deadline_ms() } else { 0 };

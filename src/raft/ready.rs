@@ -97,6 +97,7 @@ impl Core {
         assert_eq!(entries[0].index, self.applying.last + 1, "committed entries have no gaps");
         let bytes = entries.iter().map(|entry| entry.data.len() + 64).sum();
         self.proposals.note_committed(&mut self.cx, &entries);
+
         let mut last_change = None;
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -121,6 +122,7 @@ impl Core {
             };
             committed.push(Committed { index, term, payload });
         }
+
         self.applying.committed =
             committed.last().map_or(self.applying.committed, |last| (last.index, last.term));
         self.applying.note_applying(self.cx.now.monotonic_ms, last, bytes);

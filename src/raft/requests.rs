@@ -94,6 +94,7 @@ impl Core {
     fn execute(&mut self, admitted: Admitted) -> Option<(AttemptId, Bytes)> {
         let Admitted { attempt, request, .. } = admitted;
         let cx = &mut self.cx;
+
         let result = match request {
             ClientRequest::Propose(command) => return Some((attempt, command)),
             ClientRequest::ProposeData(command) => {
@@ -119,6 +120,7 @@ impl Core {
                 unreachable!("requests about a single node are never queued")
             }
         };
+
         self.proposals.finish(cx, attempt, result);
         None
     }

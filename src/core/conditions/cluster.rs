@@ -190,6 +190,7 @@ fn replication(replication: &v1::Replication) -> Option<Finding> {
         Finding::new(code, &replication.scope, format!("the {kind} {} {rest}", replication.scope))
     };
     let lag_ms = replication.lag_ms.unwrap_or(0);
+
     Some(match replication.state() {
         ReplicationState::Diverged => {
             found(Code::MirrorDiverged, format!("has diverged: {failure}"))

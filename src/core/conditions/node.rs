@@ -244,12 +244,14 @@ impl Node<'_> {
                 ),
             );
         }
+
         if let Some(sync_ms @ SLOW_SYNC_MS..) = status.sync_ms {
             self.add(
                 Code::DiskSlow,
                 format!("has a slow disk: a write to its log takes {sync_ms} ms"),
             );
         }
+
         if (1..status.resident_bytes).contains(&status.memory_bytes_max) {
             let [used, limit] = [status.resident_bytes, status.memory_bytes_max].map(ShownSize);
             self.add(Code::MemoryHigh, format!("uses {used} of memory; its setting is {limit}"));
@@ -261,6 +263,7 @@ impl Node<'_> {
         if let count @ 1.. = status.request_panics {
             self.add(Code::RequestPanicked, format!("has had a panic in {count} of its requests"));
         }
+
         let leads = status.role() == NodeRole::Leader;
         if leads && status.commit_index < status.last_index {
             let stalled = self.own(
@@ -275,6 +278,7 @@ impl Node<'_> {
                 format!("leads, and waits {commit_ms} ms until a quorum has an entry"),
             );
         }
+
         for v1::ClientLoad { client, overloaded, .. } in
             status.clients.iter().filter(|load| load.overloaded > 0)
         {
@@ -299,6 +303,7 @@ impl Node<'_> {
             );
             self.found.push(old.aged(age_ms).advising(advice::data_old(status)));
         }
+
         // A corrupt node gets its state from a repair.
         let is_corrupt =
             status.integrity.as_ref().is_some_and(|found| !found.corruption.is_empty());
@@ -378,9 +383,11 @@ impl Node<'_> {
                 format!("disagrees with other nodes: {}", found.alarm),
             );
         }
+
         if !found.log_corruption.is_empty() {
             self.add(Code::LogCorrupt, format!("has a corrupt Raft log: {}", found.log_corruption));
         }
+
         let state =
             if found.quarantined { "quarantined" } else { "corrupt, and serves what it can read" };
         match (&*found.corruption, &*found.repair_failure, found.suspect_packs) {

@@ -151,13 +151,16 @@ impl Machine {
         let state = State::load(&*db.view()).expect("the state is intact");
         let start = LogStart { index: state.applied(), term: state.applied_term() };
         let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
+
         let mut live = Live::new(Some((1, db.clone())), state.register().clone());
         live.release = release;
         live.health.note_applied(&[state.mark()]);
+
         let is_first = members.lock().is_empty();
         let storage = MemoryStorage::create(start, hard_state);
         storage.directory().insert(1, &db);
         storage.directory().set_current_generation(1).expect("memory does not fail");
+
         let host = Arc::new(MemoryHost {
             db,
             packs: Arc::default(),
@@ -196,6 +199,7 @@ impl Machine {
             jobs: JobState::default(),
             logger: Logger::root(slog::Discard, slog::o!()),
         });
+
         host.members.lock().push(Arc::downgrade(&host));
         host
     }

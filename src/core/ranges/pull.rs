@@ -259,6 +259,7 @@ impl Pull<'_> {
         let ask = |source| {
             self.call(source, Kind::Outline(call.clone())).map(move |result| (source, result))
         };
+
         let mut unasked = self.plan.lock().sources().into_iter();
         let mut calls: FuturesUnordered<_> = unasked.by_ref().take(2).map(ask).collect();
         let mut answers: Vec<(NodeId, RangeAnswer)> = Vec::new();
@@ -271,6 +272,7 @@ impl Pull<'_> {
                 }
                 Either::Right(_) => None,
             };
+
             match next {
                 Some((source, Ok(answer))) => {
                     let is_confirmed =
@@ -286,6 +288,7 @@ impl Pull<'_> {
                 Some((source, Err(failure))) => self.note_failure(source, failure),
                 None => {}
             }
+
             calls.extend(unasked.next().map(ask));
         }
     }

@@ -125,6 +125,7 @@ impl<S: Storage> Applier<S> {
         let not_prepared = || ReplicaError::NotPrepared(generation);
         let (_, db) = self.live.current().ok_or_else(not_prepared)?;
         let state = self.state.as_mut().ok_or_else(not_prepared)?;
+
         let latest = db.latest();
         let mut view = self.cache.view(&latest);
         let mut batch = Batch::default();
@@ -136,6 +137,7 @@ impl<S: Storage> Applier<S> {
         let mut written_versions = 0;
         let mut starts_work = false;
         let mut purged = Vec::new();
+
         for entry in entries {
             let level = state.feature_level();
             let outcome = state.apply(&view, &mut batch, entry)?;
@@ -143,8 +145,10 @@ impl<S: Storage> Applier<S> {
                 require_supported(&self.live.release, state.feature_level())?;
                 self.storage.directory().raise_feature_level(state.feature_level())?;
             }
+
             pins |= outcome.pins_changed;
             nodes |= outcome.nodes_changed;
+
             let is_digest_due = outcome.digest_due
                 || (self.options.digest_every > 0
                     && entry.index.is_multiple_of(self.options.digest_every));
@@ -155,6 +159,7 @@ impl<S: Storage> Applier<S> {
                 view = self.cache.view(&latest);
                 batch = Batch::default();
             }
+
             if is_digest_due {
                 // This view contains the entry and nothing newer.
                 digests.push((entry.index, db.view_for_sweep()));
@@ -162,6 +167,7 @@ impl<S: Storage> Applier<S> {
             if outcome.digest_due {
                 self.live.health.keep_view(entry.index, db.view_for_sweep());
             }
+
             starts_work |= outcome.starts_work;
             purged.extend((outcome.purged.rows > 0).then_some(outcome.purged));
             marks.push(state.mark());
@@ -171,12 +177,14 @@ impl<S: Storage> Applier<S> {
                 reply: outcome.reply,
             });
         }
+
         if !batch.is_empty() {
             self.live.change_state(state.register(), || db.write(&batch))?;
             self.cache.note_written(&batch);
             written_versions += versions_in(&batch);
         }
         self.live.health.note_applied(&marks);
+
         let report = Input::Applied {
             generation,
             index: state.applied(),

@@ -85,6 +85,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             needed_after: None,
             clock_ahead_ms: 0,
         };
+
         match output {
             Output::Send {
                 to,

@@ -142,6 +142,7 @@ impl PackProgress {
         if self.total_bytes == 0 || transfer.state != TransferState::Installed.name() {
             return;
         }
+
         match self.phase {
             Phase::Fetching => {
                 "FetchingPacks".clone_into(&mut transfer.state);
@@ -158,6 +159,7 @@ impl PackProgress {
             // A later snapshot is not part of the join.
             Phase::Finished { .. } | Phase::NotBegun => return,
         }
+
         let PullCounters { received, resent, resumes, resumed_from, .. } = self.counters;
         transfer.received_bytes += received;
         transfer.resent_bytes += resent;

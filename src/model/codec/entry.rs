@@ -46,6 +46,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
             format!("the request has {} bytes, the limit is {REQUEST_BYTES_MAX}", bytes.len()),
         )));
     }
+
     // Writes are counted before they are decoded: an empty one takes two bytes encoded, and two
     // hundred decoded.
     for (command, list) in WRITE_LISTS {
@@ -58,12 +59,14 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, DecodeError> {
             )));
         }
     }
+
     let length = bytes.len();
     let message = decode_message::<wire::Request>("request", bytes)?;
     // Nodes encode requests without redundant bytes, so the decoder has dropped a field that it does not know.
     if message.encoded_len() != length {
         return Err(DecodeError::unknown("a command", "with these fields"));
     }
+
     // A command that only a newer release knows decodes as None.
     let command =
         message.command.ok_or_else(|| DecodeError::unknown("a command", "of this kind"))?;

@@ -147,6 +147,7 @@ pub trait Generations {
             if needs_log_reset(plan, current) {
                 let attempted = "finishing the install of a snapshot at boot";
                 require_state(self, attempted, plan.generation)?;
+
                 let start = log.start();
                 let hard_state = log.hard_state();
                 if start.index > plan.start.index
@@ -160,9 +161,11 @@ pub trait Generations {
                 }
                 log.reset_to(plan.start, plan.hard_state)?;
             }
+
             self.finish_install()?;
             fault::point(Point::InstallRedoDone);
         }
+
         if let Some(live) = self.current_generation()? {
             let found = self.generations()?;
             if !found.contains(&live)
@@ -174,6 +177,7 @@ pub trait Generations {
                 let problem = format!("generation {live} is live, but only {found:?} exist");
                 return Err(StorageError::corrupt("opening the data directory", problem));
             }
+
             for other in found.into_iter().filter(|found| *found != live) {
                 self.remove_generation(other)?;
             }
@@ -186,6 +190,7 @@ pub trait Generations {
                 "the Raft log has entries, but no generation of the state is live",
             ));
         }
+
         Ok(plan)
     }
 }
