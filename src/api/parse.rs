@@ -174,9 +174,10 @@ pub fn time(text: &str) -> Result<u64, String> {
 
 /// The message and the hint of a failure, as the error of a parser.
 pub fn explain(failure: Failure) -> String {
-    match failure.hint.is_empty() {
-        true => failure.message,
-        false => format!("{}; {}", failure.message, failure.hint),
+    if failure.hint.is_empty() {
+        failure.message
+    } else {
+        format!("{}; {}", failure.message, failure.hint)
     }
 }
 

@@ -130,9 +130,10 @@ impl Context {
         if !self.global.endpoints.is_empty() {
             profile.endpoints = self.global.endpoints.clone();
         }
-        let consistency = match self.global.stale {
-            true => Consistency::Stale { min_index: 0 },
-            false => Consistency::Linearizable,
+        let consistency = if self.global.stale {
+            Consistency::Stale { min_index: 0 }
+        } else {
+            Consistency::Linearizable
         };
         let options = ClientOptions {
             outage_timeout: OUTAGE_TIMEOUT,

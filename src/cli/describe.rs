@@ -70,16 +70,15 @@ pub fn details_text(found: &v1::DescribeCollectionResponse) -> String {
     let collection = found.collection.clone().unwrap_or_default();
     let settings = collection.settings.clone().unwrap_or_default();
     let name = full_name(collection.name.as_ref());
-    let holds = match collection.inexact {
-        true => format!("not counted: run `ratoon scan {name} --count`"),
-        false => {
-            let records = text::counted(collection.records, "record");
-            match collection.content_bytes {
-                Some(bytes) if bytes != collection.bytes => {
-                    format!("{records} with {} of keys, values and files", text::size(bytes))
-                }
-                _ => format!("{records} with {} of keys and values", text::size(collection.bytes)),
+    let holds = if collection.inexact {
+        format!("not counted: run `ratoon scan {name} --count`")
+    } else {
+        let records = text::counted(collection.records, "record");
+        match collection.content_bytes {
+            Some(bytes) if bytes != collection.bytes => {
+                format!("{records} with {} of keys, values and files", text::size(bytes))
             }
+            _ => format!("{records} with {} of keys and values", text::size(collection.bytes)),
         }
     };
 

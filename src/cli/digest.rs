@@ -49,24 +49,26 @@ fn compare(digests: &[v1::NodeDigest]) -> Comparison {
     if answered.any(|digest| fingerprint(digest) != fingerprint(first)) {
         return Comparison::Different;
     }
-    match digests.iter().all(|digest| digest.error.is_empty()) {
-        true => Comparison::Equal,
-        false => Comparison::Incomplete,
+    if digests.iter().all(|digest| digest.error.is_empty()) {
+        Comparison::Equal
+    } else {
+        Comparison::Incomplete
     }
 }
 
 fn table(response: &v1::DigestResponse) -> String {
-    let rows = response.digests.iter().map(|digest| match digest.error.is_empty() {
-        true => vec![
+    let rows = response.digests.iter().map(|digest| {
+        if !digest.error.is_empty() {
+            let blank = || "-".to_owned();
+            let reason = format!("not compared: {}", digest.error);
+            return vec![digest.id.to_string(), blank(), blank(), reason];
+        }
+        vec![
             digest.id.to_string(),
             digest.records.to_string(),
             text::size(digest.bytes),
             data_encoding::HEXLOWER.encode(&digest.digest),
-        ],
-        false => {
-            let blank = || "-".to_owned();
-            vec![digest.id.to_string(), blank(), blank(), format!("not compared: {}", digest.error)]
-        }
+        ]
     });
     let table = text::table(&["NODE", "RECORDS", "SIZE", "DIGEST"], &[0, 1, 2], rows.collect());
     format!("content at index {}\n{table}", response.index)

@@ -186,9 +186,10 @@ fn hint(failure: &Failure) -> String {
     {
         return advice;
     }
-    match failure.hint.is_empty() {
-        true => failure.code.usual_hint().to_owned(),
-        false => failure.hint.clone(),
+    if failure.hint.is_empty() {
+        failure.code.usual_hint().to_owned()
+    } else {
+        failure.hint.clone()
     }
 }
 

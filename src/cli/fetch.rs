@@ -276,11 +276,10 @@ async fn follow_by(
             failure if context.global.timeout.is_some_and(|limit| progress.1.elapsed() > limit) => {
                 let reason = failure
                     .map_or_else(|| silence_of(&replication.remote), |failure| failure.message);
-                let hint = match replication.fencing {
-                    true => {
-                        "the promotion happens as soon as the source answers, unless you run it with --cancel"
-                    }
-                    false => "the cluster keeps trying; `ratoon mirror list` shows the state",
+                let hint = if replication.fencing {
+                    "the promotion happens as soon as the source answers, unless you run it with --cancel"
+                } else {
+                    "the cluster keeps trying; `ratoon mirror list` shows the state"
                 };
                 return Err(Failure::new(Code::Unavailable, reason).hint(hint));
             }

@@ -148,13 +148,12 @@ async fn get_several(
     let mut records = pin!(client.multi_get(&target.collection, &keys[..], &target.revision));
     while let Some(record) = records.try_next().await? {
         // An escaped value has up to 16 MiB, so the line is completed in place.
-        let mut line = match context.output.json {
-            true => record_json::encode(&record, true).to_string(),
-            false => {
-                let mut line = text::value(&record, text::printable);
-                line.insert_str(0, &format!("{}\t", text::escape(&record.key)));
-                line
-            }
+        let mut line = if context.output.json {
+            record_json::encode(&record, true).to_string()
+        } else {
+            let mut line = text::value(&record, text::printable);
+            line.insert_str(0, &format!("{}\t", text::escape(&record.key)));
+            line
         };
         line.push('\n');
         context.output.lines(&line)?;

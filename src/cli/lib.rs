@@ -213,9 +213,12 @@ fn parse_line(arguments: &[OsString]) -> Result<CommandLine, clap::Error> {
 
 /// Makes clap ignore some variables.
 fn without_variables(grammar: Command, is_ignored: fn(&OsStr) -> bool) -> Command {
-    let grammar = grammar.mut_args(|argument| match argument.get_env().is_some_and(is_ignored) {
-        true => argument.env(Resettable::Reset),
-        false => argument,
+    let grammar = grammar.mut_args(|argument| {
+        if argument.get_env().is_some_and(is_ignored) {
+            argument.env(Resettable::Reset)
+        } else {
+            argument
+        }
     });
     grammar.mut_subcommands(|verb| without_variables(verb, is_ignored))
 }
@@ -254,10 +257,7 @@ fn refuse(arguments: &[OsString], error: &clap::Error) -> u8 {
     }
     // If the text cannot be printed, the exit code remains.
     let _ignored = error.print();
-    match error.use_stderr() {
-        true => EXIT_USAGE,
-        false => EXIT_DONE,
-    }
+    if error.use_stderr() { EXIT_USAGE } else { EXIT_DONE }
 }
 
 /// Converts an error of clap.

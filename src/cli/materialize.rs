@@ -82,9 +82,12 @@ async fn follow(context: &Context, client: &Client, name: &CollectionName) -> Re
                 "check `ratoon du`, look for `materialization` in the logs of the nodes, then try again",
             ));
         };
-        let progress = shown.get_or_insert_with(|| match inexact {
-            true => Progress::unbounded(context.output, "copying"),
-            false => Progress::bytes(context.output, "copying", bytes),
+        let progress = shown.get_or_insert_with(|| {
+            if inexact {
+                Progress::unbounded(context.output, "copying")
+            } else {
+                Progress::bytes(context.output, "copying", bytes)
+            }
         });
         progress.set(copied);
         tokio::time::sleep(POLL_INTERVAL).await;

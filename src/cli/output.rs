@@ -35,18 +35,16 @@ impl Output {
 
     /// Prints the result of a command: `document` with --json, otherwise `text`.
     pub fn result(&self, document: Value, text: &str) -> Result<(), CliError> {
-        let printed = match self.json {
-            true => self.line(&document.to_string()),
-            false => self.line(text),
-        };
+        let printed = if self.json { self.line(&document.to_string()) } else { self.line(text) };
         match printed {
             Err(error) if self.is_confirmation => {
                 // A reader that has closed the pipe does not want the result.
                 if error != CliError::output_closed() {
                     let warning = format!("the command was executed, but {error}");
-                    self.stderr(&match self.json {
-                        true => json!({"warning": warning, "result": document}).to_string(),
-                        false => format!("warning: {warning}\n{text}"),
+                    self.stderr(&if self.json {
+                        json!({"warning": warning, "result": document}).to_string()
+                    } else {
+                        format!("warning: {warning}\n{text}")
                     });
                 }
                 Ok(())

@@ -93,9 +93,10 @@ pub fn directory(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
 
 /// A prefix or bound of keys: like a key, but may be empty.
 pub fn key_bound(text: &OsStr, hex: bool) -> Result<Bytes, CliError> {
-    let bytes = match hex {
-        false => unescape(text.as_bytes()).into(),
-        true => decode_hex(text.as_bytes(), "the key")?,
+    let bytes = if hex {
+        decode_hex(text.as_bytes(), "the key")?
+    } else {
+        unescape(text.as_bytes()).into()
     };
     if bytes.len() > SCAN_BOUND_BYTES_MAX {
         return Err(key_too_large(&bytes));

@@ -87,9 +87,10 @@ fn list(context: &Context) -> Result<(), CliError> {
         let at = directory.join("profiles");
         context.output.note(&format!("no profiles in {}; `ratoon init` writes one", at.display()));
     }
-    let text = match rows.is_empty() {
-        true => String::new(),
-        false => text::table(&["PROFILE", "ENDPOINTS"], &[], rows),
+    let text = if rows.is_empty() {
+        String::new()
+    } else {
+        text::table(&["PROFILE", "ENDPOINTS"], &[], rows)
     };
     context.output.result(json!({"profiles": documents}), &text)
 }

@@ -73,10 +73,7 @@ impl Drop for Progress {
 }
 
 fn target(output: Output) -> ProgressDrawTarget {
-    match output.is_watched() {
-        true => ProgressDrawTarget::stderr(),
-        false => ProgressDrawTarget::hidden(),
-    }
+    if output.is_watched() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() }
 }
 
 #[cfg(test)]

@@ -89,9 +89,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     }
 
     let mut pages = client.scan_pages(collection, options);
-    let printed = match arguments.count {
-        true => count(context, &mut pages).await,
-        false => print(context, &mut pages, &arguments).await,
+    let printed = if arguments.count {
+        count(context, &mut pages).await
+    } else {
+        print(context, &mut pages, &arguments).await
     };
     // The scan may be unfinished, for example if the output was piped to `head`.
     pages.close().await;
@@ -115,13 +116,11 @@ async fn print(
         if left == 0 && !page.cursor.is_empty() {
             let cursor = HEXLOWER.encode(&page.cursor);
             context.output.note(&format!("more: the same command with --cursor {cursor}"));
-            return match context.output.json {
-                true => {
-                    let document = json!({"cursor": cursor, "index": page.index});
-                    context.output.line(&document.to_string())
-                }
-                false => Ok(()),
-            };
+            if context.output.json {
+                let document = json!({"cursor": cursor, "index": page.index});
+                context.output.line(&document.to_string())?;
+            }
+            return Ok(());
         }
     }
     Ok(())

@@ -78,9 +78,8 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         return context.output.response(&status, &events_table(&status.events));
     }
 
-    let shown = |status: &v1::StatusResponse| match arguments.jobs {
-        true => jobs::table(status),
-        false => status_text(status, arguments.channels),
+    let shown = |status: &v1::StatusResponse| {
+        if arguments.jobs { jobs::table(status) } else { status_text(status, arguments.channels) }
     };
 
     let Some(every) = arguments.watch else {

@@ -91,10 +91,10 @@ async fn limit(context: &Context, arguments: &LimitArguments) -> Result<(), CliE
         lines.push(format!("node {}  {shown}", member.id));
     }
     context.output.result(json!({"nodes": nodes}), &lines.join("\n"))?;
-    match members.unreachable.is_empty() {
-        true => Ok(()),
-        false => Err(unreachable_nodes(&members.unreachable)),
+    if !members.unreachable.is_empty() {
+        return Err(unreachable_nodes(&members.unreachable));
     }
+    Ok(())
 }
 
 /// A transfer in one line. Its sizes and its rate count the same bytes, so that they add up.

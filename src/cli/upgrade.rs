@@ -76,9 +76,10 @@ async fn finalize(context: &Context) -> Result<(), CliError> {
     let finalized = context.default_client()?.call(FinalizeUpgradeRequest {}).await?;
     let previous = finalized.previous_level;
     let level = finalized.level;
-    let text = match level > previous {
-        true => format!("raised the feature level from {previous} to {level}"),
-        false => format!("the cluster already has feature level {level}"),
+    let text = if level > previous {
+        format!("raised the feature level from {previous} to {level}")
+    } else {
+        format!("the cluster already has feature level {level}")
     };
     context.output.response(&finalized, &text)
 }

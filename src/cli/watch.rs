@@ -118,11 +118,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         }
         if *progress && response.index > 0 {
             let cursor = watch_cursor_text(&response.cursor);
-            lines.push(match context.output.json {
-                true => {
-                    json!({"op": "progress", "index": response.index, "cursor": cursor}).to_string()
-                }
-                false => format!("{}\tprogress\t{cursor}", response.index),
+            lines.push(if context.output.json {
+                json!({"op": "progress", "index": response.index, "cursor": cursor}).to_string()
+            } else {
+                format!("{}\tprogress\t{cursor}", response.index)
             });
         }
         context.output.line(&lines.join("\n"))?;

@@ -151,13 +151,13 @@ impl Troubles {
             [only] => only.to_owned(),
             _ => format!("no node answers: {}", messages.join("; ")),
         };
-        let hint = match self.are_refused() {
-            true => "start the node with `ratoon start`, or name another one with --endpoint",
-            false if self.0.values().any(|trouble| trouble.source == Source::Untrusted) => {
-                "either the node has not applied the last `ratoon cluster ca rotate` yet, or the profile has \
+        let hint = if self.are_refused() {
+            "start the node with `ratoon start`, or name another one with --endpoint"
+        } else if self.0.values().any(|trouble| trouble.source == Source::Untrusted) {
+            "either the node has not applied the last `ratoon cluster ca rotate` yet, or the profile has \
                  missed more than 6 rotations or trusts a rival takeover: then copy ca_pem from a profile that works"
-            }
-            false => CHECK_ENDPOINT,
+        } else {
+            CHECK_ENDPOINT
         };
         Failure::new(Code::Unavailable, message).hint(hint)
     }
@@ -216,11 +216,12 @@ impl Times {
         let margin = (self.end.saturating_duration_since(began) / 10).min(DEADLINE_MARGIN_MAX);
         let left =
             |end: Instant| end.min(self.end - margin).saturating_duration_since(Instant::now());
-        match self.is_one_round {
+        if self.is_one_round {
             // The next round starts at the same endpoint, so a slow endpoint must not use up this
             // round.
-            true => (attempts as usize) < endpoints && left(self.end) > pause,
-            false => left(self.repeats_end) > pause,
+            (attempts as usize) < endpoints && left(self.end) > pause
+        } else {
+            left(self.repeats_end) > pause
         }
     }
 }
@@ -371,10 +372,8 @@ impl Client {
 
             let is_foreign = attempt.try_next && attempt.failure.retry == Retry::Never;
             foreign = if is_foreign { foreign + 1 } else { 0 };
-            let may_go_on = match is_foreign {
-                true => foreign < endpoints,
-                false => may_repeat(kind, &attempt.failure),
-            };
+            let may_go_on =
+                if is_foreign { foreign < endpoints } else { may_repeat(kind, &attempt.failure) };
             if !may_go_on {
                 let failure = final_failure(kind, attempt.failure, earlier_may_have_run);
                 return Err(Failed { failure, earlier_may_have_run });

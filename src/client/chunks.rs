@@ -205,9 +205,10 @@ impl ChunkSource for RemoteChunks {
             match self.receive(&mut stream.pieces, &wanted[0], partials).await {
                 Ok(chunk) => {
                     stream.expected.pop_front();
-                    match stream.expected.is_empty() {
-                        true => finish(stream.pieces).await,
-                        false => *open = Some(stream),
+                    if stream.expected.is_empty() {
+                        finish(stream.pieces).await;
+                    } else {
+                        *open = Some(stream);
                     }
                     return Ok(vec![chunk]);
                 }

@@ -202,9 +202,10 @@ impl Multiplexer {
             if let Some(stream) = &*newest {
                 let mut state = stream.state.lock();
                 if !state.is_closed {
-                    let (message, spare) = match state.is_accepted {
-                        true => (request.into_inner(), None),
-                        false => (request.get_ref().clone(), Some(request)),
+                    let (message, spare) = if state.is_accepted {
+                        (request.into_inner(), None)
+                    } else {
+                        (request.get_ref().clone(), Some(request))
                     };
                     return Ok((state.push(stream, message.into_body()), spare));
                 }

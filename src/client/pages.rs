@@ -76,9 +76,8 @@ impl Pages {
         self.client.consistency = self.client.consistency.not_before(page.index);
 
         for record in &page.records {
-            let in_order = |last: &Bytes| match self.options.reverse {
-                false => *last < record.key,
-                true => *last > record.key,
+            let in_order = |last: &Bytes| {
+                if self.options.reverse { *last > record.key } else { *last < record.key }
             };
             if !self.last_key.as_ref().is_none_or(in_order) {
                 let message = "the node returned the keys of a scan out of order";

@@ -117,9 +117,10 @@ impl PageReader {
             if Digest::of(&bytes) != digest {
                 return Err(corrupt());
             }
-            match is_followed {
-                true => self.open = Some(stream),
-                false => finish(stream.messages).await,
+            if is_followed {
+                self.open = Some(stream);
+            } else {
+                finish(stream.messages).await;
             }
             return Ok(PackedPages { bytes, read_at });
         }

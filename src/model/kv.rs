@@ -173,10 +173,11 @@ impl Batch {
     /// Removes a key that was written exactly once.
     pub fn single_delete(&mut self, family: Family, key: Vec<u8>) -> KeyWrites {
         let FamilyWrites { deletions, puts } = self.family(family);
-        let deletion = match puts.contains_key(&key) {
+        let deletion = if puts.contains_key(&key) {
             // The put is dropped from the batch, so the store never has it.
-            true => deletions.get(&key).copied(),
-            false => Some(Deletion::Single),
+            deletions.get(&key).copied()
+        } else {
+            Some(Deletion::Single)
         };
         self.set(family, key, KeyWrites { deletion, put: None })
     }

@@ -61,9 +61,10 @@ impl RowRange {
         view: &dyn View,
         mut on_row: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<bool, KvError> {
-        let mut cursor = match self.end.is_empty() {
-            true => view.cursor(self.column_family()),
-            false => view.cursor_before(self.column_family(), &self.end),
+        let mut cursor = if self.end.is_empty() {
+            view.cursor(self.column_family())
+        } else {
+            view.cursor_before(self.column_family(), &self.end)
         };
         cursor.seek(&self.start);
         while let Some((key, value)) = cursor.entry().filter(|(key, _)| self.ends_after(key)) {

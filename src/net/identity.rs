@@ -228,10 +228,10 @@ fn check_kind(path: &Path, is_of_kind: fn(&fs::Metadata) -> bool) -> Result<(), 
         io::ErrorKind::NotFound => NetError::IdentityMissing { path: path.to_owned() },
         _ => NetError::io(format!("look at {}", path.display()), error),
     })?;
-    match is_of_kind(&metadata) {
-        true => Ok(()),
-        false => Err(corrupt(path, "it is not a plain file or directory")),
+    if !is_of_kind(&metadata) {
+        return Err(corrupt(path, "it is not a plain file or directory"));
     }
+    Ok(())
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, NetError> {

@@ -108,10 +108,10 @@ impl RecvStream {
     /// Fills `buffer`. Not cancellation safe.
     pub async fn read_exact(&mut self, buffer: &mut [u8]) -> Result<(), NetError> {
         let missing = buffer.len();
-        match self.read_exact_or_end(buffer).await? {
-            true => Ok(()),
-            false => Err(NetError::Truncated { missing }),
+        if !self.read_exact_or_end(buffer).await? {
+            return Err(NetError::Truncated { missing });
         }
+        Ok(())
     }
 
     /// Fills `buffer`; returns false if the stream has ended before its first byte. Fails if the

@@ -148,9 +148,10 @@ impl Shared {
     ) -> Result<Outcome, Failure> {
         let (request_id, outcome) = self.pending.add(origin);
         let unless_answered = CancelOnDrop { shared: self, request_id };
-        let is_queued = match self.pending.are_several() {
-            true => self.inbox.put_with_others(input(request_id)).await,
-            false => self.inbox.put(input(request_id)).await,
+        let is_queued = if self.pending.are_several() {
+            self.inbox.put_with_others(input(request_id)).await
+        } else {
+            self.inbox.put(input(request_id)).await
         };
         if !is_queued {
             return Err(shutting_down());

@@ -56,9 +56,10 @@ impl StateClock {
         // A running leader proposes entries more often than this, so a larger gap means that the
         // machine was suspended. The wall-clock time then catches up with a step, as after a
         // restart.
-        match now_ms < self.newest_ms.saturating_add(CLOCK_STEP_MS_MIN) {
-            true => now_ms.max(self.newest_ms),
-            false => self.newest_ms,
+        if now_ms < self.newest_ms.saturating_add(CLOCK_STEP_MS_MIN) {
+            now_ms.max(self.newest_ms)
+        } else {
+            self.newest_ms
         }
     }
 

@@ -142,9 +142,10 @@ impl SnapshotProgress {
         // If the report is about a snapshot that raft-rs does not wait for, the receiver has
         // discarded the newer offer, and needs it again.
         let is_awaited = cx.progress(from).is_some_and(|peer| peer.pending_snapshot == index);
-        let status = match is_installed && is_awaited {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
+        let status = if is_installed && is_awaited {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
         };
         self.end_offer(cx, from, status);
     }
@@ -201,9 +202,10 @@ impl SnapshotProgress {
             return;
         }
         let is_same = |pin: &Pin| pin.receiver == receiver && pin.snapshot == Some(snapshot);
-        let interval_ms = match self.pins.iter().any(is_same) {
-            true => cx.config.pin_renewal_ms,
-            false => PIN_CHANGE_INTERVAL_MS,
+        let interval_ms = if self.pins.iter().any(is_same) {
+            cx.config.pin_renewal_ms
+        } else {
+            PIN_CHANGE_INTERVAL_MS
         };
         let command = Command::set_pin(receiver, index, Some(snapshot));
         self.propose_pin(cx, receiver, interval_ms, command);

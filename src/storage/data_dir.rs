@@ -561,10 +561,10 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 
 fn usable_bytes(disk: &StatVfs) -> u64 {
     // Some file systems have no limit, and report 0 files.
-    match disk.f_files > 0 && disk.f_favail < FREE_FILES_MIN {
-        true => 0,
-        false => disk.f_bavail.saturating_mul(disk.f_frsize),
+    if disk.f_files > 0 && disk.f_favail < FREE_FILES_MIN {
+        return 0;
     }
+    disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
 /// Lets the node use a file that root has created: the node may run as another user.

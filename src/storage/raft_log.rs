@@ -466,9 +466,10 @@ impl Inner {
         let unflushed = self.property(properties::CUR_SIZE_ALL_MEM_TABLES)?;
         let written = bytes.saturating_sub(wal_check::allocated_ahead(&self.directory));
         // A flush also begins a new WAL file, whose space is allocated immediately.
-        let next_file = match unflushed + bytes > FLUSH_IS_FAR_BYTES {
-            true => RAFT_MEMTABLE_BYTES_MAX as u64 * 11 / 10,
-            false => 0,
+        let next_file = if unflushed + bytes > FLUSH_IS_FAR_BYTES {
+            RAFT_MEMTABLE_BYTES_MAX as u64 * 11 / 10
+        } else {
+            0
         };
         let needed = written + unflushed + next_file + SPACE_SPARE_BYTES;
         if free < needed {

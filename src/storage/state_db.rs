@@ -114,10 +114,10 @@ impl Inner {
     pub(super) fn fail(&self, attempted: &str, error: rocksdb::Error) -> KvError {
         let failure: KvError = rocksdb_error(attempted, error).into();
         // A disk reports a bad sector in this way.
-        match failure.cause.contains("Input/output error") {
-            true => self.record(KvError { fault: StoreFault::Corrupt, ..failure }),
-            false => self.record(failure),
+        if failure.cause.contains("Input/output error") {
+            return self.record(KvError { fault: StoreFault::Corrupt, ..failure });
         }
+        self.record(failure)
     }
 
     fn record(&self, failure: KvError) -> KvError {

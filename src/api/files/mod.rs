@@ -176,10 +176,10 @@ impl Chunk {
 
     /// The chunks that a list references. Empty for a chunk of content.
     pub fn children(&self) -> Vec<ChunkRef> {
-        match self.reference.is_list() {
-            true => ChunkList::decode(self.bytes.clone()).expect("`new` has decoded it").chunks,
-            false => Vec::new(),
+        if !self.reference.is_list() {
+            return Vec::new();
         }
+        ChunkList::decode(self.bytes.clone()).expect("`new` has decoded it").chunks
     }
 }
 

@@ -97,9 +97,9 @@ impl HistoryOptions {
 }
 
 fn check_limit(limit: u32, max: usize, what: &str) -> Result<(), Failure> {
-    match limit as usize <= max {
-        true => Ok(()),
-        false => Err(invalid(format!("limit is {limit}, a page has at most {max} {what}"))
-            .hint("request several pages, each with the cursor of the previous one")),
+    if limit as usize > max {
+        return Err(invalid(format!("limit is {limit}, a page has at most {max} {what}"))
+            .hint("request several pages, each with the cursor of the previous one"));
     }
+    Ok(())
 }

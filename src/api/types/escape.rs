@@ -29,9 +29,10 @@ fn escape_unless(bytes: &[u8], is_allowed: impl Fn(char, usize) -> bool) -> Stri
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             let end = at + c.len_utf8();
-            match is_plain(c, &bytes[at..]) && is_allowed(c, at) {
-                true => text.push(c),
-                false => push_hex(&mut text, &bytes[at..end]),
+            if is_plain(c, &bytes[at..]) && is_allowed(c, at) {
+                text.push(c);
+            } else {
+                push_hex(&mut text, &bytes[at..end]);
             }
             at = end;
         }

@@ -143,9 +143,10 @@ impl Printer {
             "delete" => Style::Removed,
             _ => Style::Heading,
         };
-        match self.output.json {
-            true => Line(style, json!(change).to_string()),
-            false => Line(style, collection_text(change)),
+        if self.output.json {
+            Line(style, json!(change).to_string())
+        } else {
+            Line(style, collection_text(change))
         }
     }
 
@@ -188,9 +189,10 @@ impl Printer {
     ) -> Result<Vec<Line>, Failure> {
         let has_values = self.form == Form::Values;
         if self.form != Form::Patch {
-            return Ok(vec![match self.output.json {
-                true => Line(Style::Plain, document(difference, has_values).to_string()),
-                false => summary(difference, has_values),
+            return Ok(vec![if self.output.json {
+                Line(Style::Plain, document(difference, has_values).to_string())
+            } else {
+                summary(difference, has_values)
             }]);
         }
         let (from, to) = tokio::try_join!(from.side(&difference.from), to.side(&difference.to))?;

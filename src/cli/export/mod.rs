@@ -169,9 +169,10 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
 
     let started = Instant::now();
     let whole = source.prefix.is_empty() && source.revision == Revision::Now;
-    let progress = match whole {
-        true => Progress::bytes(context.output, "exporting", bytes),
-        false => Progress::unbounded(context.output, "exporting"),
+    let progress = if whole {
+        Progress::bytes(context.output, "exporting", bytes)
+    } else {
+        Progress::unbounded(context.output, "exporting")
     };
     let is_stdout = matches!(&target, Location::Local(path) if sink::is_stdout(path));
     let counts = match target {
@@ -334,10 +335,7 @@ fn strip<'a>(key: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], CliError> {
 async fn interruption(has_temporary_files: bool) -> CliError {
     const HINT: &str = "run the same command again; a directory needs --force, and equal files are \
                         not written again";
-    match has_temporary_files {
-        true => interrupted(HINT).await,
-        false => std::future::pending().await,
-    }
+    if has_temporary_files { interrupted(HINT).await } else { std::future::pending().await }
 }
 
 /// Reads pages in this task and writes them on another thread.

@@ -47,10 +47,10 @@ impl PathChecker {
         }
         let parent = self.chain.iter().any(|shorter| key.get(shorter.len()) == Some(&b'/'));
         self.chain.push(key.to_vec());
-        match parent {
-            true => Err("is below another key, which would have to be both a file and a directory"),
-            false => Ok(()),
+        if parent {
+            return Err("is below another key, which would have to be both a file and a directory");
         }
+        Ok(())
     }
 }
 

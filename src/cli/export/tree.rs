@@ -166,17 +166,17 @@ impl TreeWriter {
         let keys = self.lost.text();
         let message =
             format!("{count} could not be stored as files; all others were exported\n{keys}");
-        Err(match self.has_clash {
-            true => CliError::refused(
+        if self.has_clash {
+            return Err(CliError::refused(
                 "name_clash",
                 message,
                 "--format jsonl supports any key; or export to a file system that keeps all names",
-            ),
-            false => CliError::incomplete(
-                message,
-                "remove the causes and export again with --force; --format jsonl supports any key",
-            ),
-        })
+            ));
+        }
+        Err(CliError::incomplete(
+            message,
+            "remove the causes and export again with --force; --format jsonl supports any key",
+        ))
     }
 
     /// Returns false if the file already had this content.

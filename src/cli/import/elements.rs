@@ -133,9 +133,10 @@ impl Document {
     }
 
     fn line(&self) -> Line<'_> {
-        match self.length > self.limit as u64 {
-            true => Line::TooLong(self.length),
-            false => Line::Whole(&self.text),
+        if self.length > self.limit as u64 {
+            Line::TooLong(self.length)
+        } else {
+            Line::Whole(&self.text)
         }
     }
 

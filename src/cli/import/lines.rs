@@ -86,9 +86,10 @@ impl<R: BufRead> LineReader<R> {
             return Ok(None);
         }
         self.number += 1;
-        Ok(Some(match length > self.limit as u64 {
-            true => Line::TooLong(length),
-            false => Line::Whole(&self.buffer),
+        Ok(Some(if length > self.limit as u64 {
+            Line::TooLong(length)
+        } else {
+            Line::Whole(&self.buffer)
         }))
     }
 }
@@ -102,10 +103,10 @@ impl FromStr for KeyPath {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let fields: Vec<String> = text.split('.').map(str::to_owned).collect();
-        match fields.iter().any(String::is_empty) {
-            true => Err(format!("{text:?} is not a field; write for example id or user.id")),
-            false => Ok(KeyPath(fields)),
+        if fields.iter().any(String::is_empty) {
+            return Err(format!("{text:?} is not a field; write for example id or user.id"));
         }
+        Ok(KeyPath(fields))
     }
 }
 
@@ -158,10 +159,7 @@ struct Descend<'p> {
 
 impl Descend<'_> {
     fn leaf(self, found: Found) -> Found {
-        match self.path.is_empty() {
-            true => found,
-            false => Found::Missing,
-        }
+        if self.path.is_empty() { found } else { Found::Missing }
     }
 }
 

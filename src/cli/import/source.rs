@@ -47,10 +47,7 @@ pub struct FileState {
 /// Names the source in messages.
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match is_stdin(&self.path) {
-            true => f.write_str("stdin"),
-            false => self.path.display().fmt(f),
-        }
+        if is_stdin(&self.path) { f.write_str("stdin") } else { self.path.display().fmt(f) }
     }
 }
 
@@ -78,13 +75,13 @@ impl Source {
     /// Opens the source if it is stdin or a pipe. Returns `None` for a file, which can be read
     /// twice.
     fn stream(&self) -> io::Result<Option<Box<dyn Read>>> {
-        Ok(match is_stdin(&self.path) {
-            true => Some(Box::new(io::stdin().lock())),
-            false if self.path.metadata()?.file_type().is_fifo() => {
-                Some(Box::new(File::open(&self.path)?))
-            }
-            false => None,
-        })
+        if is_stdin(&self.path) {
+            return Ok(Some(Box::new(io::stdin().lock())));
+        }
+        if self.path.metadata()?.file_type().is_fifo() {
+            return Ok(Some(Box::new(File::open(&self.path)?)));
+        }
+        Ok(None)
     }
 
     /// Copies a stream to memory or to a temporary file. It reads and writes in separate steps, so

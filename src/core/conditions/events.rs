@@ -98,9 +98,10 @@ impl Events {
         let voters: BTreeSet<u64> = status.voters.iter().copied().collect();
         for node in earlier.iter().flat_map(|earlier| earlier.symmetric_difference(&voters)) {
             let name = node_name(*node);
-            let (kind, message) = match voters.contains(node) {
-                true => ("voter_added", format!("{name} has joined the voters")),
-                false => ("voter_removed", format!("{name} has left the voters")),
+            let (kind, message) = if voters.contains(node) {
+                ("voter_added", format!("{name} has joined the voters"))
+            } else {
+                ("voter_removed", format!("{name} has left the voters"))
             };
             self.add(event(status, now_unix_ms, kind, name, message));
         }

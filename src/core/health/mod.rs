@@ -105,10 +105,12 @@ impl Findings {
     }
 
     pub fn not_at(&self, index: Index) -> Failure {
-        match self.is_frozen || self.trusted().is_some() {
-            true => Failure::new(Code::Corrupt, "its state is too corrupt to be compared"),
-            false if index > self.chain.last => Failure::new(Code::NotReady, "it lags behind"),
-            false => Failure::new(Code::ConditionFailed, "it no longer has that state"),
+        if self.is_frozen || self.trusted().is_some() {
+            Failure::new(Code::Corrupt, "its state is too corrupt to be compared")
+        } else if index > self.chain.last {
+            Failure::new(Code::NotReady, "it lags behind")
+        } else {
+            Failure::new(Code::ConditionFailed, "it no longer has that state")
         }
     }
 }

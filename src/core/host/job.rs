@@ -292,9 +292,10 @@ impl<J: Job> Supervised<J> {
         if let Some((pause_ms, new_work)) = self.pause.take() {
             select(self.host.sleep(pause_ms), new_work).await;
         }
-        let new_work = match self.key.0.follows_entries() {
-            true => self.host.jobs().started.next().boxed(),
-            false => pending().boxed(),
+        let new_work = if self.key.0.follows_entries() {
+            self.host.jobs().started.next().boxed()
+        } else {
+            pending().boxed()
         };
         let began_ms = self.host.elapsed_ms();
         self.host.jobs().board.update(&self.key, |line| line.step_began_ms = Some(began_ms));

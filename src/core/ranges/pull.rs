@@ -223,10 +223,11 @@ impl Pull<'_> {
         let scrub = ScrubCommand::Start(ScrubRequest { collection: String::new(), now: true });
         // If the scrub cannot be started, the next cycle of scrubs finds the difference.
         let _started = views::propose(self.host, scrub.into()).await;
-        match outvoted.is_some() && self.plan.lock().wrong_sources.len() == 1 {
-            true => Ok(()),
-            false => Err(Stop::GiveUp(Failure::new(Code::Diverged, message))),
+        let is_only_wrong_source = outvoted.is_some() && self.plan.lock().wrong_sources.len() == 1;
+        if !is_only_wrong_source {
+            return Err(Stop::GiveUp(Failure::new(Code::Diverged, message)));
         }
+        Ok(())
     }
 
     async fn outline(&self) -> Result<(), Stop> {

@@ -45,10 +45,7 @@ pub fn proposal(request: &Request) -> ClientRequest {
 }
 
 fn proposal_of(encoded: Bytes, stores_data: bool) -> ClientRequest {
-    match stores_data {
-        true => ClientRequest::ProposeData(encoded),
-        false => ClientRequest::Propose(encoded),
-    }
+    if stores_data { ClientRequest::ProposeData(encoded) } else { ClientRequest::Propose(encoded) }
 }
 
 /// Encodes a client's request for another node.

@@ -75,12 +75,11 @@ fn read_entries(
     bytes_max: u64,
 ) -> Result<Input, LogError> {
     let is_there = |log: &dyn LogStore| from > log.start().index && to <= log.last_index() + 1;
-    let entries = match is_there(log) {
-        true => log.entries(from, to, bytes_max).or_else(|error| match is_there(log) {
-            true => Err(error),
-            false => Ok(Vec::new()),
-        })?,
-        false => Vec::new(),
+    let entries = if is_there(log) {
+        log.entries(from, to, bytes_max)
+            .or_else(|error| if is_there(log) { Err(error) } else { Ok(Vec::new()) })?
+    } else {
+        Vec::new()
     };
     Ok(Input::EntriesFetched { ticket, entries })
 }

@@ -226,10 +226,10 @@ impl io::Write for AnswerBuffer<'_> {
 }
 
 fn grow(units: &mut Units, bytes: usize) -> Result<(), Failure> {
-    match units.resize(units.count().saturating_add(bytes)) {
-        true => Ok(()),
-        false => Err(exhausted()),
+    if !units.resize(units.count().saturating_add(bytes)) {
+        return Err(exhausted());
     }
+    Ok(())
 }
 
 pub(crate) fn exhausted() -> Failure {

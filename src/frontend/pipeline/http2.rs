@@ -165,10 +165,11 @@ fn start_stream(
         Err(_) => return reply.send_reset(Reason::PROTOCOL_ERROR),
     }
 
-    let length = match frames.is_end_stream() {
-        true => Some(0),
+    let length = if frames.is_end_stream() {
+        Some(0)
+    } else {
         // `h2` fails a body of another length.
-        false => head.headers.get(CONTENT_LENGTH).and_then(|text| text.to_str().ok()?.parse().ok()),
+        head.headers.get(CONTENT_LENGTH).and_then(|text| text.to_str().ok()?.parse().ok())
     };
     let window_bytes = Settings::of(connection).stream_window_bytes as usize;
     let exchange = Exchange::new(connection.clone(), Arrival::of(&head, length, window_bytes));

@@ -296,9 +296,10 @@ impl Bucket {
             name: Some(input.bucket),
             // In this version of the listing, boto3 does not decode the prefix. But XML cannot
             // carry every prefix unencoded.
-            prefix: Some(match query.prefix.contains(char::is_control) {
-                true => encoding.encode(query.prefix),
-                false => query.prefix.to_owned(),
+            prefix: Some(if query.prefix.contains(char::is_control) {
+                encoding.encode(query.prefix)
+            } else {
+                query.prefix.to_owned()
             }),
             marker: Some(encoding.encode(query.after.unwrap_or_default())),
             delimiter: query.delimiter.map(|delimiter| encoding.encode(delimiter)),
@@ -406,9 +407,10 @@ fn first_char_after(bytes: &[u8]) -> Option<char> {
     let mut high = u32::from(char::MAX) + 1;
     while low < high {
         let middle = low.midpoint(high);
-        match at(middle).encode_utf8(&mut [0; 4]).as_bytes() > bytes {
-            true => high = middle,
-            false => low = middle + 1,
+        if at(middle).encode_utf8(&mut [0; 4]).as_bytes() > bytes {
+            high = middle;
+        } else {
+            low = middle + 1;
         }
     }
     (low <= u32::from(char::MAX)).then(|| at(low))

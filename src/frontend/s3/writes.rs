@@ -250,9 +250,10 @@ fn put_action(file: &File) -> Action {
     let is_bare = file.metadata.is_empty() && file.headers.is_empty() && file.etag.is_empty();
     let is_document = file.inline.trim_ascii_start().starts_with(b"{")
         && serde_json::from_slice::<&RawValue>(&file.inline).is_ok();
-    match is_bare && is_document && file.content_type != FILE_TYPE {
-        true => Action::put(file.inline.clone(), &file.content_type),
-        false => file.put(),
+    if is_bare && is_document && file.content_type != FILE_TYPE {
+        Action::put(file.inline.clone(), &file.content_type)
+    } else {
+        file.put()
     }
 }
 

@@ -44,12 +44,11 @@ impl Clients for Services {
             Some(list) => Some(Grants::parse(&list.grants)?),
             None => None,
         };
-        let (certificates, key) = match certificate_request.is_empty() {
-            true => (None, None),
-            false => {
-                let key = PublicKey::of_request(&certificate_request)?;
-                (Some(self.handle.issue_client(&name, &key)?), Some(key.hash()))
-            }
+        let (certificates, key) = if certificate_request.is_empty() {
+            (None, None)
+        } else {
+            let key = PublicKey::of_request(&certificate_request)?;
+            (Some(self.handle.issue_client(&name, &key)?), Some(key.hash()))
         };
         let command = Command::update_client(name, key, grants, disabled);
         let index = self.commit(&caller, command).await?;
@@ -119,9 +118,10 @@ impl Clients for Services {
     ) -> Result<ListClientsResponse, Failure> {
         let consistency = consistency_from(request.consistency)?;
         let reading = |state: &StateView, caller: &types::RegisteredClient| {
-            let clients = match caller.grants.admin {
-                true => read::clients(state.view.as_ref())?,
-                false => Vec::from_iter(read::client(state.view.as_ref(), &caller.name)?),
+            let clients = if caller.grants.admin {
+                read::clients(state.view.as_ref())?
+            } else {
+                Vec::from_iter(read::client(state.view.as_ref(), &caller.name)?)
             };
             clients.iter().map(|client| Ok(read::describe_client(&*state.view, client)?)).collect()
         };

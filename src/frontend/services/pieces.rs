@@ -179,10 +179,10 @@ impl Incoming {
 
     /// Fails unless the last content is complete.
     pub(super) fn end(&self) -> Result<(), Failure> {
-        match self.assembly.is_empty() {
-            true => Ok(()),
-            false => Err(interrupted("the last piece is missing")),
+        if !self.assembly.is_empty() {
+            return Err(interrupted("the last piece is missing"));
         }
+        Ok(())
     }
 
     /// Runs the work of the call, which goes on when the client disconnects, and returns its receipts.

@@ -62,10 +62,10 @@ pub trait Generations {
     /// Raises the feature level of the directory to at least `level`. Call it before a state with
     /// this level is written or installed.
     fn raise_feature_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
-        match self.feature_level()? < Some(level) {
-            true => self.set_feature_level(level),
-            false => Ok(()),
+        if self.feature_level()? < Some(level) {
+            self.set_feature_level(level)?;
         }
+        Ok(())
     }
 
     /// Makes the first state live, after it was flushed and before the Raft log is created. It is
@@ -207,12 +207,11 @@ fn require_state(
     attempted: &str,
     generation: u64,
 ) -> Result<(), StorageError> {
-    match generations.has_state(generation) {
-        true => Ok(()),
-        false => {
-            Err(StorageError::corrupt(attempted, format!("generation {generation} has no state")))
-        }
+    if !generations.has_state(generation) {
+        let problem = format!("generation {generation} has no state");
+        return Err(StorageError::corrupt(attempted, problem));
     }
+    Ok(())
 }
 
 fn refused(attempted: &str, reason: String) -> StorageError {

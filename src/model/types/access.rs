@@ -210,10 +210,10 @@ impl RegisteredClient {
 
     /// Fails if the client is not an administrator.
     pub fn require_admin(&self) -> Result<(), Failure> {
-        match self.grants.admin {
-            true => Ok(()),
-            false => Err(self.lacks("admin")),
+        if !self.grants.admin {
+            return Err(self.lacks("admin"));
         }
+        Ok(())
     }
 
     /// Fails unless the client has this name, or is an administrator. A restricted access token
@@ -225,10 +225,10 @@ impl RegisteredClient {
 
     /// Fails if the client may not operate the cluster.
     pub fn require_operate(&self) -> Result<(), Failure> {
-        match self.grants.admin || self.grants.operate {
-            true => Ok(()),
-            false => Err(self.lacks("operate")),
+        if !self.grants.admin && !self.grants.operate {
+            return Err(self.lacks("operate"));
         }
+        Ok(())
     }
 
     fn lacks(&self, grant: &str) -> Failure {

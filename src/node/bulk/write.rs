@@ -152,9 +152,10 @@ impl Transport {
         let WriteRequest { pack, size, offset, .. } = request;
         let kept = self.partials.lock().offset(&writer, &pack.digest);
         // The pack may be stored already, and only the response was lost.
-        let stored = match offset == size {
-            true => holder.read_pack(pack, 0..size as u64).await.ok().flatten(),
-            false => None,
+        let stored = if offset == size {
+            holder.read_pack(pack, 0..size as u64).await.ok().flatten()
+        } else {
+            None
         };
 
         let (content, relay) = match stored {

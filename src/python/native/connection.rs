@@ -170,12 +170,13 @@ impl Connection {
         stale_min_index: Option<u64>,
     ) -> PyResult<Connection> {
         let open = || {
-            let profile_path = match profile.contains('/') || profile.ends_with(".toml") {
-                true => PathBuf::from(profile),
-                false => Profile::locate(
+            let profile_path = if profile.contains('/') || profile.ends_with(".toml") {
+                PathBuf::from(profile)
+            } else {
+                Profile::locate(
                     &config_directory.map_or_else(Profile::config_directory, Ok)?,
                     profile,
-                )?,
+                )?
             };
             ratoon_api::parse::require_local(&profile_path).map_err(|problem| {
                 Failure::new(Code::InvalidArgument, format!("{profile}: {problem}"))
@@ -320,9 +321,10 @@ impl Connection {
     fn lock(&self, collection: &str, key: Vec<u8>, ttl_ms: u64, waits: bool) -> Call {
         self.call_on(collection, move |client, name| async move {
             let ttl = Duration::from_millis(ttl_ms);
-            let lock = match waits {
-                true => Some(client.lock(&name, key, ttl).await?),
-                false => client.try_lock(&name, key, ttl).await?,
+            let lock = if waits {
+                Some(client.lock(&name, key, ttl).await?)
+            } else {
+                client.try_lock(&name, key, ttl).await?
             };
             Ok(lock.map(Lock::of))
         })

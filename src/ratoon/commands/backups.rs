@@ -145,9 +145,10 @@ pub(super) async fn with_state(
         let db = reader.state(&mut plan, &state, &ratoon_storage::Options::default()).await?;
 
         let result = async {
-            let lost_packs = match allows_missing {
-                true => reader.lost_packs(&plan, &*db.view()).await?,
-                false => BTreeSet::new(),
+            let lost_packs = if allows_missing {
+                reader.lost_packs(&plan, &*db.view()).await?
+            } else {
+                BTreeSet::new()
             };
             let losses = reader.losses(&plan, &*db.view(), &lost_packs)?;
             if !lost_packs.is_empty() {

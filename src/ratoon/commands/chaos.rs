@@ -110,9 +110,10 @@ fn check_setting(key: &str, value: &str) -> Result<(), String> {
 /// Checks up front that the report can be written, so that a long run does not lose it. Changes no
 /// file.
 pub fn require_writable(page: &Path) -> Result<(), CliError> {
-    let opened = match page.exists() {
-        true => File::options().append(true).open(page).map(drop),
-        false => File::create_new(page).and_then(|_| fs::remove_file(page)),
+    let opened = if page.exists() {
+        File::options().append(true).open(page).map(drop)
+    } else {
+        File::create_new(page).and_then(|_| fs::remove_file(page))
     };
     opened.map_err(CliError::file(format!("could not write {}", page.display())))
 }

@@ -48,9 +48,10 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
         profile: context.global.profile.clone(),
         config_directory: context.config_directory()?,
     };
-    let succession = match arguments.take_over {
-        true => Succession::TakeOver { is_forced: arguments.force },
-        false => Succession::NewCluster { keeps_stores: arguments.keep_stores },
+    let succession = if arguments.take_over {
+        Succession::TakeOver { is_forced: arguments.force }
+    } else {
+        Succession::NewCluster { keeps_stores: arguments.keep_stores }
     };
     let restored = restore_cluster(context, (&config, &options), &arguments, succession).await?;
     let made = match restored {
@@ -75,10 +76,12 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
     });
     let cluster = made.cluster;
     let node = made.node;
-    let mut done = match made.is_new {
-        true if arguments.take_over => format!("restored cluster {cluster} with node {node}"),
-        true => format!("created cluster {cluster} with node {node}"),
-        false => format!("this is already node {node} of cluster {cluster}"),
+    let mut done = if !made.is_new {
+        format!("this is already node {node} of cluster {cluster}")
+    } else if arguments.take_over {
+        format!("restored cluster {cluster} with node {node}")
+    } else {
+        format!("created cluster {cluster} with node {node}")
     };
     let mut steps = String::new();
     if let Some((Restored { point, losses }, lost_time)) = restored {
@@ -106,10 +109,10 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
 /// Quotes `text` for a shell.
 pub fn quoted(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,@%".contains(c);
-    match !text.is_empty() && text.chars().all(plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty() && text.chars().all(plain) {
+        return text.to_owned();
     }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

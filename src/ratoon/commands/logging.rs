@@ -206,9 +206,10 @@ impl Write for GuardedRecord<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut text = String::with_capacity(bytes.len());
         for character in String::from_utf8_lossy(bytes).chars() {
-            match self.is_escaping && character.is_control() {
-                true => text.extend(character.escape_default()),
-                false => text.push(character),
+            if self.is_escaping && character.is_control() {
+                text.extend(character.escape_default());
+            } else {
+                text.push(character);
             }
         }
         self.attempt(|inner| inner.write_all(text.as_bytes()));

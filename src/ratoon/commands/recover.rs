@@ -31,9 +31,10 @@ pub async fn run(context: &Context, arguments: RecoverArguments) -> Result<(), C
         profile: context.global.profile.clone(),
         config_directory: context.config_directory()?,
     };
-    let succession = match take_over {
-        true => Succession::TakeOver { is_forced: force },
-        false => Succession::NewCluster { keeps_stores: false },
+    let succession = if take_over {
+        Succession::TakeOver { is_forced: force }
+    } else {
+        Succession::NewCluster { keeps_stores: false }
     };
 
     if ratoon_storage::is_swap_due(&config.data) {

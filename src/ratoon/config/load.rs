@@ -243,9 +243,10 @@ fn classify(name: &str) -> Variable {
         return Variable::Unknown;
     }
     let section = rest.split('_').next().unwrap_or_default().to_lowercase();
-    match SETTINGS.iter().any(|setting| setting.path().0 == section) {
-        true => Variable::Misspelt,
-        false => Variable::Unknown,
+    if SETTINGS.iter().any(|setting| setting.path().0 == section) {
+        Variable::Misspelt
+    } else {
+        Variable::Unknown
     }
 }
 
@@ -286,10 +287,8 @@ fn nearest(key: &str, names: impl Iterator<Item = String>) -> Option<String> {
         return None;
     }
     let last = |name: &str| name.rsplit('.').next().map(str::to_owned);
-    let distance = |name: &str| match last(name) == last(key) {
-        true => 1,
-        false => strsim::levenshtein(name, key),
-    };
+    let distance =
+        |name: &str| if last(name) == last(key) { 1 } else { strsim::levenshtein(name, key) };
     let (distance, name) = names.map(|name| (distance(&name), name)).min()?;
     (distance <= key.len().min(30) / 3 + 1).then_some(name)
 }

@@ -75,9 +75,8 @@ impl Config {
     pub fn addresses(&self) -> Addresses {
         let advertise = &self.advertise;
         let listen = &self.listen;
-        let or_listen = |chosen: &String, listen: SocketAddr| match chosen.is_empty() {
-            true => listen.to_string(),
-            false => chosen.clone(),
+        let or_listen = |chosen: &String, listen: SocketAddr| {
+            if chosen.is_empty() { listen.to_string() } else { chosen.clone() }
         };
         Addresses {
             raft: or_listen(&advertise.raft, listen.raft),

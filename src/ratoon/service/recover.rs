@@ -222,9 +222,10 @@ impl Recovery {
         databases.stop_waiting();
         ratoon_storage::raise_open_files_max();
         let remains = Remains::open(&old, &databases, &options).map_err(|error| {
-            match error.is_corruption() {
-                true => unusable(&format!("the state cannot be opened: {error}")),
-                false => of_storage(error),
+            if error.is_corruption() {
+                unusable(&format!("the state cannot be opened: {error}"))
+            } else {
+                of_storage(error)
             }
         })?;
         let Remains { generation, db, state_corruption, log, log_corruption } =

@@ -225,9 +225,12 @@ impl Found {
 
         // A record remains if the command was killed at its very end. Once the new node has run, or
         // is named itself, the operator wants another replacement.
-        let is_outdated = |record: &Replacement| match record.are_files_moved {
-            true => self.has_state || (named.is_some() && named == present),
-            false => present.is_some_and(|present| present != record.old),
+        let is_outdated = |record: &Replacement| {
+            if record.are_files_moved {
+                self.has_state || (named.is_some() && named == present)
+            } else {
+                present.is_some_and(|present| present != record.old)
+            }
         };
         if let Some(record) = self.record.as_ref().filter(|record| !is_outdated(record)) {
             return match named.filter(|named| *named != record.old) {

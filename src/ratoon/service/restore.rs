@@ -243,9 +243,10 @@ impl<'a> BackupReader<'a> {
                 file.read_exact_at(&mut stored, offset).is_ok()
                     && digest_of(&stored) == piece.digest
             });
-            match is_there {
-                true => (self.progress)(Download::Skipped(piece.bytes)),
-                false => lacking.push((offset, piece)),
+            if is_there {
+                (self.progress)(Download::Skipped(piece.bytes));
+            } else {
+                lacking.push((offset, piece));
             }
             offset += piece.bytes;
             // The same task shows the progress, and waits for signals.
@@ -283,12 +284,10 @@ impl<'a> BackupReader<'a> {
             };
             let Some(place) = places.get(&row.store) else { return skip() };
 
-            let is_there = match Arc::ptr_eq(place, &disk) {
-                true => disk
-                    .get(&name, None)
-                    .await?
-                    .is_some_and(|pack| digest_of(&pack) == object.digest),
-                false => place.contains(&name).await?,
+            let is_there = if Arc::ptr_eq(place, &disk) {
+                disk.get(&name, None).await?.is_some_and(|pack| digest_of(&pack) == object.digest)
+            } else {
+                place.contains(&name).await?
             };
             if is_there {
                 return skip();
@@ -342,9 +341,10 @@ impl<'a> BackupReader<'a> {
         plan: &Restore,
         object: &ObjectRef,
     ) -> Result<Option<Bytes>, Failure> {
-        let pack = match self.allows_missing {
-            true => plan.read_if_intact(object).await?,
-            false => Some(plan.store.read(object).await?),
+        let pack = if self.allows_missing {
+            plan.read_if_intact(object).await?
+        } else {
+            Some(plan.store.read(object).await?)
         };
         (self.progress)(Download::Received(object.bytes));
         Ok(pack)

@@ -248,9 +248,10 @@ fn local_files(config: &Config) -> LocalFiles {
             return None;
         }
         let path = directory.join(&part.name);
-        match is_immutable(&part.name) {
-            true => Some(PartSource::File(path)),
-            false => Some(PartSource::MutableFile(path)),
+        if is_immutable(&part.name) {
+            Some(PartSource::File(path))
+        } else {
+            Some(PartSource::MutableFile(path))
         }
     })
 }

@@ -76,11 +76,10 @@ impl Parser {
                 self.fill().await?;
                 let data = self.unread.split_to(size.min(self.unread.len() as u64) as usize);
                 self.expected = Expected::Content(size - data.len() as u64);
-                match is_signed {
-                    true => vec![data],
-                    false => {
-                        vec![format!("{:x}{LINE_END}", data.len()).into(), data, LINE_END.into()]
-                    }
+                if is_signed {
+                    vec![data]
+                } else {
+                    vec![format!("{:x}{LINE_END}", data.len()).into(), data, LINE_END.into()]
                 }
             }
             Expected::Trailers if self.unread.is_empty() => {
@@ -93,9 +92,10 @@ impl Parser {
     /// Parses and checks the header line of a chunk, and returns the chunk's size.
     fn begin_chunk(&mut self, line: &str) -> Outcome<u64> {
         let header = line.strip_suffix(LINE_END).ok_or_else(malformed)?;
-        let digits = match self.rest.is_signed {
-            true => header.split_once(";chunk-signature=").ok_or_else(malformed)?.0,
-            false => header,
+        let digits = if self.rest.is_signed {
+            header.split_once(";chunk-signature=").ok_or_else(malformed)?.0
+        } else {
+            header
         };
         // The library would read only the first eight digits of a signed chunk.
         let digits_max = if self.rest.is_signed { 8 } else { 16 };

@@ -117,9 +117,10 @@ impl Watcher {
     /// Returns the consistency for the next read. A heartbeat says that the watch is up to date, so
     /// a partitioned node must not send one. Events need no such proof.
     fn consistency_of(&self, is_heartbeat: bool) -> Consistency {
-        match is_heartbeat {
-            true => self.consistency,
-            false => Consistency::Stale { min_index: self.cursor.min_index },
+        if is_heartbeat {
+            self.consistency
+        } else {
+            Consistency::Stale { min_index: self.cursor.min_index }
         }
     }
 

@@ -126,9 +126,10 @@ impl SharedFeeds {
             Ok((watches::watch(&*state.view, &scope, &mut cursor, false, ROUND_SIZE)?, cursor))
         });
         let (page, next) = reading.await?;
-        let woken = match page.caught_up {
-            true => subscribers.lock().publish(&page.events, next),
-            false => subscribers.lock().end_all(),
+        let woken = if page.caught_up {
+            subscribers.lock().publish(&page.events, next)
+        } else {
+            subscribers.lock().end_all()
         };
         let work =
             PAUSE_PER_WOKEN_WATCH * woken as u32 + PAUSE_PER_EVENT * page.events.len() as u32;

@@ -125,14 +125,14 @@ impl MemoryLog {
 
 impl Inner {
     fn check_readable(&self) -> Result<(), LogError> {
-        match self.is_unreadable {
-            false => Ok(()),
-            true => Err(LogError {
+        if self.is_unreadable {
+            return Err(LogError {
                 attempted: "reading the Raft log".to_owned(),
                 cause: "the disk failed".to_owned(),
                 fault: StoreFault::Other,
-            }),
+            });
         }
+        Ok(())
     }
 
     fn keep(&mut self, count: usize) {

@@ -187,9 +187,10 @@ pub fn set_up(
 }
 
 pub fn on_this_machine(listen: SocketAddr) -> SocketAddr {
-    match listen.ip().is_unspecified() {
-        true => SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port())),
-        false => listen,
+    if listen.ip().is_unspecified() {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()))
+    } else {
+        listen
     }
 }
 

@@ -75,9 +75,9 @@ pub async fn run(context: &Context, arguments: DevArguments) -> Result<(), CliEr
         () = end_of_stdin(), if arguments.until_eof => Ok(()),
         // SIGTERM is how a service is stopped. Ctrl-C must also abort a shell loop that runs the
         // command.
-        Ok(code) = signal => match code == EXIT_SIGNAL + libc::SIGTERM as u8 {
-            true => Ok(()),
-            false => Err(CliError::silent(code)),
+        Ok(code) = signal => {
+            let is_sigterm = code == EXIT_SIGNAL + libc::SIGTERM as u8;
+            if is_sigterm { Ok(()) } else { Err(CliError::silent(code)) }
         },
     }
 }

@@ -60,9 +60,10 @@ impl Ceiling {
             return Some(self);
         }
         self.has_seen_random_loss |= round.lost_packets > 0.0 && path.has_no_queue(round);
-        let hold = match path.is_clean() && !self.has_seen_random_loss {
-            true => HOLD_FOR_OTHERS,
-            false => HOLD_ROUND_TRIPS * path.base_round_trip(),
+        let hold = if path.is_clean() && !self.has_seen_random_loss {
+            HOLD_FOR_OTHERS
+        } else {
+            HOLD_ROUND_TRIPS * path.base_round_trip()
         };
         let held = round.ended.saturating_duration_since(self.set);
         if held < hold {
