@@ -223,10 +223,11 @@ impl Pull<'_> {
         let scrub = ScrubCommand::Start(ScrubRequest { collection: String::new(), now: true });
         // If the scrub cannot be started, the next cycle of scrubs finds the difference.
         let _started = views::propose(self.host, scrub.into()).await;
-        match outvoted.is_some() && self.plan.lock().wrong_sources.len() == 1 {
-            true => Ok(()),
-            false => Err(Stop::GiveUp(Failure::new(Code::Diverged, message))),
+        let is_only_wrong_source = outvoted.is_some() && self.plan.lock().wrong_sources.len() == 1;
+        if !is_only_wrong_source {
+            return Err(Stop::GiveUp(Failure::new(Code::Diverged, message)));
         }
+        Ok(())
     }
 
     async fn outline(&self) -> Result<(), Stop> {
@@ -259,6 +260,7 @@ impl Pull<'_> {
         let ask = |source| {
             self.call(source, Kind::Outline(call.clone())).map(move |result| (source, result))
         };
+
         let mut unasked = self.plan.lock().sources().into_iter();
         let mut calls: FuturesUnordered<_> = unasked.by_ref().take(2).map(ask).collect();
         let mut answers: Vec<(NodeId, RangeAnswer)> = Vec::new();
@@ -271,6 +273,7 @@ impl Pull<'_> {
                 }
                 Either::Right(_) => None,
             };
+
             match next {
                 Some((source, Ok(answer))) => {
                     let is_confirmed =
@@ -286,6 +289,7 @@ impl Pull<'_> {
                 Some((source, Err(failure))) => self.note_failure(source, failure),
                 None => {}
             }
+
             calls.extend(unasked.next().map(ask));
         }
     }
