@@ -138,6 +138,8 @@ pub struct Scrubber {
     host: Arc<dyn Host>,
     /// The list of packs, cached so that they are listed only once for each scrub.
     packs: Option<PackList>,
+    /// The last position that was read again because a node had replaced its state.
+    repeated: Option<ScrubPosition>,
 }
 
 struct PackList {
@@ -164,7 +166,7 @@ impl Job for Scrubber {
 
 impl Scrubber {
     pub fn new(host: Arc<dyn Host>) -> Scrubber {
-        Scrubber { host, packs: None }
+        Scrubber { host, packs: None, repeated: None }
     }
 
     fn is_in_charge(&self) -> bool {
@@ -258,8 +260,11 @@ impl Scrubber {
             let absent = absent_nodes(copies);
             let work_ms = std::mem::take(&mut copies.tally().work_ms);
 
-            let absent_at_first = *absent_after_first_read.get_or_insert(absent.len());
-            let has_lost_a_node = absent.len() > absent_at_first;
+            let has_lost_a_node = match absent_after_first_read {
+                Some(absent_at_first) => absent.len() > absent_at_first,
+                None => self.take_second_chance(copies, &position),
+            };
+            absent_after_first_read.get_or_insert(absent.len());
             if has_lost_a_node {
                 // The next step repeats this read with new views, which gives the node another chance.
                 scrub.bytes = bytes_before;
@@ -279,6 +284,16 @@ impl Scrubber {
             }
             position = next;
         }
+    }
+
+    /// Whether to repeat the first read of a step, because a node is up but no longer has its view:
+    /// a repair has just replaced its state. A position is repeated only once, so the scrub goes on.
+    fn take_second_chance(&mut self, copies: &Copies<'_>, position: &ScrubPosition) -> bool {
+        let has_lost_view = |failure: &Failure| failure.code == Code::ConditionFailed;
+        if !copies.tally().lost.values().any(has_lost_view) {
+            return false;
+        }
+        self.repeated.replace(position.clone()).as_ref() != Some(position)
     }
 
     /// Has the nodes verify the first pack from `position` on. Returns the position after that pack, or
