@@ -26,7 +26,7 @@ pub mod watches;
 
 use crate::store::hooks::Feature;
 
-/// The features that the store calls.
+/// The features that the store calls, in this order. See `store/hooks.rs` before you change it.
 pub(crate) const ALL: &[&dyn Feature] = &[
     &access::hooks::Hooks,
     &branches::hooks::Hooks,

@@ -2,7 +2,8 @@
 //!
 //! A feature may refuse a [`Proposal`], and keeps its own rows in step with each [`Event`]. Both run
 //! in the transaction of the command, so a later refusal rolls them back. `features/mod.rs` lists
-//! the features, in the order in which they are called.
+//! the features, in the order in which they are called. That order decides the order of their writes,
+//! which the hash chain covers: once a release has shipped, a change of it needs a feature level.
 
 use ratoon_api::files::ChunkRef;
 use ratoon_model::types::{CollectionId, CollectionName, Index, Name, NodeId, Scope, Write};
@@ -37,7 +38,8 @@ pub enum Proposal<'a> {
     Grow { namespace: &'a Name, bytes: u64 },
 }
 
-/// A change that this entry has made.
+/// A change that this entry makes. The store may not have written its own rows yet, so a feature
+/// relies only on the fields of the event, and on its own rows.
 #[derive(Clone, Copy)]
 pub enum Event<'a> {
     NamespaceCloned {
@@ -45,13 +47,14 @@ pub enum Event<'a> {
         source_index: Index,
     },
     NamespaceDropped(&'a Name, &'a Namespace),
-    /// A collection has left its name: for another one, or without `to` because it was dropped.
+    /// A collection leaves its name. `to` is `None` for a drop, and for a rename by a merge. The
+    /// renames of a mirror are not announced, so key your rows by the id of the collection.
     CollectionMoved {
         from: &'a CollectionName,
         to: Option<&'a CollectionName>,
     },
-    /// A client or a TTL has dropped a collection. A merge or a restore that drops one does not
-    /// report this, because the name may stay.
+    /// A client or a TTL has dropped a collection. A merge, a restore or a mirror that drops one
+    /// does not announce this, because the name may stay.
     NameEnded(&'a CollectionName),
     /// Garbage collection has removed the last layer of a collection.
     CollectionRemoved(CollectionId),
@@ -61,12 +64,14 @@ pub enum Event<'a> {
     ChangesTrimmed(&'a Layer, Index),
     /// A deadline has passed. Its owner must remove it.
     DeadlinePassed(&'a Expiring),
-    /// A client was disabled or dropped, so all that it keeps alive must end.
+    /// A client was disabled or dropped, so all that it keeps alive must end. The feature `access`
+    /// announces it.
     ClientEvicted(&'a Name),
     /// The certificate authority was replaced, and the old one is refused at once.
     AuthorityRevoked,
+    /// Raft has added a learner.
     LearnerAdded(NodeId),
-    /// A node is about to receive a snapshot.
+    /// The pin of a node is set or renewed, so the node may be receiving a snapshot.
     SnapshotPinned(NodeId),
 }
 
@@ -133,7 +138,7 @@ pub(super) fn count_references(
     ALL.iter().map(|feature| feature.count_references(tx, collection, chunks, by)).sum()
 }
 
-/// Call it once for each entry.
+/// Call it once, after the effect of a command has succeeded.
 pub fn settle(tx: &mut Transaction<'_>, may_overdraw: bool) -> Result<(), RequestError> {
     ALL.iter().try_for_each(|feature| feature.settle(tx, may_overdraw))
 }

@@ -107,7 +107,8 @@ impl<'a> Transaction<'a> {
         self.rows.delete(key);
     }
 
-    /// Runs the work atomically: if it is refused, its writes are rolled back.
+    /// Runs the work atomically: if it is refused, the rows, the counters and the register are rolled
+    /// back. The cached nodes and pins are not, so change those only after the last check.
     pub fn attempt<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, RequestError>,

@@ -1,11 +1,11 @@
 //! Retention references keep a layer readable at an index below the GC horizon. They belong to
-//! clones and tags.
+//! clones, tags, running merges, merge bases and the entries of a commit history.
 //!
 //! A reference can be created only where the layer is still readable: at or above its GC horizon,
 //! or at an index that is already retained. The entry that creates it checks this, so garbage
 //! collection cannot race with it.
 //!
-//! The TTL of a tag is a deadline (`deadlines.rs`). `isolation.rs` limits the temporary tags of readers.
+//! The TTL of a tag is a deadline (`deadlines.rs`). `temporary_tags.rs` limits the tags of readers.
 
 use ratoon_model::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
 use ratoon_model::proto::v1;
