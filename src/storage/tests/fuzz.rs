@@ -68,7 +68,7 @@ fn files_of_the_data_directory() {
     let examples = vec![
         ("current", frame::encode_integers(1, b"current generation", [5])),
         ("plan", encode_install_plan(&plan)),
-        ("seeds", frame::encode(3, b"seeds", &local::encode(3, &(seeds, Vec::<u8>::new())))),
+        ("seeds", frame::encode(4, b"seeds", &local::encode(4, &(seeds, Vec::<u8>::new())))),
     ];
     let paths = ["state/CURRENT", "state/PLAN", "SEEDS", "LOST"].map(|name| root.path().join(name));
     Target::new("data-dir", examples).run(|input| {

@@ -77,7 +77,7 @@ start() {
 }
 
 token() { "$RATOON" node add | awk '$1 == "token" { print $2 }'; }
-is_voter() { "$RATOON" status | awk -v id="$1" '$1 == id && ($2 == "follower" || $2 == "leader") { found = 1 } END { exit !found }'; }
+is_voter() { "$RATOON" status | awk -v id="$1" '$1 == id && / (follower|leader) / { found = 1 } END { exit !found }'; }
 
 # The cluster lists exactly the addresses of the three machines.
 lists_addresses() {

@@ -51,6 +51,9 @@ fn message(method: &Method, scene: &Scene) -> Vec<u8> {
 
 impl Node<'_> {
     fn of(cluster: &Cluster) -> Node<'_> {
+        // A node refuses stale reads for a moment after its start. The command line waits for that.
+        cluster.ok(&["namespace", "list", "--stale"]);
+
         let created = cluster.ok(&["client", "token", "create", "admin"]);
         let token = created["token"].as_str().unwrap().to_owned();
         Node { cluster, client: cluster.client(1), token }

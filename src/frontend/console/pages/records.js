@@ -292,7 +292,7 @@ async function valueCard(path, at) {
 }
 
 async function historyTable(path, { name, key, at, cursor }) {
-    const page = await get(`history/${path}`, { cursor, limit: PAGE_VERSIONS });
+    const page = await get(`log/${path}`, { cursor, limit: PAGE_VERSIONS });
     return [
         h("div.controls", pager("record", { name, key, at }, { isFirst: !cursor, next: nextPage(page) })),
         page.versions.length === 0 ? empty("No versions are kept.") : table("History", page.versions, [
