@@ -99,7 +99,7 @@ def test_no_route_and_no_open_watch_accepts_a_token_that_has_ended(ratoon_cluste
                 [token] = command(ratoon_cluster, "client", "token", "list", name)["tokens"]
                 command(ratoon_cluster, "client", "token", "revoke", name, token["id"])
             elif end != "expired":
-                words = {"disabled": ["set", name, "--disabled=true"], "dropped": ["drop", name]}[end]
+                words = {"disabled": ["set", name, "--disabled=true"], "dropped": ["drop", name, "--yes"]}[end]
                 command(ratoon_cluster, "client", *words)
             wait_for(lambda: caller.post("Cluster/Status").status == 401)
             items["secret"] = 1
