@@ -257,7 +257,9 @@ impl BackupJob {
             is_inspecting: self.session.as_ref().is_some_and(|session| session.is_inspecting),
             has_new_node: last_node != self.last_node,
         };
-        let due = due(row, known, destination.host.now().monotonic_ms);
+        let now_ms = destination.host.now().monotonic_ms;
+        let due_by = |row: &BackupRow| due(row, known, now_ms);
+        let due = due_by(row);
 
         if let Due::Nothing | Due::EndSession = due {
             if let Some(session) = &mut self.session {
@@ -278,7 +280,15 @@ impl BackupJob {
         self.session.take_if(|session| session.index != row.job);
         let session = match &mut self.session {
             Some(session) => session,
-            none => none.insert(Session::begin(destination).await?),
+            none => {
+                let session = none.insert(Session::begin(destination).await?);
+                // Only now is the state known to be current. A leader that was still replaying its
+                // log has seen a request, but perhaps not yet its answer.
+                if due_by(&destination.row()?) != due {
+                    return Ok(JobStep::Worked { pause_ms: 0 });
+                }
+                session
+            }
         };
 
         let step = session.work(destination, &backup, due).await?;
