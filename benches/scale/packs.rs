@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use ratoon_core::FEATURES;
 use ratoon_core::features::files::{self, Chunk};
 use ratoon_core::store::State;
 use ratoon_model::codec::rows::Applied;
@@ -31,7 +32,7 @@ pub fn add(data: &Path, store: &Path, count: u64, has_objects: bool) -> Result<(
     let options = Options::default();
     let shared = Shared::new(&options, Logger::root(Discard, o!()));
     let db = StateDb::open(&generation.ok_or("the node has no state")?.path(), &shared, &options)?;
-    let mut state = State::load(&*db.view())?;
+    let mut state = State::load(&*db.view(), FEATURES)?;
     let url = format!("file://{}", store.display());
     let directory = files::packs_url(&store.display().to_string(), state.cluster());
     fs::create_dir_all(&directory)?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use ratoon_core::FEATURES;
 use ratoon_core::store::{Genesis, State, genesis, read};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Batch;
@@ -66,7 +67,7 @@ impl Store {
             client: RegisteredClient::first([0; 32]),
             feature_level: Release::THIS.levels.highest,
         }))?;
-        let state = State::load(&*db.view())?;
+        let state = State::load(&*db.view(), FEATURES)?;
         Ok(Store { db, state, value_bytes, random: StdRng::seed_from_u64(1) })
     }
 

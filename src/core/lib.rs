@@ -5,14 +5,16 @@
 //! no random numbers and iterates in a fixed order, so that a run can be reproduced from its seed.
 
 pub mod admin;
+mod commands;
 pub mod conditions;
 pub mod features;
 pub mod health;
 pub mod host;
 pub mod jobs;
-#[cfg(test)]
-mod layers;
+
 pub mod memory;
 pub mod ranges;
 pub mod replica;
 pub mod store;
+
+pub use features::{FEATURES, SERVICES};

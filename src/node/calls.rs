@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use ratoon_core::FEATURES;
 use ratoon_core::replica::calls::{self, Call, Forwarding};
 use ratoon_model::limits;
 use ratoon_model::proto::internal::v1::{
@@ -178,7 +179,7 @@ pub(super) async fn answer(
     caller: IpAddr,
     request: Bytes,
 ) -> Bytes {
-    let call = shared.refuse_removed(from).and_then(|()| calls::decode(from, request));
+    let call = shared.refuse_removed(from).and_then(|()| calls::decode(FEATURES, from, request));
     let body = match call {
         Ok(Call::Client(request, route)) => {
             return calls::encode_result(ask_core(shared, request, route).await);

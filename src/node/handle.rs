@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ratoon_core::admin;
 use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::features::{backups, files, mirrors, watches};
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
 use ratoon_core::store::read;
+use ratoon_core::{FEATURES, admin};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::{LogStorage, StateStorage};
@@ -116,14 +116,14 @@ impl Handle {
 
     /// The view after `wait_for`.
     pub fn current_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
-        StateView::new(self.state()?, self.now(), consistency)
+        StateView::new(self.state()?, FEATURES, self.now(), consistency)
     }
 
     /// Like `current_view`, but its reads fail if they would have to wait for the disk.
     pub fn cached_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
         self.shared.live.health.condition().admit_client()?;
         let (_, state) = self.shared.live.current().ok_or_else(not_ready)?;
-        StateView::new(state.cached_view(), self.now(), consistency)
+        StateView::new(state.cached_view(), FEATURES, self.now(), consistency)
     }
 
     async fn await_read_index(&self) -> Result<(), Failure> {

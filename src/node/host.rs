@@ -7,8 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use prost::Message;
 use ratoon_api::objects::Objects;
+use ratoon_core::SERVICES;
 use ratoon_core::features::integrity::{CallKind, ScrubAnswer, ScrubCall};
-use ratoon_core::host::{Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote};
+use ratoon_core::host::{
+    Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Service,
+};
 use ratoon_core::replica::LiveState;
 use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
 use ratoon_core::replica::timing::scrub_call_ms_max;
@@ -59,6 +62,10 @@ impl Host for Handle {
 
     fn now(&self) -> CommitTime {
         Handle::now(self)
+    }
+
+    fn services(&self) -> &'static [&'static dyn Service] {
+        SERVICES
     }
 
     fn options(&self) -> &JobOptions {

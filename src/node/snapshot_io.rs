@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ratoon_api::fault::{self, Point};
+use ratoon_core::FEATURES;
 use ratoon_core::features::integrity::Cause;
 use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
 use ratoon_core::replica::{self, Live, PrepareError};
@@ -373,7 +374,8 @@ fn build_in(
         let options = &shared.options.storage;
         let opened =
             StateDb::open_read_only(directory, &shared.databases, options).map_err(KvError::from);
-        let loaded = opened.map_err(StateError::from).and_then(|it| State::load(&*it.view()));
+        let loaded =
+            opened.map_err(StateError::from).and_then(|it| State::load(&*it.view(), FEATURES));
         if let Err(StateError::Store(error @ KvError { fault: StoreFault::Corrupt, .. })) = &loaded
         {
             shared.live.health.note_corruption(Cause::Unreadable, error);
@@ -446,8 +448,8 @@ fn adopt_files(store: &DiskSnapshotStore, id: SnapshotId) -> Result<Snapshot, St
 }
 
 fn adopt_state(shared: &Shared, db: &StateDb) -> Result<Snapshot, PrepareError> {
-    let state =
-        State::load(&*db.view()).map_err(|error| PrepareError::Unusable(error.to_string()))?;
+    let state = State::load(&*db.view(), FEATURES)
+        .map_err(|error| PrepareError::Unusable(error.to_string()))?;
     let adopted = shared.snapshots.store.adopt_assembled(|directory| {
         db.checkpoint(directory).map_err(|error| {
             let what = "the staged state".to_owned();

@@ -19,12 +19,12 @@ use ratoon_api::fault::{self, Point};
 use ratoon_core::admin::{self, CertificateCache};
 use ratoon_core::features::integrity::{OpenedState, open_state};
 use ratoon_core::host::{JobOptions, JobState, Priority};
-use ratoon_core::jobs;
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, ApplyJob, ApplyOutput, CommitClock, Dispatcher, LogJob,
     LogOutput, LogWriter, MembershipWatch, Question, ReplicaError, flush,
 };
 use ratoon_core::store::{self, Genesis, State, StateError, load_supported};
+use ratoon_core::{FEATURES, jobs};
 use ratoon_model::kv::{KvError, StoreFault};
 use ratoon_model::limits::APPEND_WINDOW_BYTES;
 use ratoon_model::log::{HardState, LogStart, LogStore};
@@ -208,7 +208,7 @@ pub fn make_first(
     db: StateDb,
     options: &ratoon_storage::Options,
 ) -> Result<(), NodeError> {
-    let state = load_supported(&*db.view(), &Release::THIS)?;
+    let state = load_supported(&*db.view(), &Release::THIS, FEATURES)?;
     let index = state.applied();
     let term = state.applied_term();
     db.flush()?;
@@ -681,10 +681,22 @@ fn open_disk(options: &Options, data: Arc<DataDir>, logger: &Logger) -> Result<D
     let was_clean = data.begin_run()?;
     let storage = NodeStorage { data, log };
     let is_alone = options.seeds.is_empty();
-    let opened = open_state(&storage, Release::THIS, &options.seed_keys, is_alone, |generation| {
-        let directory = storage.data.generation(generation);
-        StateDb::open_at_least(&directory, storage.log.start().index, &databases, &options.storage)
-    })?;
+    let opened = open_state(
+        &storage,
+        Release::THIS,
+        FEATURES,
+        &options.seed_keys,
+        is_alone,
+        |generation| {
+            let directory = storage.data.generation(generation);
+            StateDb::open_at_least(
+                &directory,
+                storage.log.start().index,
+                &databases,
+                &options.storage,
+            )
+        },
+    )?;
     if opened.state.is_none() && opened.generation > 0 {
         // If it was deleted, the next generation alone would look as if `state/CURRENT` were outdated.
         storage.data.restore_state_directory(opened.generation)?;

@@ -110,7 +110,12 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
 fn transfers(shared: &Shared) -> Vec<v1::Transfer> {
     if let Ok(view) = shared.live.admitted_view() {
         // The job for packs reports a state that cannot be read.
-        let _noted = shared.jobs.join.lock().update(&*view, shared.id(), shared.clock.now());
+        let _noted = files::update_join(
+            &mut shared.jobs.join.lock(),
+            &*view,
+            shared.id(),
+            shared.clock.now(),
+        );
     }
     let mut transfers = shared.snapshots.transfers();
     for transfer in &mut transfers {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ratoon_client::{Code, Name, Profile};
+use ratoon_core::FEATURES;
 use ratoon_core::features::{access, mirrors};
 use ratoon_core::store::{State, read};
 use ratoon_model::kv::View;
@@ -27,7 +28,7 @@ fn state_on_disk(cluster: &Cluster, number: usize) -> Arc<dyn View> {
 /// The page gives `uploader` a new key, and forgets `other`.
 fn s3_secrets(state: &dyn View) -> Vec<String> {
     let clients = ["uploader", "other"].map(|name| Name::parse("client", name).unwrap());
-    let register = State::load(state).unwrap().register().clone();
+    let register = State::load(state, FEATURES).unwrap().register().clone();
     let keys = clients.iter().filter_map(|name| access::s3_client(state, &register, name).unwrap());
     keys.map(|(_, secret)| secret).collect()
 }

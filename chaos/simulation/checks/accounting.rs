@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
+use ratoon_core::FEATURES;
 use ratoon_core::features::files::messages::{ChunkClaim, ChunkRow};
+use ratoon_core::features::files::tables::Upload;
 use ratoon_core::features::files::{ChunkRef, chunks_of};
 use ratoon_core::features::mirrors::messages::Replication;
 use ratoon_core::features::quotas;
+use ratoon_core::features::quotas::tables::Account;
 use ratoon_core::store::stored::{
-    self, Account, Applied, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record,
-    Upload,
+    self, Applied, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record,
 };
 use ratoon_core::store::{State, read};
 use ratoon_model::codec::{encode_entry, encode_request};
@@ -58,7 +60,7 @@ pub struct Accounting {
 impl Accounting {
     pub fn begin(first: &MemoryState) -> Result<Accounting> {
         let db = MemoryState::from_checkpoint(&first.checkpoint()?);
-        let state = State::load(&db.latest())?;
+        let state = State::load(&db.latest(), FEATURES)?;
         let mut accounting = Accounting { state, db, followed: 0, compared: 0 };
         accounting.add_quotas()?;
         Ok(accounting)
@@ -122,7 +124,7 @@ impl Accounting {
             batch.set(Family::Times, time, KeyWrites::default());
         }
         self.db.write(&batch)?;
-        self.state = State::load(&self.db.latest())?;
+        self.state = State::load(&self.db.latest(), FEATURES)?;
         Ok(())
     }
 
@@ -281,7 +283,7 @@ impl Count<'_> {
         let escaped = &key[..key.len() - 10];
         let key_bytes = escaped.iter().filter(|byte| **byte != 0).count() as u64;
         let mut bytes = VERSION_OVERHEAD_BYTES + key_bytes;
-        if let (Record::Value { content_type, value, .. }, _) = stored::decode_record(row)? {
+        if let Record::Value { content_type, value, .. } = stored::decode_record(row)? {
             bytes += value.len() as u64;
             bytes += content_type.len().saturating_sub(INCLUDED_TYPE_BYTES) as u64;
             for chunk in chunks_of(content_type, value)? {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use ratoon_core::FEATURES;
 use ratoon_core::features::integrity::{ContentDigest, content_digest};
 use ratoon_core::store::{Genesis, State, genesis};
 use ratoon_model::codec;
@@ -42,7 +43,7 @@ impl Replay {
     ) -> Result<Self> {
         let db = MemoryState::new();
         db.write(&genesis(founded))?;
-        let mut state = State::load(&*db.view())?;
+        let mut state = State::load(&*db.view(), FEATURES)?;
         let mut replay = Replay::default();
         let mut done_in_sessions = BTreeSet::new();
         if indexes.contains(&state.applied()) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use ratoon_core::FEATURES;
 use ratoon_core::features::integrity::{OpenedState, open_state};
 use ratoon_core::replica::{
     AddressBook, Applier, ApplierOptions, CommitClock, Dispatcher, LogWriter, MembershipWatch,
@@ -174,6 +175,7 @@ impl Cluster {
         let opened = open_state(
             &data,
             self.releases.of(node),
+            FEATURES,
             &disk.seed_keys,
             !disk.taint.differs,
             |generation| {

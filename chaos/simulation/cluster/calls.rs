@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use ratoon_core::FEATURES;
 use ratoon_core::replica::calls::{self, Call, Known};
 use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
 use ratoon_core::replica::{Question, frames};
@@ -306,7 +307,7 @@ impl Cluster {
         }
         match packet {
             Packet::Call { call, request } => {
-                let response = match refused.and_then(|()| calls::decode(from, request)) {
+                let response = match refused.and_then(|()| calls::decode(FEATURES, from, request)) {
                     Ok(Call::Client(request, route)) => {
                         let ask = Ask::Request(request.clone());
                         let process = self.machine_mut(to).alive();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bytes::Bytes;
+use ratoon_core::FEATURES;
 use ratoon_core::replica::calls;
 use ratoon_history::{Effect, OperationId, Outcome};
 use ratoon_model::types::{
@@ -354,7 +355,7 @@ impl Cluster {
 
 /// Encodes a command as a client does.
 pub fn propose(session: Option<SessionSequence>, command: Command) -> ClientRequest {
-    calls::proposal(&Request { session, client: None, command })
+    calls::proposal(FEATURES, &Request { session, client: None, command })
 }
 
 /// Whether the outcome is unknown after this response: the command may have been executed, or may

@@ -5,6 +5,7 @@
 //! applied the whole log.
 
 use anyhow::Result;
+use ratoon_core::FEATURES;
 use ratoon_core::replica::calls;
 use ratoon_model::codec::encode_request;
 use ratoon_model::proto::v1;
@@ -25,7 +26,7 @@ impl Cluster {
     pub fn propose(&mut self, command: impl Into<Command>) {
         let node = self.some_node();
         let attempt = self.name();
-        let proposal = calls::proposal(&command.into().into());
+        let proposal = calls::proposal(FEATURES, &command.into().into());
         self.ask(Caller::Experimenter, attempt, node, Ask::Request(proposal));
     }
 
@@ -54,7 +55,12 @@ impl Cluster {
         self.trace.describe(now_us, node, || format!("experiment {attempt}: {command:?}"));
         let request = Request { session: None, client, command };
         self.experiments.insert(attempt, (now_us, encode_request(&request)));
-        self.ask(Caller::Experimenter, attempt, node, Ask::Request(calls::proposal(&request)));
+        self.ask(
+            Caller::Experimenter,
+            attempt,
+            node,
+            Ask::Request(calls::proposal(FEATURES, &request)),
+        );
         Ok(())
     }
 

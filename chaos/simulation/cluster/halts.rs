@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
+use ratoon_core::FEATURES;
 use ratoon_core::store::State;
 use ratoon_model::log::{HardState, LogStart};
 use ratoon_model::storage::{Generations, StateStorage, Storage};
@@ -91,7 +92,7 @@ impl Cluster {
         self.crash_for_a_while(node)?;
         let disk = &mut self.machine_mut(node).disk;
         let Some(db) = disk.state() else { return Ok(()) };
-        let state = State::load(&*db.view())?;
+        let state = State::load(&*db.view(), FEATURES)?;
         disk.data.lose_log(LogStart { index: state.applied(), term: state.applied_term() })?;
         self.checks.loses_log(node);
         self.trace.note(self.now_us, node, "log lost", [state.applied()]);

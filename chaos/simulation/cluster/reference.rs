@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use ratoon_core::FEATURES;
 use ratoon_core::features::mirrors::messages::Page;
 use ratoon_core::store::State;
 use ratoon_model::codec::decode_entry;
@@ -75,7 +76,7 @@ impl Reference {
 
     pub fn check_restart(&self) -> Result<()> {
         ensure!(
-            State::load(&self.db.latest())? == self.state,
+            State::load(&self.db.latest(), FEATURES)? == self.state,
             "a restart would load another state"
         );
         Ok(())
@@ -87,7 +88,7 @@ impl Cluster {
     pub fn begin_reference(&mut self) -> Result<()> {
         let founder = self.machines.values().next().context("no node")?;
         let first = founder.disk.state().context("no state")?.checkpoint()?;
-        let state = State::load(&*first.view())?;
+        let state = State::load(&*first.view(), FEATURES)?;
         let db = MemoryState::from_checkpoint(&first);
         let entry = Entry {
             index: state.applied(),

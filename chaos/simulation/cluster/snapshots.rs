@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use ratoon_core::FEATURES;
 use ratoon_core::features::integrity::content_digest;
 use ratoon_core::store::State;
 use ratoon_model::kv::{Family, View};
@@ -67,7 +68,7 @@ impl Cluster {
         };
         let machine = self.machine_mut(node);
         let view = checkpoint.view();
-        let state = State::load(&*view).context("loading a checkpoint")?;
+        let state = State::load(&*view, FEATURES).context("loading a checkpoint")?;
         let parts = contents_of(&*view, salt, ballast);
         let digests = &machine.disk.digests;
         let described = (0..).zip(&parts);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
+use ratoon_core::FEATURES;
 use ratoon_core::features::files;
 use ratoon_core::features::recovery::epochs::{self, ClusterIdentity, NewEpoch};
 use ratoon_core::features::recovery::{replay_log, take_over};
@@ -78,7 +79,7 @@ impl Cluster {
         let Some(state) = disk.state() else { return Ok(None) };
         let db = MemoryState::from_checkpoint(&state.checkpoint()?);
         let before = authority(&db)?;
-        let replayed = replay_log(&db, log).context("the recovery fails")?;
+        let replayed = replay_log(&db, log, FEATURES).context("the recovery fails")?;
         let authorities = [authority(&db)?, before];
         let old = authorities[0].keyring.clone().unwrap_or_default();
         let view = db.view();
@@ -106,7 +107,7 @@ impl Cluster {
             tail: replayed.tail,
             lost_packs: lost_packs.into_iter().map(|(id, _)| id).collect(),
         };
-        db.write(&epochs::begin(&*view, &new)?)?;
+        db.write(&epochs::begin(&*view, FEATURES, &new)?)?;
         let last = log.last_index();
         ensure!(
             gaps::require_kept(&*db.view(), last).is_ok(),

@@ -3,14 +3,14 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use ratoon_core::store::plan_request;
+use ratoon_core::FEATURES;
 use ratoon_model::codec::decode_request;
 use ratoon_model::proto::{DecodeError, collection_from, revision_from, v1};
 use ratoon_model::types::{CollectionName, Name, Request, Revision, Scope};
 
 /// Fails with the error with which every replica refuses the request.
 pub fn decode_valid(bytes: Bytes) -> Result<Request, DecodeError> {
-    plan_request(bytes.clone())?;
+    FEATURES.plan_request(bytes.clone())?;
     decode_request(bytes)
 }
 

@@ -5,6 +5,7 @@
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
+use ratoon_core::FEATURES;
 use ratoon_core::features::backups::messages::BackupManifest;
 use ratoon_core::features::backups::{self, ObjectSnapshotStore, Restore, restore_points};
 use ratoon_core::features::integrity::content_digest;
@@ -138,7 +139,7 @@ impl Backups {
             );
         }
         let db = cluster.snapshot_with(&parts).context("no node has built its snapshot")?;
-        plan.replay(&db).await?;
+        plan.replay(&db, FEATURES).await?;
         let original = cluster.reference().entry(index).context("it is not committed")?;
         let digests = (content_digest(&*db.view())?, content_digest(&*original.state.view())?);
         ensure!(digests.0 == digests.1, "it has another state");

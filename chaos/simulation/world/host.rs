@@ -11,11 +11,13 @@ use ratoon_api::objects::Objects;
 use ratoon_core::features::integrity::{Corruption, ScrubAnswer, ScrubCall};
 use ratoon_core::features::mirrors::Direct;
 use ratoon_core::features::recovery;
-use ratoon_core::host::{Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote};
+use ratoon_core::host::{
+    Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Service,
+};
 use ratoon_core::memory::Machine;
-use ratoon_core::ranges;
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
+use ratoon_core::{SERVICES, ranges};
 use ratoon_model::kv::{KvError, View};
 use ratoon_model::log::LogStore;
 use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall};
@@ -202,6 +204,10 @@ impl Host for NodeHost {
 
     fn now(&self) -> CommitTime {
         self.readings.lock().now
+    }
+
+    fn services(&self) -> &'static [&'static dyn Service] {
+        SERVICES
     }
 
     fn options(&self) -> &JobOptions {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use ratoon_core::FEATURES;
 use ratoon_core::store::{Genesis, Outcome, State, genesis};
 use ratoon_history::random::Random;
 use ratoon_model::kv::{Batch, View};
@@ -95,7 +96,7 @@ impl Replica {
                 disk.state().flush()?;
             }
         }
-        let state = State::load(&*view_of(&store))?;
+        let state = State::load(&*view_of(&store), FEATURES)?;
         Ok(Replica { store, state, batch: Batch::default(), checkpoint: None })
     }
 
@@ -183,7 +184,7 @@ impl Replica {
 
     fn catch_up(&mut self, log: &[(Committed, Actual)], random: &mut Random) -> Result<u64> {
         self.batch = Batch::default();
-        self.state = State::load(&*view_of(&self.store))?;
+        self.state = State::load(&*view_of(&self.store), FEATURES)?;
         let applied = self.state.applied();
         let entries = log.iter().skip_while(|(entry, _)| entry.index <= applied);
         let mut lost = 0;

@@ -271,3 +271,6 @@ impl Record {
 pub fn chunks_of(content_type: &str, value: &[u8]) -> Result<Vec<ChunkRef>, Failure> {
     if content_type == FILE_TYPE { Ok(File::parse(value)?.chunks) } else { Ok(Vec::new()) }
 }
+
+/// The name of the collection, in each namespace, that holds the parts of unfinished S3 uploads.
+pub const UPLOADS_COLLECTION: &str = "s3.uploads";

@@ -4,7 +4,7 @@
 //!
 //! | to | see |
 //! |---|---|
-//! | add a kind of condition | `ConditionCode`, and a rule in `node.rs` or `cluster.rs` |
+//! | add a kind of condition | `ConditionCode`, and a rule in `node.rs`, `cluster.rs`, or the `conditions.rs` of a feature |
 //! | say when a rule cannot see its problem | `is_undecided` in the same file |
 //! | give advice that depends on the cause | `advice.rs` |
 //! | know when a finding becomes a condition, and when that clears | `tracker.rs` |
@@ -28,6 +28,7 @@ use slog::Logger;
 
 use self::tracker::{Change, Tracker};
 
+pub use cluster::HealthRules;
 pub use events::{Events, merge_events};
 pub use merge::of_cluster;
 
@@ -37,10 +38,10 @@ const DATA_AGE_MS_MAX: u64 = 10_000;
 
 /// A problem that a health rule sees right now. It becomes a health condition if it persists.
 #[derive(Clone, PartialEq, Debug)]
-struct Finding {
-    code: ConditionCode,
+pub struct Finding {
+    pub code: ConditionCode,
     subject: String,
-    message: String,
+    pub message: String,
     advice: String,
     /// For how long the finding is already known to have been true.
     age_ms: u64,
@@ -50,21 +51,21 @@ struct Finding {
 }
 
 impl Finding {
-    fn new(code: ConditionCode, subject: impl ToString, message: String) -> Finding {
+    pub fn new(code: ConditionCode, subject: impl ToString, message: String) -> Finding {
         let advice = code.advice().to_owned();
         Finding { code, subject: subject.to_string(), message, advice, age_ms: 0, progress: 0 }
     }
 
     /// Replaces the advice of the code, unless `advice` is empty.
-    fn advising(self, advice: &str) -> Finding {
+    pub fn advising(self, advice: &str) -> Finding {
         if advice.is_empty() { self } else { Finding { advice: advice.to_owned(), ..self } }
     }
 
-    fn aged(self, age_ms: u64) -> Finding {
+    pub fn aged(self, age_ms: u64) -> Finding {
         Finding { age_ms, ..self }
     }
 
-    fn unless_changing(self, progress: u64) -> Finding {
+    pub fn unless_changing(self, progress: u64) -> Finding {
         Finding { progress, ..self }
     }
 
@@ -111,7 +112,12 @@ struct Trackers {
 
 impl Conditions {
     /// Evaluates all rules, logs the conditions that were raised or cleared, and returns the list.
-    pub fn update(&self, observation: &Observation<'_>, logger: &Logger) -> Vec<HealthCondition> {
+    pub fn update(
+        &self,
+        observation: &Observation<'_>,
+        rules: &[&dyn HealthRules],
+        logger: &Logger,
+    ) -> Vec<HealthCondition> {
         let now_ms = observation.local_time.monotonic_ms;
         let status = observation.status;
         let mut of_node = node::findings(status, observation.local_time);
@@ -120,14 +126,14 @@ impl Conditions {
         let state = if is_current(status) { observation.state } else { None };
         // A row that cannot be read is corruption, which the status reports.
         let of_cluster =
-            state.and_then(|view| Some((view, cluster::findings(view, observation).ok()?)));
+            state.and_then(|view| Some((view, cluster::findings(view, observation, rules).ok()?)));
 
         let mut trackers = self.trackers.lock();
         let mut changes =
             trackers.of_node.update(now_ms, of_node, |earlier| node::is_undecided(status, earlier));
         changes.extend(match of_cluster {
             Some((view, found)) => trackers.of_cluster.update(now_ms, found, |earlier| {
-                cluster::is_undecided(view, observation, earlier).unwrap_or(true)
+                rules.iter().any(|it| it.is_undecided(view, observation, earlier).unwrap_or(true))
             }),
             None => trackers.of_cluster.update(now_ms, Vec::new(), |_| true),
         });
@@ -176,11 +182,11 @@ fn is_current(status: &v1::NodeStatus) -> bool {
 }
 
 /// Rounds a duration down to whole seconds, for display.
-fn seconds(ms: u64) -> ShownDuration {
+pub fn seconds(ms: u64) -> ShownDuration {
     ShownDuration(ms / 1_000 * 1_000)
 }
 
 /// The subject of all conditions about one node, whichever node reports them.
-fn node_name(id: u64) -> String {
+pub fn node_name(id: u64) -> String {
     format!("node {id}")
 }

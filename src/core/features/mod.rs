@@ -9,8 +9,9 @@
 //! | `integrity` | scrubs, digests and repairs |
 //! | `locks` | locks with fencing tokens |
 //! | `mirrors` | fetches, pushes and mirrors between clusters |
-//! | `quotas` | quotas, and `du` |
+//! | `quotas` | quotas |
 //! | `recovery` | the takeover of a cluster after quorum loss |
+//! | `usage` | `du` |
 //! | `watches` | change feeds and named watches |
 
 pub mod access;
@@ -22,18 +23,53 @@ pub mod locks;
 pub mod mirrors;
 pub mod quotas;
 pub mod recovery;
+pub mod usage;
 pub mod watches;
 
-use crate::store::hooks::Feature;
+use ratoon_model::proto::v1;
+use ratoon_model::types::Command;
 
-/// The features that the store calls, in this order. See `store/hooks.rs` before you change it.
-pub(crate) const ALL: &[&dyn Feature] = &[
-    &access::hooks::Hooks,
-    &branches::hooks::Hooks,
+use self::access::commands::*;
+use self::backups::commands::*;
+use self::branches::commands::*;
+use self::files::commands::*;
+use self::integrity::commands::*;
+use self::locks::commands::*;
+use self::mirrors::commands::*;
+use self::watches::commands::*;
+use crate::commands::*;
+use crate::host::Service;
+use crate::store::Features;
+use crate::store::commands::cluster::*;
+use crate::store::commands::collections::*;
+use crate::store::commands::gc::*;
+use crate::store::commands::plan::{Plan, Planned};
+use crate::store::commands::records::*;
+use crate::store::commands::retention::*;
+
+include!(concat!(env!("OUT_DIR"), "/commands.rs"));
+
+pub static FEATURES: &Features = &Features {
+    all: &[
+        &access::hooks::Hooks,
+        &backups::hooks::Hooks,
+        &branches::hooks::Hooks,
+        &files::hooks::Hooks,
+        &integrity::hooks::Hooks,
+        &locks::hooks::Hooks,
+        &mirrors::hooks::Hooks,
+        &quotas::hooks::Hooks,
+        &watches::hooks::Hooks,
+    ],
+    plan,
+};
+
+pub static SERVICES: &[&dyn Service] = &[
+    &backups::hooks::Hooks,
     &files::hooks::Hooks,
     &integrity::hooks::Hooks,
-    &locks::hooks::Hooks,
     &mirrors::hooks::Hooks,
     &quotas::hooks::Hooks,
+    &recovery::hooks::Hooks,
     &watches::hooks::Hooks,
 ];

@@ -4,6 +4,7 @@
 //! Everything in the core that waits is an asynchronous function over a `Host`. It needs no runtime.
 
 mod disk;
+pub mod epochs;
 mod job;
 mod options;
 mod remote;
@@ -14,29 +15,31 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use ratoon_model::types::BackupTraffic;
-use ratoon_raft::Route;
-use ratoon_snapshot::proto::receiver;
-use slog::Logger;
-
-pub use disk::{Disk, LostFile};
-pub use job::{Job, JobBoard, JobId, JobStep, Supervised};
-pub use options::{FileOptions, JobOptions, PackSizes, ReplicationOptions, ScrubOptions};
-pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
-pub use shared::{JobState, Signal, StoreHealth};
-pub use task::{Priority, Task};
-
+use ratoon_api::backoff::Backoff;
 use ratoon_api::objects::Objects;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CommitTime, Consistency, EncodedResponse, Failure, Index, Keyring, NodeId, Now, Request,
+    BackupTraffic, Code, CommitTime, Consistency, EncodedResponse, Failure, Index, Keyring, NodeId,
+    Now, Request, Retry,
 };
-use ratoon_raft::{Answer, ClientRequest, Input};
+use ratoon_raft::{Answer, ClientRequest, Input, Route};
+use ratoon_snapshot::proto::receiver;
+use slog::Logger;
 
-use crate::conditions::Observation;
+use crate::conditions::{HealthRules, Observation};
 use crate::replica::{LiveState, StateView, calls};
+use crate::store::Features;
+
+pub use disk::{Disk, LostFile};
+pub use job::{Assignment, Job, JobBoard, JobKind, JobStep, Runs, Supervised};
+pub use options::{FileOptions, JobOptions, PackSizes, ReplicationOptions, ScrubOptions};
+pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
+pub use shared::{JobState, Signal, StoreHealth};
+pub use task::{Priority, Task};
+
+const RETRY_PAUSE_MS_MAX: u64 = 1_000;
 
 #[async_trait]
 pub trait Clock: Send + Sync {
@@ -52,6 +55,17 @@ pub trait Clock: Send + Sync {
     }
 }
 
+/// What a feature runs on a node, besides its commands.
+pub trait Service: Sync {
+    fn jobs(&self) -> &'static [JobKind] {
+        &[]
+    }
+
+    fn health_rules(&self) -> Option<&'static dyn HealthRules> {
+        None
+    }
+}
+
 /// One node. Reads of its state and its disk block.
 #[async_trait]
 pub trait Host: Clock {
@@ -64,6 +78,8 @@ pub trait Host: Clock {
     /// An estimate of the commit time. It jumps when the clock of the cluster is set forward, so the
     /// duration of work is measured with `elapsed_ms`.
     fn now(&self) -> CommitTime;
+    fn services(&self) -> &'static [&'static dyn Service];
+
     fn options(&self) -> &JobOptions;
     fn logger(&self) -> &Logger;
     fn jobs(&self) -> &JobState;
@@ -145,6 +161,10 @@ pub enum Place {
 }
 
 impl dyn Host {
+    pub fn features(&self) -> &'static Features {
+        self.live().features()
+    }
+
     /// The state of this node, which may be stale. Fails while the node is quarantined.
     pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
         self.live().admitted_view()
@@ -157,7 +177,7 @@ impl dyn Host {
             Consistency::Stale { min_index: 0 } => {}
             Consistency::Stale { min_index } => self.wait_until_applied(min_index).await?,
         }
-        StateView::new(self.state()?, self.now(), consistency)
+        StateView::new(self.state()?, self.features(), self.now(), consistency)
     }
 
     /// Returns once the leader has applied the request, with the index at which it was executed.
@@ -166,7 +186,7 @@ impl dyn Host {
         request: impl Into<Request>,
     ) -> Result<(Index, EncodedResponse), Failure> {
         let request = request.into();
-        let proposal = calls::proposal(&request);
+        let proposal = calls::proposal(self.features(), &request);
         match self.request(proposal, Route::AnyLeader).await? {
             Answer::Applied(index, reply) => Ok((index, reply)),
             other => Err(other.unexpected()),
@@ -207,7 +227,27 @@ impl dyn Host {
             now: self.now(),
             scrub_every_ms: self.options().scrub.every_ms,
         };
-        self.jobs().conditions.update(&observation, self.logger())
+        let rules: Vec<_> = self.services().iter().filter_map(|it| it.health_rules()).collect();
+        self.jobs().conditions.update(&observation, &rules, self.logger())
+    }
+
+    /// Repeats a call after a retryable failure, for `patience_ms`.
+    pub async fn retry<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        patience_ms: u64,
+        call: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        let ends_ms = self.elapsed_ms() + patience_ms;
+        let mut backoff = Backoff::new(2, RETRY_PAUSE_MS_MAX);
+        loop {
+            let result = call().await;
+            let is_retryable = result.as_ref().is_err_and(|failure| failure.retry != Retry::Never);
+            if !is_retryable || self.elapsed_ms() >= ends_ms {
+                return result;
+            }
+            drop(result);
+            self.sleep(backoff.next_ms()).await;
+        }
     }
 
     /// Whether clients keep this cluster busy, so that bulk work should yield to them.

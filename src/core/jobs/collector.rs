@@ -13,7 +13,7 @@ use ratoon_raft::{Answer, ClientRequest, Route};
 
 use super::pacer::{PAUSE_MS_MAX, Pacer, StepReport};
 use crate::host::{Host, Job, JobStep};
-use crate::store::{Planner, Step, read, stores_data};
+use crate::store::{Features, Planner, Step, read};
 
 /// Interval between checks for garbage, ms.
 const CHECK_MS: u64 = 1_000;
@@ -38,7 +38,7 @@ impl Collector {
             return Ok(None);
         }
         let view = self.host.state()?;
-        let step = self.planner.next(&*view, now_ms)?;
+        let step = self.planner.next(&*view, self.host.features(), now_ms)?;
         self.host.jobs().collected.lock().superseded = self.planner.superseded();
         if let Some(Step::Collect(Command::EndCopy(EndCopy { layer, proved: false }))) = step {
             self.report_broken_copy(&*view, layer);
@@ -90,7 +90,8 @@ impl Job for Collector {
         }
         let began_ms = self.host.elapsed_ms();
         self.host.jobs().load.lock().note_job_proposal();
-        let answer = self.host.request(proposal(step), Route::OnlyThisNode).await;
+        let answer =
+            self.host.request(proposal(self.host.features(), step), Route::OnlyThisNode).await;
         // Only copies and merges are refused. Collecting garbage instead makes space for them.
         if let Err(Failure { code: Code::DiskFull, .. }) = &answer {
             self.planner.pause_copies_until(now_ms + COPY_PAUSE_MS);
@@ -120,9 +121,11 @@ impl Drop for Collector {
     }
 }
 
-fn proposal(step: Step) -> ClientRequest {
+fn proposal(features: &Features, step: Step) -> ClientRequest {
     match &step {
-        Step::Collect(command) if stores_data(command) => ClientRequest::ProposeData(step.encode()),
+        Step::Collect(command) if features.stores_data(command) => {
+            ClientRequest::ProposeData(step.encode())
+        }
         Step::Collect(_) | Step::Time => ClientRequest::Propose(step.encode()),
     }
 }

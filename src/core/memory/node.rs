@@ -37,11 +37,12 @@ use slog::Logger;
 use super::machine::Parts;
 use super::objects::Unreachable;
 use super::{Machine, MemoryObjects};
+use crate::FEATURES;
 use crate::features::integrity;
 use crate::features::recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use crate::host::{
     Clock, Disk, FileOptions, Host, JobOptions, JobState, PackSizes, Place, Priority, Remote,
-    ReplicationOptions, ScrubOptions,
+    ReplicationOptions, ScrubOptions, Service,
 };
 use crate::replica::{Live, LiveState, RangeOptions};
 use crate::store::{Genesis, State, StepSizes, genesis, read};
@@ -131,7 +132,7 @@ impl Machine {
             tail: Tail::default(),
             lost_packs: BTreeSet::new(),
         };
-        Ok(db.write(&epochs::begin(&*view, &new)?)?)
+        Ok(db.write(&epochs::begin(&*view, FEATURES, &new)?)?)
     }
 
     /// Starts another node of the cluster of `member`, with a copy of its state.
@@ -148,11 +149,11 @@ impl Machine {
         db: MemoryState,
         members: Arc<Mutex<Vec<Weak<MemoryHost>>>>,
     ) -> Arc<MemoryHost> {
-        let state = State::load(&*db.view()).expect("the state is intact");
+        let state = State::load(&*db.view(), FEATURES).expect("the state is intact");
         let start = LogStart { index: state.applied(), term: state.applied_term() };
         let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
 
-        let mut live = Live::new(Some((1, db.clone())), state.register().clone());
+        let mut live = Live::new(Some((1, db.clone())), state.register().clone(), FEATURES);
         live.release = release;
         live.health.note_applied(&[state.mark()]);
 
@@ -330,6 +331,10 @@ impl Host for MemoryHost {
             jobs: self.jobs.board.status(self.local_time()),
             ..Default::default()
         }
+    }
+
+    fn services(&self) -> &'static [&'static dyn Service] {
+        crate::SERVICES
     }
 
     fn options(&self) -> &JobOptions {

@@ -14,6 +14,7 @@ use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;
 
 use super::{Machine, MemoryHost};
+use crate::FEATURES;
 use crate::features::files::messages::PackRow;
 use crate::features::files::{
     self, Chunk, ChunkSource, File, FileReader, FileWriter, LocalChunks, Packs, User,
@@ -80,7 +81,7 @@ impl Cluster {
         assert_eq!(releases[0], Release::THIS);
         let voters = releases.len() as u64;
         let store = machine.found(id).db.clone();
-        let state = State::load(&*store.view()).unwrap();
+        let state = State::load(&*store.view(), FEATURES).unwrap();
         let mut founder = Replica { store, state, clock_ms: 0, ..Replica::new() };
         for number in 2..=voters {
             let node = founder.enrol(&format!("n{number}"));

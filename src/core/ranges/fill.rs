@@ -14,7 +14,7 @@ use ratoon_model::types::{Code, Failure, NodeId};
 use super::plan::Work;
 use super::pull::Pull;
 use super::rows::{self, BUCKET_ROWS, COMPARED_ROWS_MAX, RowHashes, Summarizer, summarize};
-use crate::features::integrity::staged::{clear, delete};
+use crate::ranges::staged::{clear, delete};
 
 /// A receiver does not compare a range of which it has this many times more bytes than the source.
 const COMPARED_FACTOR_MAX: u64 = 16;

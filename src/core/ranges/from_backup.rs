@@ -20,7 +20,7 @@ use ratoon_snapshot::proto::receiver;
 use super::Stop;
 use super::job::Running;
 use super::progress::Progress;
-use crate::features::backups::Download;
+
 use crate::host::Host;
 use crate::store::read;
 
@@ -130,6 +130,33 @@ impl BackupPull {
         // after the lease has expired.
         if let Some((offer, reason)) = ignored.zip(failure) {
             host.report(Input::PullFailed { id: offer.reference.id, index: offer.index, reason });
+        }
+    }
+}
+
+/// A step in the download of a restore point. Sizes are without compression.
+#[derive(Clone, Copy, Debug)]
+pub enum Download {
+    /// The files of the snapshot come next. This step is repeated if the plan changes.
+    State {
+        index: Index,
+        bytes: u64,
+    },
+    /// The packs come next.
+    Packs {
+        bytes: u64,
+    },
+    /// This many bytes need no download: they are on the disk already, or do not belong there.
+    Skipped(u64),
+    Received(u64),
+}
+
+impl Download {
+    /// By how many bytes this step advances the download.
+    pub fn done_bytes(self) -> u64 {
+        match self {
+            Download::Skipped(bytes) | Download::Received(bytes) => bytes,
+            Download::State { .. } | Download::Packs { .. } => 0,
         }
     }
 }

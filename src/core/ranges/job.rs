@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
 use ratoon_api::fault::{self, Point};
 use ratoon_model::kv::KvError;
-use ratoon_model::proto::internal::v1::SourceView;
+use ratoon_model::proto::internal::v1::scrub_call::Kind as CallKind;
+use ratoon_model::proto::internal::v1::{ScrubCall, SourceView};
 use ratoon_model::proto::v1::Transfer;
 use ratoon_model::storage::StagedState;
 use ratoon_model::types::{Code, Failure, NodeId};
@@ -33,9 +34,8 @@ use super::plan::Plan;
 use super::progress::Progress;
 use super::pull::Pull;
 use super::{Stop, from_backup, views};
-use crate::features::integrity::staged::describe;
-use crate::features::integrity::{CallKind, ScrubCall};
 use crate::host::{Host, Job, JobStep};
+use crate::ranges::staged::describe;
 use crate::replica::{Choice, Method};
 
 const IDLE_MS: u64 = 1_000;
@@ -301,8 +301,8 @@ impl Running {
 
     /// Gives the complete state to the Raft core.
     pub fn hand_over(&self, view: SourceView, staged: Arc<dyn StagedState>) -> Result<(), Stop> {
-        let meta =
-            describe(view.snapshot_id(), &*staged).map_err(|error| Stop::GiveUp(error.into()))?;
+        let meta = describe(view.snapshot_id(), &*staged, self.host.features())
+            .map_err(|error| Stop::GiveUp(error.into()))?;
         fault::point(Point::RangesDurable);
         let mut progress = self.progress.lock();
         progress.come_to_rest(&TransferState::Durable);

@@ -35,12 +35,13 @@ mod progress;
 mod pull;
 mod rows;
 mod serve;
+pub mod staged;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
 mod views;
 
-pub use from_backup::BackupPull;
+pub use from_backup::{BackupPull, Download};
 pub use job::RangePull;
 pub use serve::answer;
 

@@ -13,8 +13,8 @@ use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::RateMeter;
 use slog::warn;
 
+use super::from_backup::Download;
 use super::plan::Plan;
-use crate::features::backups::Download;
 use crate::host::Host;
 
 /// A pull has stalled after this time without a received byte or a finished range.

@@ -14,7 +14,7 @@ use ratoon_snapshot::{
 
 use super::RangePull;
 use crate::features::integrity;
-use crate::host::{Host, JobId, Priority, Supervised, Task};
+use crate::host::{Host, Priority, Supervised, Task};
 use crate::memory::MemoryHost;
 use crate::memory::testing::{Cluster, noise};
 use crate::replica::{Method, RangeOptions};
@@ -89,7 +89,12 @@ impl Return {
     /// Also forgets what an earlier job had in memory.
     fn start_job(&mut self) {
         let host = self.receiver.host();
-        let job = Supervised::new(host.clone(), JobId::Ranges, RangePull::new(host.clone()));
+        let job = Supervised::new(
+            host.clone(),
+            crate::jobs::kinds(&*host).find(|kind| kind.name == "ranges").unwrap(),
+            String::new(),
+            RangePull::new(host.clone()),
+        );
         self.job = Some(host.spawn(Priority::Normal, job.run().map(Ok)));
     }
 

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use ratoon_model::proto::internal::v1::SourceView;
+use ratoon_model::proto::internal::v1::scrub_call::Kind as CallKind;
+use ratoon_model::proto::internal::v1::{ScrubCall, SourceView};
 use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Retry};
 use ratoon_raft::{Answer, Route};
 use ratoon_snapshot::SnapshotOffer;
 
 use super::Stop;
-use crate::features::integrity::{self, CallKind, ScrubCall};
 use crate::host::Host;
 use crate::replica::calls;
 
@@ -28,7 +28,7 @@ pub fn others(host: &Arc<dyn Host>) -> Vec<NodeId> {
 /// Proposes a command, and returns its index. Unlike `Host::propose`, this works without a state,
 /// which a new node lacks.
 pub async fn propose(host: &Arc<dyn Host>, command: Command) -> Result<Index, Failure> {
-    match host.request(calls::proposal(&command.into()), Route::AnyLeader).await? {
+    match host.request(calls::proposal(host.features(), &command.into()), Route::AnyLeader).await? {
         Answer::Applied(index, _) => Ok(index),
         other => Err(other.unexpected()),
     }
@@ -92,7 +92,8 @@ pub fn is_lacking(failure: &Failure) -> bool {
 pub async fn touch(host: &Arc<dyn Host>, node: NodeId, view: SourceView) -> Result<Index, Stop> {
     let (index, is_stale) = view.key();
     let call = ScrubCall { index, is_stale, kind: Some(CallKind::Open(false)) };
-    let answer = integrity::ask(host, node, &call, PATIENCE_MS).await.map_err(Stop::Retry)?;
+    let answer =
+        host.retry(PATIENCE_MS, || host.call(node, call.clone())).await.map_err(Stop::Retry)?;
     let opened = match answer.opened {
         Some(opened) if !answer.is_corrupt => opened,
         _ => {

@@ -16,7 +16,7 @@ use ratoon_model::types::{
 use ratoon_raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
 
 use super::refuse_loopback;
-use crate::store::{plan_request, stores_data};
+use crate::store::Features;
 
 /// A call from another node.
 #[derive(Debug)]
@@ -40,8 +40,8 @@ pub enum Call {
 }
 
 /// The request that proposes a command.
-pub fn proposal(request: &Request) -> ClientRequest {
-    proposal_of(codec::encode_request(request), stores_data(&request.command))
+pub fn proposal(features: &Features, request: &Request) -> ClientRequest {
+    proposal_of(codec::encode_request(request), features.stores_data(&request.command))
 }
 
 fn proposal_of(encoded: Bytes, stores_data: bool) -> ClientRequest {
@@ -81,7 +81,7 @@ fn body_of(request: &ClientRequest) -> peer_request::Body {
 }
 
 /// Decodes a call of the node `from`.
-pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
+pub fn decode(features: &Features, from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
     use peer_request::Body;
     let invalid = |problem: String| Failure::new(Code::InvalidArgument, problem);
     let call = decode_call(bytes).map_err(|error| invalid(error.to_string()))?;
@@ -97,12 +97,12 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
 
     Ok(match body {
         Body::Propose(call) => {
-            Call::Client(decode_command(call.request)?, route_or(Route::OnlyThisNode))
+            Call::Client(decode_command(features, call.request)?, route_or(Route::OnlyThisNode))
         }
         Body::ProposeGroup(call) => {
             let commands = call.requests.into_iter().map(|request| {
                 let route = route_or(Route::OnlyThisNode);
-                Ok((decode_command(request)?, route))
+                Ok((decode_command(features, request)?, route))
             });
             Call::Commands(commands.collect())
         }
@@ -132,8 +132,8 @@ pub fn decode(from: NodeId, bytes: Bytes) -> Result<Call, Failure> {
 
 /// Refuses a request that this node cannot decode. If the request were committed, and only a newer
 /// release could decode it, this node would halt.
-fn decode_command(request: Bytes) -> Result<ClientRequest, Failure> {
-    let stores_data = plan_request(request.clone())?.plan.stores_data();
+fn decode_command(features: &Features, request: Bytes) -> Result<ClientRequest, Failure> {
+    let stores_data = features.plan_request(request.clone())?.plan.stores_data();
     Ok(proposal_of(request, stores_data))
 }
 
@@ -311,6 +311,7 @@ mod tests {
     use ratoon_model::types::Command;
 
     use super::*;
+    use crate::FEATURES;
 
     const LEADER: NodeId = NodeId(1);
     const FOLLOWER: NodeId = NodeId(2);
@@ -323,13 +324,13 @@ mod tests {
     fn a_forwarded_membership_change_keeps_the_check_of_its_client() {
         let client = CheckedClient { name: client_from("alice").unwrap(), index: 7 };
         let removal = ClientRequest::Membership(MembershipChange::Remove(LEADER), Some(client));
-        let received = decode(FOLLOWER, encode_request(&removal));
+        let received = decode(FEATURES, FOLLOWER, encode_request(&removal));
         assert!(matches!(received, Ok(Call::Client(request, _)) if request == removal));
     }
 
     /// A valid command, a malformed one, and a valid one.
     fn forwarding() -> Forwarding {
-        let valid = || proposal(&Request::from(Command::OPEN_SESSION));
+        let valid = || proposal(FEATURES, &Request::from(Command::OPEN_SESSION));
         let malformed = ClientRequest::Propose(Bytes::from_static(b"\xff"));
         let requests = vec![(attempt(7), valid()), (attempt(8), malformed), (attempt(9), valid())];
         Forwarding { leader: LEADER, term: 3, requests }
@@ -346,7 +347,7 @@ mod tests {
 
     #[test]
     fn commands_in_one_call_keep_their_attempts_and_succeed_or_fail_alone() {
-        let Ok(Call::Commands(commands)) = decode(FOLLOWER, forwarding().encode()) else {
+        let Ok(Call::Commands(commands)) = decode(FEATURES, FOLLOWER, forwarding().encode()) else {
             panic!()
         };
         let route = |number| Route::Forwarded { attempt: attempt(number), term: 3 };

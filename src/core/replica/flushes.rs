@@ -87,11 +87,13 @@ mod tests {
     use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
+    use crate::FEATURES;
     use crate::store::testing::Replica;
 
     fn node() -> (Replica, Live<MemoryState>) {
         let replica = Replica::with_collection();
-        let live = Live::new(Some((1, replica.store.clone())), replica.state.register().clone());
+        let live =
+            Live::new(Some((1, replica.store.clone())), replica.state.register().clone(), FEATURES);
         (replica, live)
     }
 

@@ -8,12 +8,11 @@
 use std::collections::BTreeMap;
 
 use ratoon_model::kv::View;
-use ratoon_model::proto::v1::{NodeStatus, Transfer};
+use ratoon_model::proto::v1::{self, NodeStatus, Transfer};
 use ratoon_model::types::{Node, NodeId, Now, Pin, ShownDuration};
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::{PullCounters, RateMeter};
 
-use crate::features::files;
 use crate::store::{StateError, read};
 
 /// The packs that this node has fetched to join.
@@ -53,19 +52,26 @@ impl PackProgress {
         (self.phase == Phase::Fetching).then_some(self.counters)
     }
 
-    /// Updates the progress from the state of this node.
-    pub fn update(&mut self, view: &dyn View, node: NodeId, now: Now) -> Result<(), StateError> {
+    /// Updates the progress from the state of this node. `held_bytes` sums the packs that it holds.
+    pub fn update(
+        &mut self,
+        view: &dyn View,
+        node: NodeId,
+        now: Now,
+        storage: &v1::FileStorage,
+        held_bytes: impl FnOnce() -> Result<u64, StateError>,
+    ) -> Result<(), StateError> {
         let is_joining = read::nodes(view)?.iter().any(|own| own.id == node && own.lacks_packs);
-        let storage = files::storage(view)?;
         if is_joining && !self.has_begun() {
             self.begin();
         }
+
         // The state knows of more fetched packs than this process only after a restart, and it may
         // learn of them late, from its log.
-        if is_joining && storage.packs - storage.lacking(node) > self.done_packs {
-            let held = files::packs(view, |_, row| row.holders.contains(&node.0))?;
-            self.handle_held(held.iter().map(|(_, row)| row.bytes).sum());
-            self.done_packs = storage.packs - storage.lacking(node);
+        let held_packs = storage.packs - storage.lacking(node);
+        if is_joining && held_packs > self.done_packs {
+            self.handle_held(held_bytes()?);
+            self.done_packs = held_packs;
         }
         self.handle_state(now, storage.bytes, is_joining);
         Ok(())

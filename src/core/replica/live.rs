@@ -9,9 +9,8 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Code, Failure, Index, Register, Release, SnapshotId};
 
 use super::{ReplicaError, TransferChoice};
-use crate::features::integrity;
 use crate::health::Health;
-use crate::store::{State, StateError};
+use crate::store::{Features, State, StateError};
 
 /// The live generation of the state; none before the first install on a joining node.
 pub struct Live<S> {
@@ -19,6 +18,7 @@ pub struct Live<S> {
     pub transfer: TransferChoice,
     /// The release of this build. The simulation and tests let nodes impersonate other releases.
     pub release: Release,
+    pub features: &'static Features,
     current: RwLock<Option<(u64, S)>>,
     register: RwLock<Arc<Register>>,
     prepared: Mutex<Option<Prepared<S>>>,
@@ -38,8 +38,13 @@ pub struct Prepared<S> {
 impl<S: StateStorage> Live<S> {
     /// Creates the live state. `register` comes from the state or, on a node without a state, is
     /// the register that the node received when it joined.
-    pub fn new(current: Option<(u64, S)>, register: Arc<Register>) -> Self {
+    pub fn new(
+        current: Option<(u64, S)>,
+        register: Arc<Register>,
+        features: &'static Features,
+    ) -> Self {
         Live {
+            features,
             health: Health::default(),
             transfer: TransferChoice::default(),
             release: Release::THIS,
@@ -91,8 +96,11 @@ impl<S: StateStorage> Live<S> {
     /// vote among replicas, and a pack that the state does not list may still be needed.
     pub fn doubt(&self) -> Option<String> {
         let own = self.health.status();
-        let scrubbed = self.current().map(|(_, db)| {
-            integrity::scrub_status(&*db.view()).map_or_else(|it| it.to_string(), |it| it.alarm)
+        let scrubbed = self.current().and_then(|(_, db)| {
+            let view = db.view();
+            self.features
+                .find(|it| it.doubt(&*view))
+                .unwrap_or_else(|error| Some(error.to_string()))
         });
         [own.corruption, own.alarm].into_iter().chain(scrubbed).find(|it| !it.is_empty())
     }
@@ -155,6 +163,8 @@ pub trait LiveState: Send + Sync {
     fn health(&self) -> &Health;
     fn transfer(&self) -> &TransferChoice;
     fn release(&self) -> Release;
+
+    fn features(&self) -> &'static Features;
     fn register(&self) -> Arc<Register>;
     /// The number of the live generation, which changes when a snapshot is installed; `None` if
     /// there is no state.
@@ -181,6 +191,10 @@ impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
 
     fn release(&self) -> Release {
         self.release
+    }
+
+    fn features(&self) -> &'static Features {
+        self.features
     }
 
     fn register(&self) -> Arc<Register> {

@@ -152,7 +152,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
         let generation = self.storage.directory().next_generation().map_err(local)?;
         let db = open(generation)?;
         let unusable = |problem: String| Err(PrepareError::Unusable(problem));
-        let state = match load_supported(&*db.view(), &self.live.release) {
+        let state = match load_supported(&*db.view(), &self.live.release, self.live.features) {
             Ok(state) => state,
             Err(error @ StateError::Unsupported(_)) => {
                 return Err(PrepareError::Unsupported(error));
@@ -195,6 +195,7 @@ mod tests {
     use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, Sums, sum_bytes};
 
     use super::*;
+    use crate::FEATURES;
 
     #[test]
     fn only_a_small_snapshot_is_embedded() {
@@ -205,7 +206,7 @@ mod tests {
         let snapshots = Snapshots::new(
             (cluster, NodeId(1)),
             Arc::new(storage),
-            Arc::new(Live::new(None, Arc::default())),
+            Arc::new(Live::new(None, Arc::default(), FEATURES)),
             Arc::clone(&store),
             Logger::root(slog::Discard, slog::o!()),
         );

@@ -51,6 +51,7 @@ mod tests {
     use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
+    use crate::FEATURES;
     use crate::memory::testing::Cluster;
     use crate::replica::Live;
     use crate::store::read;
@@ -80,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_node_without_a_state_keeps_its_seeds() {
-        let live = Live::<MemoryState>::new(None, Arc::default());
+        let live = Live::<MemoryState>::new(None, Arc::default(), FEATURES);
         assert!(SeedKeeper::new(NodeId(2), true).due(&[], &live).is_none());
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision};
 
-use crate::store::{gaps, read};
+use crate::store::{Features, gaps, read};
 
 /// An immutable view of the state at one applied index.
 #[derive(Clone)]
 pub struct StateView {
     /// Input of the functions in `store::read`.
     pub view: Arc<dyn View>,
+    pub features: &'static Features,
     /// The last applied index in the view.
     pub index: Index,
     /// Wall-clock times (Unix ms) at which the state equals this view: from its last entry until
@@ -26,6 +27,7 @@ impl StateView {
     /// `view` must satisfy the consistency.
     pub fn new(
         view: Arc<dyn View>,
+        features: &'static Features,
         now: CommitTime,
         consistency: Consistency,
     ) -> Result<StateView, Failure> {
@@ -40,7 +42,7 @@ impl StateView {
             Consistency::Linearizable => now.unix_ms,
             Consistency::Stale { .. } => last_unix_ms,
         };
-        Ok(StateView { view, index, quiet: last_unix_ms..=quiet_until, now })
+        Ok(StateView { view, features, index, quiet: last_unix_ms..=quiet_until, now })
     }
 
     /// Resolves a time after the last entry to the index of this view. The state alone cannot do

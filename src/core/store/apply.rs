@@ -3,7 +3,6 @@
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
 //! index, the time, and the refusal in the client's session.
 
-use crate::store::hooks::{self};
 use bytes::Bytes;
 use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
 use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
@@ -11,13 +10,14 @@ use ratoon_model::types::{
     Code, Command, Committed, ConfState, EncodedResponse, Failure, Payload, TEST_LEVEL,
 };
 
-use super::commands::{Effect, Plan, PlannedRequest, plan_request};
-use super::commits::time_row;
+use super::commands::{Effect, Plan, PlannedRequest};
+use super::commits::put_time;
 use super::error::{RequestError, StateError};
-use super::key::Key;
 use super::overlay::Overlay;
+use super::tables::{APPLIED, COUNTERS};
 use super::transaction::Transaction;
 use super::{Outcome, State, audit, membership, protection, sessions, stored, work, write};
+use crate::store::hooks;
 
 /// Applies the entry that follows the last applied one.
 pub fn apply(
@@ -79,7 +79,7 @@ pub fn open(
     if request.is_empty() {
         return Ok(Ok(None));
     }
-    match plan_request(request.clone()) {
+    match tx.state.features.plan_request(request.clone()) {
         Ok(planned) => Ok(Ok(Some((planned, request)))),
         Err(error) => refuse(tx, error),
     }
@@ -130,12 +130,11 @@ fn perform(tx: &mut Transaction<'_>, effect: Effect) -> Result<EncodedResponse, 
 pub fn close(tx: &mut Transaction<'_>, counters_before: &stored::Counters) {
     let has_test_level = tx.state.feature_level() >= TEST_LEVEL;
     if tx.state.counters != *counters_before || has_test_level {
-        tx.rows.put(&Key::Counters, &tx.state.counters);
+        COUNTERS.put(&mut tx.rows, &(), &tx.state.counters);
     }
-    let (key, row) = time_row(&tx.state.applied);
-    tx.put(&key, &row);
+    put_time(&mut tx.rows, &tx.state.applied);
     tx.state.applied.chain = tx.rows.chain;
-    tx.rows.put(&Key::Applied, &tx.state.applied);
+    APPLIED.put(&mut tx.rows, &(), &tx.state.applied);
 }
 
 /// Converts an entry of a log to the form in which it is applied to `state`.

@@ -11,9 +11,9 @@ use ratoon_model::types::{Index, Scope, escape};
 
 use super::collections::disposal;
 use super::error::StateError;
-use super::key::{AuditPart, Key};
-use super::rows;
 use super::stored::{AuditEntry, AuditShare};
+use super::table::Table;
+use super::tables::{ACCESS_AUDIT, AUDIT_SHARES, CLONE_AUDIT, DATA_AUDIT};
 use super::transaction::Transaction;
 
 /// Entries in each part of the audit log. A new entry beyond this evicts an old entry.
@@ -97,25 +97,25 @@ pub fn audit(tx: &mut Transaction<'_>, audit: Audit) -> Result<(), StateError> {
     } else {
         evict_from_largest_share(tx, part)?;
     }
-    let key = Key::AuditShare(part, client.clone());
-    let share = tx.find(&key)?.unwrap_or(AuditShare { entries: 0, from: tx.index() });
-    tx.put(&key, &AuditShare { entries: share.entries + 1, ..share });
+    let key = ([part.tag()], client.clone());
+    let share = AUDIT_SHARES.get(tx, &key)?.unwrap_or(AuditShare { entries: 0, from: tx.index() });
+    AUDIT_SHARES.put(tx, &key, &AuditShare { entries: share.entries + 1, ..share });
     let entry =
         AuditEntry { unix_ms: tx.time().unix_ms, client, action: action.to_owned(), object };
-    tx.put(&Key::Audit(part, tx.index()), &entry);
+    part.table().put(tx, &tx.index(), &entry);
     Ok(())
 }
 
 fn evict_from_largest_share(tx: &mut Transaction<'_>, part: AuditPart) -> Result<(), StateError> {
-    let shares = rows::audit_shares(part).all(tx)?;
+    let shares = AUDIT_SHARES.of(&[part.tag()]).all(tx)?;
     let largest = shares.into_iter().max_by_key(|(_, share)| share.entries);
     let Some((client, share)) = largest else { return Ok(()) };
     let oldest = first_audit_entry(tx, part, &client, share.from)?;
-    tx.delete(&Key::Audit(part, oldest));
-    let key = Key::AuditShare(part, client);
+    part.table().delete(tx, &oldest);
+    let key = ([part.tag()], client);
     match share.entries.saturating_sub(1) {
-        0 => tx.delete(&key),
-        entries => tx.put(&key, &AuditShare { entries, from: oldest + 1 }),
+        0 => AUDIT_SHARES.delete(tx, &key),
+        entries => AUDIT_SHARES.put(tx, &key, &AuditShare { entries, from: oldest + 1 }),
     }
     Ok(())
 }
@@ -126,11 +126,39 @@ fn first_audit_entry(
     client: &str,
     from: Index,
 ) -> Result<Index, StateError> {
-    for row in rows::audit(part).starting_at(&Key::Audit(part, from)).rows(tx) {
+    for row in part.table().scan().starting_at(&from).rows(tx) {
         let (index, entry) = row?;
         if entry.client == client {
             return Ok(index);
         }
     }
     Err(StateError::corrupt("the entries of the audit are miscounted"))
+}
+
+/// A part of the audit log. Each part has its own limit, so that the owner of a namespace cannot
+/// displace changes of access.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum AuditPart {
+    /// Namespaces, collections, tags and ranges.
+    Data,
+    /// Clients, tokens, nodes, the certificate authority and the clock.
+    Access,
+    /// The creation of clones, and what happens to those that are disposable.
+    Clones,
+}
+
+impl AuditPart {
+    pub const ALL: [AuditPart; 3] = [AuditPart::Data, AuditPart::Access, AuditPart::Clones];
+
+    pub fn table(self) -> &'static Table<Index, AuditEntry> {
+        match self {
+            AuditPart::Data => &DATA_AUDIT,
+            AuditPart::Access => &ACCESS_AUDIT,
+            AuditPart::Clones => &CLONE_AUDIT,
+        }
+    }
+
+    fn tag(self) -> u8 {
+        self.table().scan().range.start[0]
+    }
 }

@@ -4,6 +4,7 @@
 //! Descriptors are stored by index, so that a read of an earlier index finds the name and the layer
 //! of that time.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
@@ -15,14 +16,16 @@ use ratoon_model::types::{
 
 use super::commits::time_of;
 use super::error::{RequestError, StateError};
-use super::key::{Key, RetainedBy};
-use super::rows;
+use super::key::RetainedBy;
 use super::stored::{
-    Applied, CollectionEntry, Commit, Descriptor, Layer, Namespace, Placement, Retention,
+    Applied, CollectionEntry, Commit, Descriptor, Incoming, Layer, Namespace, Placement,
+};
+use super::tables::{
+    APPLIED, COLLECTIONS, DESCRIPTORS, INCOMING, LAYERS, NAMESPACES, RETENTIONS, TAGS,
 };
 
 pub fn require_namespace(view: &dyn View, name: &Name) -> Result<Namespace, RequestError> {
-    rows::find(view, &Key::Namespace(name.clone()))?.ok_or_else(|| {
+    NAMESPACES.get(view, &name)?.ok_or_else(|| {
         Failure::new(Code::NamespaceNotFound, format!("there is no namespace {name}")).into()
     })
 }
@@ -32,12 +35,12 @@ pub fn source_of(view: &dyn View, clone: &Namespace) -> Result<Option<Name>, Sta
     let Some(source) = &clone.source else { return Ok(None) };
     let name = Name::parse("namespace", &source.name)
         .map_err(|failure| StateError::corrupt(format!("a namespace: {failure}")))?;
-    let row = rows::find::<Namespace>(view, &Key::Namespace(name.clone()))?;
+    let row = NAMESPACES.get(view, &name)?;
     Ok(row.filter(|row| row.created_index == source.created_index).map(|_| name))
 }
 
 pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEntry, RequestError> {
-    rows::find(view, &Key::Collection(name.clone()))?.ok_or_else(|| {
+    COLLECTIONS.get(view, &name)?.ok_or_else(|| {
         Failure::new(Code::CollectionNotFound, format!("there is no collection {name}")).into()
     })
 }
@@ -52,7 +55,7 @@ pub fn collections_in(
         return collection(view, &name).map(|entry| vec![(name, entry)]);
     }
     require_namespace(view, &scope.namespace)?;
-    let all = rows::collections(Some(&scope.namespace)).rows(view);
+    let all = COLLECTIONS.with_prefix(&scope.namespace).rows(view);
     let all: Vec<_> = all.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
     if all.len() > CLONES_PER_COMMAND_MAX {
         let message = format!(
@@ -71,7 +74,7 @@ pub fn count_collections(
     namespace: &Name,
     most: usize,
 ) -> Result<usize, StateError> {
-    let rows = rows::collections(Some(namespace)).range.map(view, |_, _| Ok(1));
+    let rows = COLLECTIONS.with_prefix(namespace).range.map(view, |_, _| Ok(1));
     rows.take(most).sum()
 }
 
@@ -91,8 +94,7 @@ pub fn placement(view: &dyn View, id: CollectionId) -> Result<Option<Placement>,
 }
 
 pub fn layer(view: &dyn View, id: LayerId) -> Result<Layer, StateError> {
-    rows::find(view, &Key::Layer(id))?
-        .ok_or_else(|| StateError::corrupt(format!("layer {id} has no row")))
+    LAYERS.get(view, &id)?.ok_or_else(|| StateError::corrupt(format!("layer {id} has no row")))
 }
 
 /// Whether a closed layer still has its last content. If a merge has dropped its collection, the
@@ -100,12 +102,8 @@ pub fn layer(view: &dyn View, id: LayerId) -> Result<Layer, StateError> {
 pub fn is_restorable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
     match layer.closed_at {
         Some(closed) if layer.is_out_of_history() => {
-            let key = Key::Retention {
-                layer: id,
-                index: closed.saturating_sub(1),
-                owner: RetainedBy::Log(closed),
-            };
-            Ok(rows::find::<Retention>(view, &key)?.is_some())
+            let key = (id, closed.saturating_sub(1), RetainedBy::Log(closed));
+            Ok(RETENTIONS.get(view, &key)?.is_some())
         }
         _ => Ok(true),
     }
@@ -118,7 +116,7 @@ pub fn require_restorable(
     name: &CollectionName,
 ) -> Result<LayerId, RequestError> {
     if let Some(Descriptor { dropped: true, layer: id, .. }) = descriptor_at(view, id, Index::MAX)?
-        && let Some(layer) = rows::find::<Layer>(view, &Key::Layer(id))?
+        && let Some(layer) = LAYERS.get(view, &id)?
         && is_restorable(view, id, &layer)?
     {
         return Ok(id);
@@ -144,8 +142,8 @@ pub fn descriptor_at(
     id: CollectionId,
     index: Index,
 ) -> Result<Option<Descriptor>, StateError> {
-    let from = Key::Descriptor { collection_id: id, index };
-    let newest = rows::descriptors(id).starting_at(&from).first(view)?;
+    let from = Reverse(index);
+    let newest = DESCRIPTORS.of(&id).starting_at(&from).first(view)?;
     Ok(newest.map(|(_, descriptor)| descriptor))
 }
 
@@ -154,7 +152,7 @@ pub fn oldest_descriptor(
     view: &dyn View,
     id: CollectionId,
 ) -> Result<Option<(Index, Descriptor)>, StateError> {
-    rows::descriptors(id).last(view)
+    Ok(DESCRIPTORS.of(&id).last(view)?.map(|(Reverse(index), descriptor)| (index, descriptor)))
 }
 
 pub fn name_in(descriptor: &Descriptor) -> Result<CollectionName, StateError> {
@@ -173,7 +171,7 @@ pub fn current_name(
 
 /// The layers that a collection has written to, according to the descriptors that are still stored.
 pub fn layers_of(view: &dyn View, id: CollectionId) -> Result<BTreeSet<LayerId>, StateError> {
-    rows::descriptors(id).rows(view).map(|row| Ok(row?.1.layer)).collect()
+    DESCRIPTORS.of(&id).rows(view).map(|row| Ok(row?.1.layer)).collect()
 }
 
 /// The clones that read through a layer of the collection `id`.
@@ -183,13 +181,13 @@ pub fn clones_of(
 ) -> Result<BTreeMap<CollectionName, CollectionEntry>, StateError> {
     let mut clones = BTreeMap::new();
     for source in layers_of(view, id)? {
-        for reference in rows::retentions(source).rows(view) {
+        for reference in RETENTIONS.of(&source).rows(view) {
             let ((_, RetainedBy::Layer(clone)), _) = reference? else { continue };
             let clone = layer(view, clone)?;
             if clone.closed_at.is_none()
                 && clone.collection_id != id
                 && let Some(name) = current_name(view, clone.collection_id)?
-                && let Some(entry) = rows::find(view, &Key::Collection(name.clone()))?
+                && let Some(entry) = COLLECTIONS.get(view, &name)?
             {
                 clones.insert(name, entry);
             }
@@ -200,11 +198,11 @@ pub fn clones_of(
 
 /// The first index from which a collection is readable without gaps, across all its layers.
 pub fn gc_horizon(view: &dyn View, id: CollectionId) -> Result<Commit, StateError> {
-    let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
+    let Applied { index, time, .. } = APPLIED.read(view)?;
     let mut horizon = Commit { index, time };
     let mut until = Index::MAX;
-    for row in rows::descriptors(id).rows(view) {
-        let (since, descriptor) = row?;
+    for row in DESCRIPTORS.of(&id).rows(view) {
+        let (Reverse(since), descriptor) = row?;
         if !descriptor.dropped {
             let of_layer = layer(view, descriptor.layer)?.gc_horizon;
             if of_layer.index.max(since) >= until {
@@ -234,11 +232,25 @@ pub fn below_gc_horizon(name: &CollectionName, revision: impl Display, horizon: 
 /// Whether a collection has a tag on the revision `since`, or on a later one. A reader's temporary
 /// tag does not count, because it must not prevent anything.
 pub fn is_tagged(view: &dyn View, id: CollectionId, since: Index) -> Result<bool, StateError> {
-    for row in rows::tags(id).rows(view) {
+    for row in TAGS.of(&id).rows(view) {
         let (name, tag) = row?;
         if tag.at.index >= since && !name.is_temporary_tag() {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// The name under which a collection is charged: its last name, or the name under which a
+/// replication receives it.
+pub fn owner(view: &dyn View, id: CollectionId) -> Result<Option<CollectionName>, StateError> {
+    if let Some(descriptor) = descriptor_at(view, id, Index::MAX)? {
+        return name_in(&descriptor).map(Some);
+    }
+    let Some(Incoming { namespace, name }) = INCOMING.get(view, &id)? else {
+        return Ok(None);
+    };
+    CollectionName::parse(&namespace, &name)
+        .map(Some)
+        .map_err(|failure| StateError::corrupt(format!("an incoming collection: {failure}")))
 }

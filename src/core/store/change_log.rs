@@ -19,10 +19,11 @@ use ratoon_model::limits::KIB;
 use ratoon_model::types::{Index, LayerId};
 
 use super::error::StateError;
-use super::key::{Key, split_change};
-use super::rows::KeyRange;
+use super::key::{change_row, split_change};
 use super::stored::{self, Change, ChangeGroup, ChangeLog, Layer};
+use super::table::Writer;
 use super::transaction::Transaction;
+use crate::store::table::KeyRange;
 
 /// The maximum number of keys in a group. It is small, because removing one key rewrites its group.
 const GROUP_KEYS_MAX: usize = 32;
@@ -51,7 +52,7 @@ impl Group {
     }
 
     fn row(&self, id: LayerId) -> Vec<u8> {
-        row_of(id, self.version, self.keys.last().expect("a group has a key"))
+        change_row(id, self.version, self.keys.last().expect("a group has a key"))
     }
 }
 
@@ -97,10 +98,6 @@ fn decode_row<'a>(
     Ok((version, change, earlier_keys.into_iter().chain([last])))
 }
 
-fn row_of(layer: LayerId, index: Index, key: &[u8]) -> Vec<u8> {
-    Key::Change { layer, index, key: Bytes::copy_from_slice(key) }.encode()
-}
-
 /// The size of a change as slots count it, whether or not it is in a group.
 pub fn change_bytes(key: &[u8]) -> u64 {
     (size_of::<(LayerId, Index)>() + key.len()) as u64
@@ -123,7 +120,7 @@ fn total_bytes(changes: &[(&[u8], Change)]) -> u64 {
 pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
     let mut range = KeyRange::of_prefix(Family::Changes, id.to_be_bytes().to_vec());
     if let Some(after) = to.checked_add(1) {
-        range.end = row_of(id, after, &[]);
+        range.end = change_row(id, after, &[]);
     }
     range
 }
@@ -150,7 +147,7 @@ pub fn oldest_groups(
     if versions.is_empty() {
         return Ok(Vec::new());
     }
-    let start = row_of(id, *versions.start(), &[]);
+    let start = change_row(id, *versions.start(), &[]);
     let range = KeyRange { start, ..rows_to(id, *versions.end()) };
     let mut rows = range.map(view, GroupSummary::decode);
     let mut groups = Vec::new();
@@ -171,7 +168,7 @@ pub fn changes_from(
     version: Index,
     key: Bytes,
 ) -> impl Iterator<Item = Result<Changed, StateError>> {
-    let range = KeyRange { start: row_of(id, version, &key), ..rows_to(id, Index::MAX) };
+    let range = KeyRange { start: change_row(id, version, &key), ..rows_to(id, Index::MAX) };
     let changes = range.map(view, Group::decode).flat_map(|group| match group {
         Ok(Group { version, keys, change }) => keys
             .into_iter()
@@ -285,7 +282,7 @@ fn next_group(
     version: Index,
     key: &[u8],
 ) -> Result<Option<Group>, StateError> {
-    let range = KeyRange { start: row_of(id, version, key), ..rows_to(id, version) };
+    let range = KeyRange { start: change_row(id, version, key), ..rows_to(id, version) };
     range.map(tx, Group::decode).next().transpose()
 }
 
@@ -302,7 +299,7 @@ fn keys_within_groups<'k>(
     let mut keys = changes.iter().map(|(key, _)| *key).peekable();
     let mut within = Vec::new();
     while let Some(key) = keys.peek() {
-        cursor.seek(&row_of(id, version, key));
+        cursor.seek(&change_row(id, version, key));
         let Some((row, value)) = cursor.entry().filter(|(row, _)| **row < *end) else { break };
         let group = Group::decode(row, value)?;
         while let Some(key) = keys.next_if(|key| group.keys.last().is_some_and(|last| last >= key))
@@ -357,8 +354,7 @@ fn put_group<'k>(
 ) {
     let Some(last) = keys.next_back() else { return };
     let group = ChangeGroup { change, earlier_keys: keys.collect() };
-    let key = Bytes::copy_from_slice(last);
-    tx.put(&Key::Change { layer: id, index: version, key }, &group);
+    tx.put_bytes(Family::Changes, change_row(id, version, last), stored::encode(&group));
 }
 
 #[cfg(test)]

@@ -10,15 +10,16 @@ use ratoon_model::kv::{Cursor, Family, View};
 use ratoon_model::types::{Code, CommitTime, Failure, Index, RunningTime, ShownTime};
 
 use super::error::{RequestError, StateError};
-use super::key::Key;
-use super::rows;
-use super::stored::{Applied, Cluster, Commit, TimeRow};
+use super::key;
+use super::stored::{Applied, Commit, TimeRow};
+use super::table::Writer;
+use super::tables::{APPLIED, CLUSTER, TIMES};
 
 /// A commit, and the monotonic time at which its era began.
 type InEra = (Commit, u64);
 
-/// The row for the last entry.
-pub fn time_row(applied: &Applied) -> (Key, TimeRow) {
+/// Records the commit time of the last entry.
+pub fn put_time(writer: &mut impl Writer, applied: &Applied) {
     let CommitTime { monotonic_ms, assumed_ms, unix_ms } = applied.time;
     let row = TimeRow {
         index: applied.index,
@@ -26,7 +27,7 @@ pub fn time_row(applied: &Applied) -> (Key, TimeRow) {
         assumed_ahead_ms: assumed_ms.wrapping_sub(monotonic_ms).cast_signed(),
         era_began_ms: applied.clock.era_began_ms,
     };
-    (Key::Time(monotonic_ms), row)
+    TIMES.put(writer, &monotonic_ms, &row);
 }
 
 fn commit_at(cursor: &dyn Cursor) -> Result<Option<InEra>, StateError> {
@@ -34,11 +35,8 @@ fn commit_at(cursor: &dyn Cursor) -> Result<Option<InEra>, StateError> {
         cursor.status()?;
         return Ok(None);
     };
-    let key = Key::decode(Family::Times, key)?;
-    let TimeRow { index, ahead_ms, assumed_ahead_ms, era_began_ms } = rows::decode(&key, value)?;
-    let Key::Time(monotonic_ms) = key else {
-        return Err(StateError::corrupt(format!("the key {key:?} is not a commit time")));
-    };
+    let monotonic_ms = TIMES.decode_key(key).ok_or_else(|| key::invalid(Family::Times, key))?;
+    let TimeRow { index, ahead_ms, assumed_ahead_ms, era_began_ms } = TIMES.decode_value(value)?;
     let unix_ms = monotonic_ms.wrapping_add_signed(ahead_ms);
     let assumed_ms = monotonic_ms.wrapping_add_signed(assumed_ahead_ms);
     let time = CommitTime { monotonic_ms, assumed_ms, unix_ms };
@@ -47,7 +45,7 @@ fn commit_at(cursor: &dyn Cursor) -> Result<Option<InEra>, StateError> {
 
 fn last_in_era(view: &dyn View, monotonic_ms: u64) -> Result<Option<InEra>, StateError> {
     let mut cursor = view.cursor(Family::Times);
-    cursor.seek_for_prev(&Key::Time(monotonic_ms).encode());
+    cursor.seek_for_prev(&TIMES.encode_key(&monotonic_ms));
     commit_at(cursor.as_ref())
 }
 
@@ -113,7 +111,7 @@ pub fn first_index_past(
     let mut high = u64::MAX;
     let mut probe = low;
     while low < high {
-        cursor.seek(&Key::Time(probe).encode());
+        cursor.seek(&TIMES.encode_key(&probe));
         match commit_at(cursor.as_ref())? {
             Some((commit, _)) if !deadline.has_passed(commit.time) => {
                 low = commit.time.monotonic_ms.saturating_add(1);
@@ -134,7 +132,7 @@ pub fn first_index_past(
 /// The oldest commit time that is still stored.
 pub fn oldest_commit(view: &dyn View) -> Result<Commit, StateError> {
     let mut cursor = view.cursor(Family::Times);
-    cursor.seek(&Key::Time(0).encode());
+    cursor.seek(&TIMES.encode_key(&0));
     let oldest = commit_at(cursor.as_ref())?;
     Ok(oldest.ok_or_else(|| StateError::corrupt("no commit time is stored"))?.0)
 }
@@ -143,7 +141,7 @@ pub fn oldest_commit(view: &dyn View) -> Result<Commit, StateError> {
 /// millisecond, so the commit times of all lower indexes are unknown.
 pub fn oldest_timed_index(view: &dyn View) -> Result<Index, StateError> {
     let oldest = oldest_commit(view)?;
-    let cluster: Cluster = rows::required(view, &Key::Cluster)?;
+    let cluster = CLUSTER.read(view)?;
     Ok(if oldest.time.monotonic_ms <= cluster.created_unix_ms { 0 } else { oldest.index })
 }
 
@@ -157,7 +155,7 @@ pub fn known_time_of(view: &dyn View, index: Index) -> Result<Option<CommitTime>
 
 /// The commit time of an index whose time is stored.
 pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> {
-    let applied: Applied = rows::required(view, &Key::Applied)?;
+    let applied = APPLIED.read(view)?;
     if index == applied.index {
         return Ok(applied.time);
     }
@@ -166,7 +164,7 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
     let mut high = applied.time.monotonic_ms;
     let mut cursor = view.cursor(Family::Times);
     let mut first_from = |time: u64| {
-        cursor.seek(&Key::Time(time).encode());
+        cursor.seek(&TIMES.encode_key(&time));
         let first = commit_at(cursor.as_ref())?.map(|(commit, _)| commit);
         first.ok_or_else(|| StateError::corrupt(format!("index {index} has no commit time")))
     };
@@ -185,7 +183,7 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
 /// The newest index whose time of day is not after `unix_ms`, which must not be in the future; None
 /// if it is no longer known.
 pub fn index_at(view: &dyn View, unix_ms: u64) -> Result<Option<Index>, RequestError> {
-    let now = rows::required::<Applied>(view, &Key::Applied)?.time;
+    let now = APPLIED.read(view)?.time;
     if unix_ms > now.unix_ms {
         let time = ShownTime(unix_ms);
         let now = ShownTime(now.unix_ms);

@@ -1,20 +1,21 @@
-//! Timers of the replicated state. They expire clones and tags with a TTL, locks, what the commit
-//! history of a collection retains, the outcomes of merges, and loads whose client has timed out.
+//! Timers of the replicated state. They expire clones and tags with a TTL, what the commit history of a
+//! collection retains, and rows of features.
 //!
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
 
-use crate::store::hooks::{self, Event};
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, Dependants, RunningTime, Scope};
 
-use super::audit::{self, Audit};
+use super::audit::{self, Audit, AuditPart};
+use super::catalog;
 use super::collections::{Disposal, clones, disposal, log, retention, temporary_tags};
 use super::error::{RequestError, StateError};
-use super::key::{AuditPart, Expiring, Key};
+use super::key::Expiring;
 use super::stored::Deadline;
+use super::tables::{DEADLINES, DUE};
 use super::transaction::Transaction;
-use super::{catalog, rows};
+use crate::store::hooks::{self, Event};
 
 /// The maximum number of deadlines that one entry expires. It is small, because each may drop a
 /// namespace with many collections.
@@ -24,14 +25,14 @@ const EXPIRED_PER_ENTRY_MAX: usize = 16;
 const RETRY_MS: u64 = 60_000;
 
 pub fn deadline_of(view: &dyn View, owner: &Expiring) -> Result<Option<RunningTime>, StateError> {
-    Ok(rows::find(view, &Key::Deadline(owner.clone()))?.map(|Deadline(end)| end))
+    Ok(DEADLINES.get(view, &owner)?.map(|Deadline(end)| end))
 }
 
 /// The owners whose deadlines have passed, and that the next `Expire` therefore expires.
 pub fn due(view: &dyn View, now: CommitTime) -> Result<Vec<Expiring>, StateError> {
     let mut due = Vec::new();
-    for row in rows::deadlines().rows(view).take(EXPIRED_PER_ENTRY_MAX) {
-        let (owner, Deadline(end)) = row?;
+    for row in DUE.scan().rows(view).take(EXPIRED_PER_ENTRY_MAX) {
+        let ((_, owner), Deadline(end)) = row?;
         due.extend(end.has_passed(now).then_some(owner));
     }
     Ok(due)
@@ -44,12 +45,12 @@ pub fn set_deadline(
     after_ms: Option<u64>,
 ) -> Result<(), StateError> {
     if let Some(old) = deadline_of(tx, &owner)? {
-        tx.delete(&Key::Due(old.ms, owner.clone()));
-        tx.delete(&Key::Deadline(owner.clone()));
+        DUE.delete(tx, &(old.ms, owner.clone()));
+        DEADLINES.delete(tx, &owner);
     }
     if let Some(end) = after_ms.map(|ms| tx.time().deadline(ms)) {
-        tx.put(&Key::Due(end.ms, owner.clone()), &Deadline(end));
-        tx.put(&Key::Deadline(owner), &Deadline(end));
+        DUE.put(tx, &(end.ms, owner.clone()), &Deadline(end));
+        DEADLINES.put(tx, &owner, &Deadline(end));
     }
     Ok(())
 }
@@ -57,7 +58,7 @@ pub fn set_deadline(
 /// Postpones deadlines, so that every clone lives at least this long.
 pub fn postpone_clones(tx: &mut Transaction<'_>, ms: u64) -> Result<(), StateError> {
     let earliest = tx.time().after(ms);
-    for (owner, Deadline(end)) in rows::deadlines().all(tx)? {
+    for ((_, owner), Deadline(end)) in DUE.scan().all(tx)? {
         let is_clone = matches!(owner, Expiring::Namespace(_) | Expiring::Collection(_));
         if is_clone && end.has_passed(earliest) {
             set_deadline(tx, owner, Some(ms))?;
@@ -101,8 +102,8 @@ fn end(tx: &mut Transaction<'_>, owner: &Expiring) -> Result<Option<Scope>, Requ
         }
         Expiring::Tag(id, name) => Ok(retention::remove_tag(tx, *id, name).map(|()| None)?),
         Expiring::Undo(id, index) => Ok(log::end_undo(tx, *id, *index).map(|()| None)?),
-        Expiring::Lock(_) | Expiring::Load(_) | Expiring::MergeOutcome(_) => {
-            hooks::announce(tx, Event::DeadlinePassed(owner))?;
+        Expiring::Row(key) => {
+            hooks::announce(tx, Event::DeadlinePassed(key))?;
             Ok(None)
         }
     }

@@ -5,10 +5,11 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::{Code, Failure, FeatureLevel, NodeId, Release};
 
-use super::audit::Audit;
+use super::audit::{self, Audit};
 use super::error::{RequestError, StateError};
+use super::hooks::Features;
 use super::transaction::Transaction;
-use super::{State, audit, read};
+use super::{State, read};
 
 /// Fails unless `release` can run a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {
@@ -16,10 +17,14 @@ pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), S
 }
 
 /// `State::load`, by a node of this release.
-pub fn load_supported(view: &dyn View, release: &Release) -> Result<State, StateError> {
+pub fn load_supported(
+    view: &dyn View,
+    release: &Release,
+    features: &'static Features,
+) -> Result<State, StateError> {
     // The level comes first, because the other rows of a higher level may be unreadable.
     require_supported(release, read::feature_level(view)?)?;
-    State::load(view)
+    State::load(view, features)
 }
 
 /// Raises the feature level. `confirmed` are the nodes that have said that they support the
@@ -51,6 +56,7 @@ mod tests {
     use ratoon_model::types::{FIRST_LEVEL, TEST_LEVEL};
 
     use super::*;
+    use crate::FEATURES;
     use crate::store::testing::*;
 
     fn raise(level: FeatureLevel, confirmed: &[u64]) -> Command {
@@ -70,7 +76,7 @@ mod tests {
         let mut replica = Replica::new();
         replica.run(raise(TEST_LEVEL, &[1])).unwrap();
 
-        let load = |release| load_supported(&replica.view(), &release);
+        let load = |release| load_supported(&replica.view(), &release, FEATURES);
         assert_eq!(load(Release::NEXT).unwrap().feature_level(), TEST_LEVEL);
         assert!(matches!(load(Release::THIS), Err(StateError::Unsupported(_))));
     }

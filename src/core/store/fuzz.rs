@@ -6,21 +6,26 @@ use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Family;
 
-use super::key::{self, Key, split_version, version_row};
+use super::key::{split_version, version_row};
 use super::testing::*;
 use super::{RequestError, State, StateError, read};
+use crate::FEATURES;
 use crate::features::integrity::content_digest;
 
 #[test]
 fn keys() {
-    let examples = key::tests::examples().into_iter();
-    let examples = examples.map(|(name, key, _)| (name, key.encode())).collect();
+    let examples = super::tests::keys::examples().into_iter();
+    let examples = examples.map(|(name, key, _)| (name, key)).collect();
     Target::new("key", examples).run(|input| {
         if let Ok((versions, index)) = split_version(input) {
             assert_eq!(version_row(versions, index), input);
         }
-        Family::ALL.into_iter().fold(Verdict::Refused, |verdict, family| {
-            verdict.or(canonical(input, |bytes| Key::decode(family, bytes), Key::encode))
+        FEATURES.tables().fold(Verdict::Refused, |verdict, table| {
+            verdict.or(canonical(
+                input,
+                |bytes| table.reencode_key(bytes).ok_or("invalid"),
+                Vec::clone,
+            ))
         })
     });
 }
@@ -166,7 +171,7 @@ fn committed_entries() {
         let (other, _) = apply_log(&entries, false).unwrap();
         // Replicas are equal regardless of their batches, and can load what they wrote.
         assert_eq!(one.all_rows(), other.all_rows());
-        let loaded = State::load(&one.view()).unwrap();
+        let loaded = State::load(&one.view(), FEATURES).unwrap();
         assert_eq!(loaded.applied(), one.state.applied());
         content_digest(&one.view()).unwrap();
         if any { Verdict::Accepted } else { Verdict::Refused }

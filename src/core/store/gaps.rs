@@ -4,25 +4,24 @@ use ratoon_model::kv::View;
 use ratoon_model::types::{Code, Failure, Index};
 
 use super::error::{RequestError, StateError};
-use super::key::Key;
-use super::rows;
 use super::stored::{Cluster, Gap};
+use super::tables::CLUSTER;
 
 /// The gap that a feed from this index would have to cross.
 pub fn gap_at(view: &dyn View, index: Index) -> Result<Option<Gap>, StateError> {
-    let Cluster { gaps, .. } = rows::required(view, &Key::Cluster)?;
+    let Cluster { gaps, .. } = CLUSTER.read(view)?;
     Ok(gaps.into_iter().find(|gap| gap.committed < index && index < gap.epoch))
 }
 
 /// The first index after the last restore or recovery; 0 if there was none.
 pub fn current(view: &dyn View) -> Result<Index, StateError> {
-    let Cluster { gaps, .. } = rows::required(view, &Key::Cluster)?;
+    let Cluster { gaps, .. } = CLUSTER.read(view)?;
     Ok(gaps.last().map_or(0, |gap| gap.epoch))
 }
 
 /// The last index up to which this cluster certainly has the history of its predecessor; 0 if it has none.
 pub fn last_common_index(view: &dyn View) -> Result<Index, StateError> {
-    let Cluster { gaps, .. } = rows::required(view, &Key::Cluster)?;
+    let Cluster { gaps, .. } = CLUSTER.read(view)?;
     Ok(gaps.last().map_or(0, |gap| gap.committed))
 }
 

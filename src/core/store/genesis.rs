@@ -11,9 +11,9 @@ use ratoon_model::types::{
     Term,
 };
 
-use super::commits::time_row;
-use super::key::Key;
+use super::commits::put_time;
 use super::stored::{self, Applied, ClockSteps, Counters};
+use super::tables::{APPLIED, CLIENTS, CLUSTER, CONF_STATE, COUNTERS, NAMESPACES, NODES};
 
 pub use ratoon_model::types::DEFAULT_NAMESPACE;
 const GENESIS_INDEX: Index = 1;
@@ -50,36 +50,26 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     let conf_state = ConfState { voters: vec![node.id.0], ..ConfState::default() };
 
     let mut batch = Batch::default();
-    let mut put = |key: Key, row: Vec<u8>| batch.put(key.family(), key.encode(), row);
-    put(
-        Key::Cluster,
-        stored::encode(&stored::Cluster {
-            id: cluster.0,
-            created_unix_ms: *created_unix_ms,
-            keyring: encode_keyring(keyring),
-            gaps: Vec::new(),
-        }),
-    );
-    put(Key::ConfState, stored::encode(&stored::ConfState::from(&conf_state)));
-    put(
-        Key::Counters,
-        stored::encode(&Counters {
-            feature_level: *feature_level,
-            namespaces: 1,
-            next_layer: 1,
-            ..Counters::default()
-        }),
-    );
-    put(Key::Node(node.id), stored::encode(&stored::Node::from(node)));
-    put(Key::Client(client.name.clone()), stored::encode(&stored::Client::from(client)));
-    put(
-        Key::Namespace(default),
-        stored::encode(&stored::Namespace {
-            created_index: GENESIS_INDEX,
-            created_unix_ms: *created_unix_ms,
-            ..stored::Namespace::default()
-        }),
-    );
+    let row = stored::Cluster {
+        id: cluster.0,
+        created_unix_ms: *created_unix_ms,
+        keyring: encode_keyring(keyring),
+        gaps: Vec::new(),
+    };
+    CLUSTER.put(&mut batch, &(), &row);
+    CONF_STATE.put(&mut batch, &(), &(&conf_state).into());
+    NODES.put(&mut batch, &node.id, &node.into());
+    CLIENTS.put(&mut batch, &client.name, &client.into());
+
+    let namespace = stored::Namespace {
+        created_index: GENESIS_INDEX,
+        created_unix_ms: *created_unix_ms,
+        ..stored::Namespace::default()
+    };
+    NAMESPACES.put(&mut batch, &default, &namespace);
+    let feature_level = *feature_level;
+    let counters = Counters { feature_level, namespaces: 1, next_layer: 1, ..Counters::default() };
+    COUNTERS.put(&mut batch, &(), &counters);
 
     let applied = Applied {
         index: GENESIS_INDEX,
@@ -88,8 +78,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
         clock: ClockSteps::default(),
         chain: 0,
     };
-    let (key, row) = time_row(&applied);
-    put(key, stored::encode(&row));
-    put(Key::Applied, stored::encode(&applied));
+    put_time(&mut batch, &applied);
+    APPLIED.put(&mut batch, &(), &applied);
     batch
 }

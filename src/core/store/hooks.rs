@@ -1,18 +1,26 @@
 //! How the store calls the features on top of it, without knowing them.
 //!
 //! A feature may refuse a [`Proposal`], and keeps its own rows in step with each [`Event`]. Both run
-//! in the transaction of the command, so a later refusal rolls them back. `features/mod.rs` lists
+//! in the transaction of the command, so a later refusal rolls them back. The core lists
 //! the features, in the order in which they are called. That order decides the order of their writes,
 //! which the hash chain covers: once a release has shipped, a change of it needs a feature level.
 
-use ratoon_api::files::ChunkRef;
-use ratoon_model::types::{CollectionId, CollectionName, Index, Name, NodeId, Scope, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
+use ratoon_api::files::ChunkRef;
+use ratoon_model::kv::View;
+use ratoon_model::pack::PackId;
+use ratoon_model::types::{
+    CollectionId, CollectionName, Command, CommitTime, Index, Name, NodeId, Register, Scope, Write,
+};
+
+use super::commands::plan::Planned;
 use super::error::{RequestError, StateError};
-use super::key::Expiring;
-use super::stored::{Layer, Namespace};
+use super::stored::{Commit, Layer, Namespace};
+use super::table::AnyTable;
+use super::tables;
 use super::transaction::Transaction;
-use crate::features::ALL;
 
 /// A change that the store is about to make, unless a feature refuses it.
 #[derive(Clone, Copy)]
@@ -62,8 +70,8 @@ pub enum Event<'a> {
     FileStored(CollectionId, &'a [ChunkRef]),
     /// The changes of a layer are lost up to this index.
     ChangesTrimmed(&'a Layer, Index),
-    /// A deadline has passed. Its owner must remove it.
-    DeadlinePassed(&'a Expiring),
+    /// The deadline of the row with this encoded key has passed. Its feature must remove the deadline.
+    DeadlinePassed(&'a [u8]),
     /// A client was disabled or dropped, so all that it keeps alive must end. The feature `access`
     /// announces it.
     ClientEvicted(&'a Name),
@@ -73,10 +81,78 @@ pub enum Event<'a> {
     LearnerAdded(NodeId),
     /// The pin of a node is set or renewed, so the node may be receiving a snapshot.
     SnapshotPinned(NodeId),
+    /// A fenced source still has holders of locks in the collection that this one copies, for this
+    /// long. The feature `mirrors` announces it.
+    HeldAtSource {
+        collection: &'a CollectionName,
+        left_ms: u64,
+    },
+    /// A copy begins to accept writes instead of its source, which has reported this fencing token.
+    /// The feature `mirrors` announces it.
+    Promoted {
+        scope: &'a Scope,
+        last_fence: u64,
+    },
+    /// This is the first entry after a restore or a recovery. The feature `recovery` announces it.
+    EpochBegun(&'a Epoch<'a>),
+}
+
+/// How a state continues after a restore or a recovery.
+pub struct Epoch<'a> {
+    /// The only node.
+    pub node: NodeId,
+    /// Whether the cluster has a new identity. The old one may then still run.
+    pub is_new_cluster: bool,
+    /// Whether the node holds the packs that were in object stores.
+    pub leaves_stores: bool,
+    /// Packs whose content the node could not get.
+    pub lost_packs: &'a BTreeSet<PackId>,
+    /// The old cluster may have had other entries after this index.
+    pub uncertain_after: Option<Index>,
+}
+
+/// How little space is left for a collection.
+#[derive(Clone, Copy)]
+pub enum Shortage {
+    /// Its garbage may soon make writes fail.
+    Scarce,
+    /// The next large write may fail.
+    NearlyFull,
+}
+
+/// What features keep from garbage collection, beyond the histories and retention references.
+#[derive(Default)]
+pub struct Holds {
+    /// The highest GC horizon that the layers of a collection may have.
+    pub horizons: BTreeMap<CollectionId, Commit>,
+    pub readers: Vec<Box<dyn ChangeReaders>>,
+}
+
+/// Readers that have yet to receive changes.
+pub trait ChangeReaders {
+    /// The highest version up to `index` whose changes they do not need.
+    fn read_up_to(
+        &self,
+        view: &dyn View,
+        layer: &Layer,
+        index: Index,
+        now: CommitTime,
+    ) -> Result<Index, StateError>;
+}
+
+impl Holds {
+    /// Lowers the horizon that the length of a layer's history would permit.
+    pub fn limit(&self, layer: &Layer, horizon: Commit) -> Commit {
+        self.horizons.get(&layer.collection_id).map_or(horizon, |limit| horizon.min(*limit))
+    }
 }
 
 /// The hooks of one feature. Like commands, they must be deterministic.
 pub trait Feature: Sync {
+    fn tables(&self) -> &'static [&'static dyn AnyTable];
+
+    // ---- In the transaction of an entry
+
     fn check(&self, _tx: &Transaction<'_>, _proposal: Proposal<'_>) -> Result<(), RequestError> {
         Ok(())
     }
@@ -105,19 +181,124 @@ pub trait Feature: Sync {
     fn settle(&self, _tx: &mut Transaction<'_>, _may_overdraw: bool) -> Result<(), RequestError> {
         Ok(())
     }
+
+    // ---- For garbage collection
+
+    fn hold(&self, _view: &dyn View, _holds: &mut Holds) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    fn has_shortage(
+        &self,
+        _view: &dyn View,
+        _collection: CollectionId,
+        _shortage: Shortage,
+    ) -> Result<bool, StateError> {
+        Ok(false)
+    }
+
+    /// The next step of the first background task that has begun at or after an index, and the index
+    /// at which it has begun. The leader proposes these steps between those of garbage collection.
+    fn next_step(
+        &self,
+        _view: &dyn View,
+        _from: Index,
+        _is_disk_full: bool,
+    ) -> Result<Option<(Index, Command)>, StateError> {
+        Ok(None)
+    }
+
+    // ---- For nodes and other features
+
+    /// Adds the credentials that every request may need.
+    fn load_register(&self, _view: &dyn View, _register: &mut Register) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    /// Why the state may be wrong.
+    fn doubt(&self, _view: &dyn View) -> Result<Option<String>, StateError> {
+        Ok(None)
+    }
+
+    /// For how long clients still hold something in a collection, unless they renew it.
+    fn held_for_ms(
+        &self,
+        _view: &dyn View,
+        _collection: &CollectionName,
+        _now: CommitTime,
+    ) -> Result<Option<u64>, StateError> {
+        Ok(None)
+    }
+
+    /// The monotonic time up to which the feature has copied all packs that it needs.
+    fn copied_up_to_ms(&self, _view: &dyn View, now: CommitTime) -> Result<u64, StateError> {
+        Ok(now.monotonic_ms)
+    }
+}
+
+/// All features of a program.
+pub struct Features {
+    pub all: &'static [&'static dyn Feature],
+    /// Validates a command of the store or of any feature. Every replica comes to the same result.
+    pub plan: fn(Command) -> Planned,
+}
+
+impl Features {
+    /// The tables of the store and of all features.
+    pub fn tables(&self) -> impl Iterator<Item = &'static dyn AnyTable> + use<> {
+        tables::ALL.iter().chain(self.all.iter().flat_map(|feature| feature.tables())).copied()
+    }
+
+    pub fn holds(&self, view: &dyn View) -> Result<Holds, StateError> {
+        let mut holds = Holds::default();
+        self.all.iter().try_for_each(|feature| feature.hold(view, &mut holds))?;
+        Ok(holds)
+    }
+
+    pub fn has_shortage(
+        &self,
+        view: &dyn View,
+        collection: CollectionId,
+        shortage: Shortage,
+    ) -> Result<bool, StateError> {
+        self.all
+            .iter()
+            .try_fold(false, |has, it| Ok(has || it.has_shortage(view, collection, shortage)?))
+    }
+
+    /// The first answer that a feature has.
+    pub fn find<T>(
+        &self,
+        ask: impl Fn(&dyn Feature) -> Result<Option<T>, StateError>,
+    ) -> Result<Option<T>, StateError> {
+        self.all.iter().find_map(|feature| ask(*feature).transpose()).transpose()
+    }
+}
+
+/// A program has one list, so states do not differ in it.
+impl PartialEq for Features {
+    fn eq(&self, _: &Features) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for Features {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Features").finish_non_exhaustive()
+    }
 }
 
 /// Fails if a feature refuses the proposal.
 pub fn check(tx: &Transaction<'_>, proposal: Proposal<'_>) -> Result<(), RequestError> {
-    ALL.iter().try_for_each(|feature| feature.check(tx, proposal))
+    tx.state.features.all.iter().try_for_each(|feature| feature.check(tx, proposal))
 }
 
 pub fn announce(tx: &mut Transaction<'_>, event: Event<'_>) -> Result<(), StateError> {
-    ALL.iter().try_for_each(|feature| feature.react(tx, event))
+    tx.state.features.all.iter().try_for_each(|feature| feature.react(tx, event))
 }
 
 pub(super) fn meets_condition(tx: &Transaction<'_>, write: &Write) -> Result<bool, StateError> {
-    for feature in ALL {
+    for feature in tx.state.features.all {
         if feature.meets_condition(tx, write)? {
             return Ok(true);
         }
@@ -135,10 +316,15 @@ pub(super) fn count_references(
     if chunks.is_empty() {
         return Ok(0);
     }
-    ALL.iter().map(|feature| feature.count_references(tx, collection, chunks, by)).sum()
+    tx.state
+        .features
+        .all
+        .iter()
+        .map(|feature| feature.count_references(tx, collection, chunks, by))
+        .sum()
 }
 
 /// Call it once, after the effect of a command has succeeded.
 pub fn settle(tx: &mut Transaction<'_>, may_overdraw: bool) -> Result<(), RequestError> {
-    ALL.iter().try_for_each(|feature| feature.settle(tx, may_overdraw))
+    tx.state.features.all.iter().try_for_each(|feature| feature.settle(tx, may_overdraw))
 }

@@ -9,13 +9,13 @@
 use ratoon_model::kv::Family;
 use ratoon_model::types::{Code, Failure, Name, SessionSequence};
 
+use super::apply;
 use super::commands::Plan;
 use super::error::StateError;
-use super::key::Key;
 use super::sessions::{Executed, fingerprint, is_passing};
 use super::stored::{Answer, Session, UsedKey};
+use super::tables::{KEYED_ANSWERS, USED_KEYS};
 use super::transaction::Transaction;
-use super::{apply, rows};
 
 /// Idempotency keys of one client. A new key beyond this evicts the oldest.
 pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
@@ -40,8 +40,8 @@ pub(super) fn run_keyed(
 ) -> Result<Executed, StateError> {
     let index = tx.index();
     let command = fingerprint(bytes);
-    let row = Key::KeyedAnswer(client.clone(), key);
-    match tx.find::<Session>(&row)?.and_then(|session| session.outcome) {
+    let row = (client.clone(), key);
+    match KEYED_ANSWERS.get(tx, &row)?.and_then(|session| session.outcome) {
         Some(answer) if answer.command == command => {
             let result = answer.outcome.into_result();
             let result = result.map_err(|error| StateError::row(Family::Meta, error))?;
@@ -55,7 +55,7 @@ pub(super) fn run_keyed(
     if !has_dropped_itself && !result.as_ref().is_err_and(is_passing) {
         let outcome = Some(Answer { index, command, outcome: (&result).into() });
         let session = Session { client: String::new(), last_use: index, sequence: key, outcome };
-        tx.rows.put_session(&row, &session);
+        super::sessions::put_session(tx, &KEYED_ANSWERS, &row, &session);
         note_use(tx, client, key)?;
     }
     Ok((index, result))
@@ -63,26 +63,26 @@ pub(super) fn run_keyed(
 
 /// Appends a key to the keys of its client, and evicts the oldest key if there are too many.
 fn note_use(tx: &mut Transaction<'_>, client: Name, key: u64) -> Result<(), StateError> {
-    let last = rows::used_keys(&client).last(tx)?;
+    let last = USED_KEYS.of(&client).last(tx)?;
     let number = last.map_or(0, |(number, _)| number + 1);
-    tx.put(&Key::AnswerOrder(client.clone(), number), &UsedKey(key));
+    USED_KEYS.put(tx, &(client.clone(), number), &UsedKey(key));
     let Some(oldest) = number.checked_sub(IDEMPOTENCY_KEYS_MAX) else { return Ok(()) };
-    if let Some(used) = tx.find(&Key::AnswerOrder(client.clone(), oldest))? {
+    if let Some(used) = USED_KEYS.get(tx, &(client.clone(), oldest))? {
         forget_key(tx, &client, oldest, used);
     }
     Ok(())
 }
 
 pub fn forget_idempotency_keys(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {
-    for (number, used) in rows::used_keys(client).all(tx)? {
+    for (number, used) in USED_KEYS.of(&client).all(tx)? {
         forget_key(tx, client, number, used);
     }
     Ok(())
 }
 
 fn forget_key(tx: &mut Transaction<'_>, client: &Name, number: u64, UsedKey(key): UsedKey) {
-    tx.delete(&Key::AnswerOrder(client.clone(), number));
-    tx.delete(&Key::KeyedAnswer(client.clone(), key));
+    USED_KEYS.delete(tx, &(client.clone(), number));
+    KEYED_ANSWERS.delete(tx, &(client.clone(), key));
 }
 
 fn used_before(answer: &Answer) -> Failure {

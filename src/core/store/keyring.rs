@@ -4,16 +4,16 @@
 //! node that proposes a command encrypts the secret, for the keyring that it has. The command is
 //! refused if that keyring is out of date.
 
-use crate::store::hooks::{self, Event};
 use std::sync::Arc;
 
 use ratoon_model::codec::keys;
 use ratoon_model::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys};
 
 use super::error::{RequestError, StateError};
-use super::key::Key;
+use super::tables::CLUSTER;
 use super::transaction::Transaction;
-use super::{rows, stored, tokens};
+use super::{stored, tokens};
+use crate::store::hooks::{self, Event};
 
 /// Registers the keys of a joining node, and assigns its id.
 pub fn add_node_keys(tx: &mut Transaction<'_>, keys: &JoinKeys) -> Result<NodeId, RequestError> {
@@ -58,9 +58,9 @@ pub fn rotate_authority(tx: &mut Transaction<'_>, next: &Keyring) -> Result<(), 
 }
 
 pub(super) fn put_keyring(tx: &mut Transaction<'_>, keyring: Keyring) -> Result<(), StateError> {
-    let mut row: stored::Cluster = rows::required(tx, &Key::Cluster)?;
+    let mut row: stored::Cluster = CLUSTER.read(tx)?;
     row.keyring = keys::encode_keyring(&keyring);
-    tx.put(&Key::Cluster, &row);
+    CLUSTER.put(tx, &(), &row);
     Arc::make_mut(&mut tx.state.register).keyring = Arc::new(keyring);
     Ok(())
 }

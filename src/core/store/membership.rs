@@ -8,9 +8,9 @@ use ratoon_model::types::{Code, ConfState, Failure, MembershipChange, NodeId, Pi
 
 use super::commands::{Effect, PlannedRequest};
 use super::error::{RequestError, StateError};
-use super::key::Key;
 use super::pins::release_pin;
 use super::stored::{self, AtIndex};
+use super::tables::{CONF_STATE, NODES, PINS, PRIORITIES, REMOVED_NODES};
 use super::transaction::Transaction;
 use super::{apply, audit, keyring};
 use crate::store::hooks::{self, Event};
@@ -70,7 +70,7 @@ fn take_conf_state(tx: &mut Transaction<'_>, conf_state: &ConfState) -> ConfStat
         list.sort_unstable();
     }
     if after != tx.state.conf_state {
-        tx.put(&Key::ConfState, &stored::ConfState::from(&after));
+        CONF_STATE.put(tx, &(), &stored::ConfState::from(&after));
     }
     std::mem::replace(&mut tx.state.conf_state, after)
 }
@@ -98,12 +98,12 @@ fn add_learner(tx: &mut Transaction<'_>, node: NodeId, before: &ConfState) -> Re
 fn remove_node(tx: &mut Transaction<'_>, node: NodeId) -> Result<(), Failure> {
     let removed = tx.state.nodes.remove(&node).ok_or_else(|| node_not_found(node))?;
     if removed.priority != 0 {
-        tx.delete(&Key::Priority(node));
+        PRIORITIES.delete(tx, &node);
     }
     tx.nodes_changed = true;
-    tx.delete(&Key::Node(node));
+    NODES.delete(tx, &node);
     let index = tx.index();
-    tx.put(&Key::RemovedNode(node), &AtIndex { index });
+    REMOVED_NODES.put(tx, &node, &AtIndex { index });
     release_pin(tx, node);
     Ok(())
 }
@@ -117,14 +117,14 @@ pub fn set_priority(
     node.priority = priority;
     tx.nodes_changed = true;
     match priority {
-        0 => tx.delete(&Key::Priority(id)),
-        _ => tx.put(&Key::Priority(id), &stored::Priority(priority)),
+        0 => PRIORITIES.delete(tx, &id),
+        _ => PRIORITIES.put(tx, &id, &stored::Priority(priority)),
     }
     Ok(())
 }
 
 pub fn put_pin(tx: &mut Transaction<'_>, pin: Pin) {
-    tx.put(&Key::Pin(pin.receiver), &stored::Pin::from(&pin));
+    PINS.put(tx, &pin.receiver, &stored::Pin::from(&pin));
     tx.state.pins.insert(pin.receiver, pin);
     tx.pins_changed = true;
 }

@@ -52,10 +52,11 @@ mod pins;
 pub(crate) mod protection;
 pub mod read;
 mod rivals;
-pub(crate) mod rows;
 pub mod sessions;
 pub(crate) mod sizes;
 pub mod stored;
+pub mod table;
+pub mod tables;
 pub(crate) mod tokens;
 pub(crate) mod transaction;
 pub(crate) mod visibility;
@@ -79,19 +80,19 @@ use ratoon_model::types::{
     Node, NodeId, Pin, Purged, Register, Term,
 };
 
+use self::overlay::Overlay;
 use self::stored::Counters;
-use crate::features::access::{access_tokens, guests, s3_keys};
+use crate::store::tables::{APPLIED, COUNTERS, SESSIONS};
+
+pub use hooks::Features;
 
 pub use apply::to_committed;
-pub use commands::{Plan, PlannedRequest, admit, plan_request, stores_data};
+pub use commands::{Plan, PlannedRequest};
 pub use error::{RequestError, StateError};
 pub use feature_level::{load_supported, require_supported};
 pub use gc::{Planner, Step, StepSizes};
 pub use genesis::{DEFAULT_NAMESPACE, Genesis, genesis};
 pub use overlay::chained;
-
-use self::key::Key;
-use self::overlay::Overlay;
 
 /// The state machine. Caches the rows that nearly every entry needs, including changes whose batch
 /// is not written yet.
@@ -99,6 +100,7 @@ use self::overlay::Overlay;
 /// Discard it after an `Err` of `apply`, which may have applied half of an entry.
 #[derive(Clone, PartialEq, Debug)]
 pub struct State {
+    pub features: &'static Features,
     pub(crate) applied: stored::Applied,
     pub(crate) conf_state: ConfState,
     pub(crate) cluster: ClusterId,
@@ -135,27 +137,24 @@ pub struct Outcome {
 impl State {
     /// The state machine at the applied index of `view`, at any feature level. A node uses
     /// `load_supported`.
-    pub fn load(view: &dyn View) -> Result<State, StateError> {
+    pub fn load(view: &dyn View, features: &'static Features) -> Result<State, StateError> {
         let mut session_uses: BTreeMap<String, BTreeSet<(Index, u64)>> = BTreeMap::new();
-        for row in rows::sessions().rows(view) {
+        for row in SESSIONS.scan().rows(view) {
             let (id, session) = row?;
             session_uses.entry(session.client).or_default().insert((session.last_use, id));
         }
         let clients = read::clients(view)?.into_iter();
         let clients = clients.map(|client| (client.name.clone(), Arc::new(client))).collect();
         let (cluster, keyring) = read::cluster(view)?;
-        let register = Register {
-            keyring: Arc::new(keyring),
-            clients,
-            access_tokens: Arc::new(access_tokens::load(view)?),
-            s3_keys: Arc::new(s3_keys::load(view)?),
-            invitations: Arc::new(guests::load(view)?),
-        };
+        let mut register = Register { keyring: Arc::new(keyring), clients, ..Register::default() };
+        features.all.iter().try_for_each(|feature| feature.load_register(view, &mut register))?;
+
         Ok(State {
+            features,
             cluster,
-            applied: rows::required(view, &Key::Applied)?,
+            applied: APPLIED.read(view)?,
             conf_state: read::conf_state(view)?,
-            counters: rows::required(view, &Key::Counters)?,
+            counters: COUNTERS.read(view)?,
             nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
             pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
             register: Arc::new(register),

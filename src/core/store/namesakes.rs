@@ -20,15 +20,13 @@ use ratoon_model::kv::View;
 use ratoon_model::types::{Index, Name, RegisteredClient};
 
 use super::error::StateError;
-use super::key::Key;
-use super::rows;
-use super::stored::Namespace;
+use super::tables::NAMESPACES;
 use super::transaction::Transaction;
 
 /// The index at which the namespace that now has this name was created; None if there is no such
 /// namespace.
 pub fn created_index(view: &dyn View, namespace: &Name) -> Result<Option<Index>, StateError> {
-    let row = rows::find::<Namespace>(view, &Key::Namespace(namespace.clone()))?;
+    let row = NAMESPACES.get(view, &namespace)?;
     Ok(row.map(|row| row.created_index))
 }
 

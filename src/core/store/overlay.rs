@@ -7,13 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ratoon_api::fault::{self, Point};
-use ratoon_model::codec::rows::Row;
 use ratoon_model::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, View};
 use ratoon_model::types::RegisteredClient;
 use twox_hash::XxHash3_64;
 
-use super::key::Key;
-use super::stored;
+use super::table::Writer;
 
 /// Adds a write to the hash chain, which is the hash of all writes since the cluster was created. A
 /// deletion has an empty value. The chain is meant to detect accidents, not attacks, so it uses a
@@ -60,25 +58,11 @@ impl<'a> Overlay<'a> {
         Overlay { chain: 0, reader: None, view, batch, undo: Vec::new(), undo_keys }
     }
 
-    pub fn put<T: Row>(&mut self, key: &Key, row: &T) {
-        self.put_bytes(key.family(), key.encode(), stored::encode(row));
-    }
-
-    pub fn put_message(&mut self, key: &Key, message: &impl prost::Message) {
-        self.put(key, &stored::Encoded(message.encode_to_vec()));
-    }
-
-    pub fn put_session(&mut self, key: &Key, session: &stored::Session) {
-        let before = self.chain;
-        self.put(key, session);
-        if let Some(compared) = session.without_wording() {
-            self.chain = chained(before, key.family(), &key.encode(), &compared);
-        }
-    }
-
-    pub fn put_bytes(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
-        let put = self.chain_put(family, key, value);
-        self.insert(put);
+    /// Puts a row whose value enters the hash chain as `compared`, if that is given.
+    pub fn put_compared(&mut self, key: Vec<u8>, value: Vec<u8>, compared: Option<Vec<u8>>) {
+        let chain = compared.map(|compared| chained(self.chain, Family::Meta, &key, &compared));
+        self.put_bytes(Family::Meta, key, value);
+        self.chain = chain.unwrap_or(self.chain);
     }
 
     /// Adds a put to the hash chain without inserting it: the first half of `put_bytes`. The order
@@ -99,14 +83,6 @@ impl<'a> Overlay<'a> {
     pub fn insert_all(&mut self, puts: Vec<ChainedPut>) {
         self.undo.reserve(puts.len());
         puts.into_iter().rev().for_each(|put| self.insert(put));
-    }
-
-    /// Deletes a row that may have been written more than once.
-    pub fn delete(&mut self, key: &Key) {
-        let family = key.family();
-        let key = key.encode();
-        self.chain = chained(self.chain, family, &key, &[]);
-        self.write(family, key, Batch::delete);
     }
 
     /// Deletes a row that was written exactly once.
@@ -151,7 +127,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// The writes that would restore the chosen rows to what they were before this transaction.
-    pub fn undo_of(&self, is_chosen: fn(Family, &[u8]) -> bool) -> Result<Batch, KvError> {
+    pub fn undo_of(&self, is_chosen: impl Fn(Family, &[u8]) -> bool) -> Result<Batch, KvError> {
         let mut batch = Batch::default();
         let mut key_end = self.undo_keys.len();
         for Undo { family, key_offset, previous } in self.undo.iter().rev() {
@@ -175,6 +151,18 @@ impl<'a> Overlay<'a> {
     fn over<'b>(&'b self, family: Family, store: Box<dyn Cursor + 'b>) -> Box<dyn Cursor + 'b> {
         let writes = self.batch.family(family);
         Box::new(OverlayCursor { writes, store, written: None, next_write: None })
+    }
+}
+
+impl Writer for Overlay<'_> {
+    fn put_bytes(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+        let put = self.chain_put(family, key, value);
+        self.insert(put);
+    }
+
+    fn delete_bytes(&mut self, family: Family, key: Vec<u8>) {
+        self.chain = chained(self.chain, family, &key, &[]);
+        self.write(family, key, Batch::delete);
     }
 }
 
@@ -327,7 +315,7 @@ mod tests {
     use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
-    use crate::store::rows::KeyRange;
+    use crate::store::table::KeyRange;
 
     #[test]
     fn keys_that_are_deleted_together_give_the_same_batch_and_chain() {

@@ -5,8 +5,8 @@ use ratoon_model::types::{Code, Failure, Index, NodeId, Pin, SnapshotId};
 
 use super::error::RequestError;
 use super::hooks::{self, Event};
-use super::key::Key;
 use super::membership::{node_not_found, put_pin};
+use super::tables::PINS;
 use super::transaction::Transaction;
 
 /// Sets or renews a pin. For the same snapshot it only moves forward, so that a delayed renewal
@@ -41,7 +41,7 @@ pub fn set_pin(
 
 pub fn release_pin(tx: &mut Transaction<'_>, receiver: NodeId) {
     if tx.state.pins.remove(&receiver).is_some() {
-        tx.delete(&Key::Pin(receiver));
+        PINS.delete(tx, &receiver);
         tx.pins_changed = true;
     }
 }

@@ -13,16 +13,17 @@
 //! | the expiry of a clone | the removal of its TTL |
 //! | a merge that drops a collection with tags | `branches/compare/arrangement.rs`, and again in its last entry |
 
-use crate::store::hooks::{self, Proposal};
 use ratoon_model::types::{Code, CollectionName, Failure, Name};
 
 use super::commands::Plan;
 use super::error::{RequestError, StateError};
-use super::key::{Expiring, Key};
+use super::key::Expiring;
 use super::stored::Namespace;
+use super::tables::{COLLECTIONS, NAMESPACES};
 use super::transaction::Transaction;
 use super::visibility::require_idle;
-use super::{catalog, deadlines, rows};
+use super::{catalog, deadlines};
+use crate::store::hooks::{self, Proposal};
 
 impl Namespace {
     pub fn is_protected(&self) -> bool {
@@ -48,7 +49,7 @@ pub fn set_protection(
         let count = &mut tx.state.counters.protected_namespaces;
         *count = count.saturating_sub(1);
     }
-    tx.put(&Key::Namespace(namespace.clone()), &row);
+    NAMESPACES.put(tx, &namespace, &row);
     Ok(())
 }
 
@@ -92,7 +93,7 @@ pub fn require_unprotected_clones<'a>(
 }
 
 pub fn is_protected(tx: &Transaction<'_>, namespace: &Name) -> Result<bool, StateError> {
-    let row = tx.find::<Namespace>(&Key::Namespace(namespace.clone()))?;
+    let row = NAMESPACES.get(tx, &namespace)?;
     Ok(row.is_some_and(|row| row.is_protected()))
 }
 
@@ -101,7 +102,7 @@ fn rule_out_pending_changes(
     namespace: &Name,
 ) -> Result<(), RequestError> {
     hooks::check(tx, Proposal::CloseNamespace(namespace))?;
-    for (name, entry) in rows::collections(Some(namespace)).all(tx)? {
+    for (name, entry) in COLLECTIONS.with_prefix(namespace).all(tx)? {
         require_idle(&name, &tx.layer(entry.layer)?)?;
         deadlines::set_deadline(tx, Expiring::Collection(entry.collection_id), None)?;
     }

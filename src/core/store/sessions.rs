@@ -19,8 +19,10 @@ use twox_hash::XxHash3_128;
 
 use super::commands::PlannedRequest;
 use super::error::StateError;
-use super::key::{KEYED_ANSWER, Key, SESSION};
+use super::key::Key;
 use super::stored::{self, Answer, Session};
+use super::table::{AnyTable, Table};
+use super::tables::{KEYED_ANSWERS, SESSIONS};
 use super::transaction::Transaction;
 use super::{apply, idempotency, permissions, work};
 
@@ -78,8 +80,7 @@ pub fn admit_and_execute(
         return idempotency::run_keyed(tx, client, key, request.plan, bytes);
     }
 
-    let key = Key::Session(position.session);
-    let session = tx.find::<stored::Session>(&key)?;
+    let session = SESSIONS.get(tx, &position.session)?;
     let Some(mut session) = session.filter(|it| it.client == tx.client_name()) else {
         let message = format!("session {} was never opened, or was evicted", position.session);
         let failure = Failure::new(Code::SessionExpired, message)
@@ -113,7 +114,7 @@ pub fn admit_and_execute(
 
     // A client that has dropped itself has no sessions any more.
     if tx.state.session_uses.contains_key(&session.client) {
-        tx.rows.put_session(&key, &session);
+        put_session(tx, &SESSIONS, &position.session, &session);
     }
     Ok(executed)
 }
@@ -121,11 +122,10 @@ pub fn admit_and_execute(
 /// Whether the session has already used this sequence number. Such a request is not executed.
 fn is_repeated(tx: &Transaction<'_>, request: &PlannedRequest) -> Result<bool, StateError> {
     let Some(position) = request.session else { return Ok(false) };
-    let key = match idempotency::idempotency_key(tx, position) {
-        Some((client, key)) => Key::KeyedAnswer(client, key),
-        None => Key::Session(position.session),
+    let session = match idempotency::idempotency_key(tx, position) {
+        Some(key) => KEYED_ANSWERS.get(tx, &key)?,
+        None => SESSIONS.get(tx, &position.session)?,
     };
-    let session = tx.find::<stored::Session>(&key)?;
     Ok(session.is_some_and(|session| position.sequence <= session.sequence))
 }
 
@@ -143,18 +143,18 @@ pub fn open_session(tx: &mut Transaction<'_>) -> v1::OpenSessionResponse {
     while tx.state.session_uses.values().map(BTreeSet::len).sum::<usize>() >= SESSIONS_MAX
         && let Some(oldest) = take_oldest_session(tx)
     {
-        tx.delete(&Key::Session(oldest));
+        SESSIONS.delete(tx, &oldest);
     }
     let id = tx.index();
     tx.state.session_uses.entry(client.clone()).or_default().insert((id, id));
     let session = stored::Session { client, last_use: id, sequence: 0, outcome: None };
-    tx.put(&Key::Session(id), &session);
+    SESSIONS.put(tx, &id, &session);
     v1::OpenSessionResponse { session: id }
 }
 
 pub fn end_sessions_of(tx: &mut Transaction<'_>, client: &Name) {
     for (_, id) in tx.state.session_uses.remove(client.as_str()).unwrap_or_default() {
-        tx.delete(&Key::Session(id));
+        SESSIONS.delete(tx, &id);
     }
 }
 
@@ -208,7 +208,18 @@ pub(super) fn fingerprint(bytes: &[u8]) -> [u8; 16] {
 
 /// The part of a value that must be equal on all replicas.
 pub fn compared<'a>(family: Family, key: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
-    let is_session = family == Family::Meta && matches!(key, [SESSION | KEYED_ANSWER, ..]);
+    let is_session = SESSIONS.has_key(family, key) || KEYED_ANSWERS.has_key(family, key);
     let session = is_session.then(|| stored::decode::<Session>(value).ok()).flatten();
     session.and_then(|it| it.without_wording()).map_or(value.into(), Cow::Owned)
+}
+
+/// Replicas of different releases may word a failure differently, so the hash chain omits the wording.
+pub(super) fn put_session<K: Key>(
+    tx: &mut Transaction<'_>,
+    table: &Table<K, stored::Session>,
+    key: &K,
+    session: &stored::Session,
+) {
+    let value = table.encode_value(session);
+    tx.rows.put_compared(table.encode_key(key), value, session.without_wording());
 }

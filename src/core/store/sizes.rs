@@ -4,10 +4,10 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::CollectionId;
 
+use super::catalog;
 use super::error::StateError;
-use super::key::Key;
 use super::stored::Layer;
-use super::{catalog, rows};
+use super::tables::LAYERS;
 
 /// What a version costs in addition to its key and value. It pays for the rest of its row. Without
 /// it, empty values with short keys would be almost free.
@@ -46,7 +46,7 @@ pub fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<Layer>, StateErro
     ids.insert(id);
     let mut layers = Vec::new();
     for layer in ids {
-        layers.extend(rows::find(view, &Key::Layer(layer))?);
+        layers.extend(LAYERS.get(view, &layer)?);
     }
     Ok(layers)
 }

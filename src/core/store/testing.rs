@@ -12,16 +12,18 @@ use ratoon_model::proto::{self, v1};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 
-use super::key::Key;
 use super::overlay::Overlay;
 use super::read::{self, describe};
-use super::rows::KeyRange;
 use super::stored::Counters;
+use super::table::AnyTable;
+use super::tables::{COUNTERS, EVENTS};
 use super::{
     Genesis, Outcome, Planner, RequestError, State, StateError, Step, StepSizes, catalog, genesis,
 };
+use crate::FEATURES;
 use crate::features::branches;
 use crate::features::integrity::content_digest;
+use crate::store::table::KeyRange;
 
 pub type Rows = BTreeMap<Vec<u8>, Bytes>;
 
@@ -29,19 +31,18 @@ pub use ratoon_model::proto::internal::v1::{TrimChanges, TrimTimes};
 pub use ratoon_model::types::*;
 
 pub fn rows_of(view: &dyn View, family: Family) -> Rows {
-    let all = KeyRange { family, start: vec![], end: vec![0xff; 9] };
-    all.rows(view).map(Result::unwrap).collect()
+    KeyRange::whole(family).rows(view).map(Result::unwrap).collect()
 }
 
 /// The writes that trim all stored events of collections, as if later ones had displaced them.
 pub fn trim_events(view: &dyn View) -> Batch {
-    let mut counters: Counters = super::rows::required(view, &Key::Counters).unwrap();
+    let mut counters: Counters = COUNTERS.read(view).unwrap();
     counters.events_trimmed_to = read::applied(view).unwrap();
     let mut batch = Batch::default();
     let mut transaction = Overlay::new(view, &mut batch);
-    transaction.put(&Key::Counters, &counters);
-    for ((index, collection_id), _) in super::rows::events().all(view).unwrap() {
-        transaction.delete(&Key::Event { index, collection_id });
+    COUNTERS.put(&mut transaction, &(), &counters);
+    for ((index, collection_id), _) in EVENTS.scan().all(view).unwrap() {
+        EVENTS.delete(&mut transaction, &(index, collection_id));
     }
     batch
 }
@@ -88,7 +89,7 @@ impl Replica {
             feature_level: Release::THIS.levels.highest,
         });
         store.write(&batch).unwrap();
-        let state = State::load(&store.latest()).unwrap();
+        let state = State::load(&store.latest(), FEATURES).unwrap();
         Replica {
             store,
             batch: Batch::default(),
@@ -282,7 +283,7 @@ impl Replica {
     /// Like `one_step`, but the planner uses a different clock from the clock that stamps entries.
     pub fn one_step_by(&mut self, clock_ms: u64) -> Option<Done> {
         self.write_batch();
-        let step = self.planner.next(&self.store.latest(), clock_ms).unwrap()?;
+        let step = self.planner.next(&self.store.latest(), FEATURES, clock_ms).unwrap()?;
         let entry = encode_entry(self.clock_ms, &step.clone().encode());
         let Purged { rows, .. } = decoded(self.apply(Payload::Command(entry)).unwrap().reply);
         Some(Done { step, rows })
@@ -387,7 +388,7 @@ impl Replica {
     /// Loads the state, and executes most kinds of reads and writes; returns the first error.
     pub fn exercise(&mut self) -> Result<(), RequestError> {
         let view = &self.view();
-        self.state = State::load(view)?;
+        self.state = State::load(view, FEATURES)?;
         read::list_namespaces(view)?;
         read::list_collections(view, None, &Bytes::new(), |_| true)?;
         read::cluster(view)?;
@@ -636,4 +637,12 @@ pub fn session_in(result: Result<EncodedResponse, Failure>) -> u64 {
 
 pub fn node_in(result: Result<EncodedResponse, Failure>) -> Result<NodeId, Failure> {
     Ok(NodeId(result?.decode::<internal::RedeemTokenResponse>()?.node))
+}
+
+impl Replica {
+    /// The number of rows in these tables.
+    pub fn count_in(&self, tables: &[&dyn AnyTable]) -> usize {
+        let view = self.view();
+        tables.iter().map(|table| table.range().rows(&view).count()).sum()
+    }
 }

@@ -13,10 +13,10 @@ use ratoon_model::types::{
 };
 
 use super::error::{RequestError, StateError};
-use super::key::Key;
+use super::keyring;
 use super::stored::{self, Token};
+use super::tables::{JOIN_TOKENS, NODES};
 use super::transaction::Transaction;
-use super::{keyring, rows};
 
 const NEW_TOKEN: &str = "create a new token on any node: ratoon node add";
 /// All join tokens, including used and expired ones. These are kept so that the rejection of such a
@@ -35,8 +35,7 @@ pub fn create_token(
         let message = format!("a join token expires after 1 ms to {longest}");
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
-    let key = Key::Token(*secret_hash);
-    if tx.find::<Token>(&key)?.is_some() {
+    if JOIN_TOKENS.get(tx, secret_hash)?.is_some() {
         return Err(Failure::new(Code::AlreadyExists, "the join token exists already").into());
     }
     forget_old_tokens(tx)?;
@@ -49,15 +48,15 @@ pub fn create_token(
         host: host.to_owned(),
         client: tx.client_name().to_owned(),
     };
-    tx.put(&key, &token);
+    JOIN_TOKENS.put(tx, secret_hash, &token);
     Ok(())
 }
 
 pub fn revoke_token(tx: &mut Transaction<'_>, id: TokenId) -> Result<(), RequestError> {
-    let mut tokens = rows::tokens().all(tx)?.into_iter();
+    let mut tokens = JOIN_TOKENS.scan().all(tx)?.into_iter();
     match tokens.find(|(hash, token)| TokenId::of(hash) == id && token.used_by.is_none()) {
         Some((hash, _)) => {
-            tx.delete(&Key::Token(hash));
+            JOIN_TOKENS.delete(tx, &hash);
             Ok(())
         }
         None => {
@@ -72,9 +71,9 @@ pub fn revoke_token(tx: &mut Transaction<'_>, id: TokenId) -> Result<(), Request
 /// Revokes the unused join tokens that a client has created; None revokes the unused tokens of
 /// all clients.
 pub fn revoke_tokens(tx: &mut Transaction<'_>, of: Option<&Name>) -> Result<(), StateError> {
-    for (hash, token) in rows::tokens().all(tx)? {
+    for (hash, token) in JOIN_TOKENS.scan().all(tx)? {
         if token.used_by.is_none() && of.is_none_or(|client| client.as_str() == token.client) {
-            tx.delete(&Key::Token(hash));
+            JOIN_TOKENS.delete(tx, &hash);
         }
     }
     Ok(())
@@ -84,7 +83,7 @@ pub fn revoke_tokens(tx: &mut Transaction<'_>, of: Option<&Name>) -> Result<(), 
 /// too many. There are few tokens, so all of them are read.
 fn forget_old_tokens(tx: &mut Transaction<'_>) -> Result<(), RequestError> {
     let now = tx.time();
-    let mut tokens = rows::tokens().all(tx)?;
+    let mut tokens = JOIN_TOKENS.scan().all(tx)?;
     let usable =
         tokens.iter().filter(|(_, token)| token.used_by.is_none() && !has_expired(token, now));
     if usable.count() >= TOKENS_MAX {
@@ -96,7 +95,7 @@ fn forget_old_tokens(tx: &mut Transaction<'_>) -> Result<(), RequestError> {
         let expired = token.expires_ms <= now.monotonic_ms;
         let long_expired = token.expires_ms.saturating_add(TOKEN_TTL_MS_MAX) <= now.monotonic_ms;
         if long_expired || (expired && left >= TOKENS_REMEMBERED_MAX) {
-            tx.delete(&Key::Token(hash));
+            JOIN_TOKENS.delete(tx, &hash);
             left -= 1;
         }
     }
@@ -120,15 +119,14 @@ pub fn redeem_token(
     }
 
     levels.require("the new node", "the cluster", tx.state.feature_level())?;
-    let key = Key::Token(*secret_hash);
-    let token: Token = rows::required(tx, &key)?;
+    let token = JOIN_TOKENS.require(tx, secret_hash)?;
     if tx.state.nodes.len() >= NODES_MAX {
         let message = format!("the cluster has reached its limit of {NODES_MAX} nodes");
         return Err(Failure::new(Code::LimitReached, message).hint("remove a node first").into());
     }
 
     let id = keyring::add_node_keys(tx, keys)?;
-    tx.put(&key, &Token { used_by: Some(id.0), ..token });
+    JOIN_TOKENS.put(tx, secret_hash, &Token { used_by: Some(id.0), ..token });
     put_node(
         tx,
         Node {
@@ -159,7 +157,7 @@ pub fn set_node_addresses(
 }
 
 pub fn put_node(tx: &mut Transaction<'_>, node: Node) {
-    tx.put(&Key::Node(node.id), &stored::Node::from(&node));
+    NODES.put(tx, &node.id, &stored::Node::from(&node));
     tx.state.nodes.insert(node.id, node);
     tx.nodes_changed = true;
 }
@@ -176,7 +174,7 @@ pub fn check_token(
     key: &[u8],
     now: CommitTime,
 ) -> Result<Option<NodeId>, RequestError> {
-    let Some(token) = &rows::find::<Token>(view, &Key::Token(*secret_hash))? else {
+    let Some(token) = &JOIN_TOKENS.get(view, secret_hash)? else {
         return Err(refused(Code::TokenUnknown, "the join token is unknown, or was revoked"));
     };
     if let Some(node) = token.used_by.map(NodeId) {
@@ -213,7 +211,7 @@ fn other_host<'a>(host: &str, addresses: &'a Addresses) -> Option<&'a str> {
 /// The unused join tokens that have not expired, by expiry.
 pub fn usable_tokens(view: &dyn View) -> Result<Vec<([u8; 32], Token)>, StateError> {
     let now = super::read::time(view)?;
-    let mut tokens = rows::tokens().all(view)?;
+    let mut tokens = JOIN_TOKENS.scan().all(view)?;
     tokens.retain(|(_, token)| token.used_by.is_none() && !has_expired(token, now));
     tokens.sort_by_key(|(hash, token)| (token.expires_ms, *hash));
     Ok(tokens)

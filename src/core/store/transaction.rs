@@ -11,12 +11,13 @@ use ratoon_model::types::{
 };
 
 use super::error::{RequestError, StateError};
-use super::key::Key;
 use super::overlay::Overlay;
 use super::sizes::VERSION_OVERHEAD_BYTES;
-use super::stored::{Applied, CollectionEntry, Commit, Descriptor, Layer, OwnedRow, Row};
+use super::stored::{CollectionEntry, Commit, Descriptor, Layer};
+use super::table::Writer;
+use super::tables::APPLIED;
 use super::work::WorkBytes;
-use super::{State, catalog, rows};
+use super::{State, catalog};
 
 /// The entry being applied. As a [`View`], it shows the rows after all earlier writes, including its
 /// own.
@@ -77,34 +78,16 @@ impl<'a> Transaction<'a> {
             Revision::Time(time) if *time <= now_unix_ms => *time,
             Revision::Ago(ms) => now_unix_ms.saturating_sub(*ms),
             Revision::Within(ms) => {
-                let passed = self.time().since(super::read::time(&self.rows)?);
+                let passed = self.time().since(APPLIED.read(&self.rows)?.time);
                 return Ok(Revision::Within(ms.saturating_sub(passed.ms)));
             }
             other => return Ok(other.clone()),
         };
-        let previous: Applied = rows::required(&self.rows, &Key::Applied)?;
+        let previous = APPLIED.read(&self.rows)?;
         if unix_ms >= previous.time.unix_ms {
             return Ok(Revision::Index(previous.index));
         }
         Ok(Revision::Time(unix_ms))
-    }
-
-    /// The row after all earlier writes, including those of this entry.
-    pub fn find<T: OwnedRow>(&self, key: &Key) -> Result<Option<T>, StateError> {
-        rows::find(&self.rows, key)
-    }
-
-    pub fn put<T: Row>(&mut self, key: &Key, row: &T) {
-        self.rows.put(key, row);
-    }
-
-    pub fn put_message(&mut self, key: &Key, message: &impl prost::Message) {
-        self.rows.put_message(key, message);
-    }
-
-    /// Deletes a row that may have been written more than once.
-    pub fn delete(&mut self, key: &Key) {
-        self.rows.delete(key);
     }
 
     /// Runs the work atomically: if it is refused, the rows, the counters and the register are rolled
@@ -164,6 +147,16 @@ impl<'a> Transaction<'a> {
     /// Lets this entry exceed each quota by `bytes`, but at most by the size of that quota.
     pub fn allow_overdraft(&mut self, bytes: u64) {
         self.ledger.overdraft_bytes = bytes;
+    }
+}
+
+impl Writer for Transaction<'_> {
+    fn put_bytes(&mut self, family: Family, key: Vec<u8>, value: Vec<u8>) {
+        self.rows.put_bytes(family, key, value);
+    }
+
+    fn delete_bytes(&mut self, family: Family, key: Vec<u8>) {
+        self.rows.delete_bytes(family, key);
     }
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hyper::HeaderMap;
+use ratoon_core::FEATURES;
 use ratoon_core::store::{Genesis, State, genesis};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Batch;
@@ -42,7 +43,7 @@ pub(super) fn state_after(commands: Vec<Command>) -> MemoryState {
     });
     let store = MemoryState::new();
     store.write(&first).unwrap();
-    let mut state = State::load(&store.latest()).unwrap();
+    let mut state = State::load(&store.latest(), FEATURES).unwrap();
     for command in commands {
         let payload = Payload::Command(encode_entry(1, &encode_request(&command.into())));
         let entry = Committed { index: state.applied() + 1, term: state.applied_term(), payload };

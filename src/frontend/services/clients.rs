@@ -123,7 +123,10 @@ impl Clients for Services {
             } else {
                 Vec::from_iter(read::client(state.view.as_ref(), &caller.name)?)
             };
-            clients.iter().map(|client| Ok(read::describe_client(&*state.view, client)?)).collect()
+            clients
+                .iter()
+                .map(|client| Ok(access::describe_client(&*state.view, client)?))
+                .collect()
         };
         let found = self.reads.read(caller, consistency, reading).await;
         let (clients, index) = found?;

@@ -1,8 +1,7 @@
 //! Nodes, membership, join tokens and content digests.
 
 use data_encoding::HEXLOWER;
-use ratoon_core::admin;
-use ratoon_core::store::admit;
+use ratoon_core::{FEATURES, admin};
 use ratoon_model::limits;
 use ratoon_model::proto::invalid;
 use ratoon_model::proto::v1::*;
@@ -81,7 +80,7 @@ impl Cluster for Services {
         let node = node(request.id)?;
         // Validate the priority first: a promotion is an entry of its own, and cannot be undone.
         let priority = request.priority.map(|priority| Command::set_priority(node, priority));
-        let priority = priority.map(|command| admit(command, &client)).transpose()?;
+        let priority = priority.map(|command| FEATURES.admit(command, &client)).transpose()?;
 
         let mut index = None;
         if request.promote {

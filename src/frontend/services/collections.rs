@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_core::features::files;
-use ratoon_core::features::quotas::{self, UsageOptions};
+use ratoon_core::features::usage::{UsageOptions, usage};
+use ratoon_core::features::{files, quotas, watches};
 use ratoon_core::store::{RequestError, read};
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{
@@ -167,6 +167,7 @@ impl Collections for Services {
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut found = read::details(state.view.as_ref(), &name)?;
             read::recount(state.view.as_ref(), &mut found.collection)?;
+            found.watches = watches::list_slots_of(state.view.as_ref(), &name)?;
             found.collection.iter_mut().for_each(|collection| conceal(client, collection));
             found.lineage.iter_mut().for_each(|origin| conceal_origin(client, origin));
             found.clones.retain(|clone| may_see(client, Some(clone)));
@@ -195,10 +196,8 @@ impl Collections for Services {
                 .iter()
                 .try_for_each(|name| read::require_namespace(&*state.view, name).map(drop))?;
             handle.flush_for_usage()?;
-            let mut usage = quotas::usage(
-                &*state.view,
-                &UsageOptions { client, namespace: namespace.as_ref() },
-            )?;
+            let mut usage =
+                usage(&*state.view, &UsageOptions { client, namespace: namespace.as_ref() })?;
             handle.complete_usage(&mut usage);
             Ok(usage)
         };

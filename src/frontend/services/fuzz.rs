@@ -4,7 +4,7 @@
 use prost::Message;
 use ratoon_api::rpc;
 use ratoon_client::status::{failure_in_status, failure_to_status};
-use ratoon_core::store::{Plan, plan_request};
+use ratoon_core::FEATURES;
 use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::codec::{decode_request, encode_request};
 use ratoon_model::proto::v1::*;
@@ -94,7 +94,7 @@ const METHODS: [Method; 12] = [
 /// commands as the same messages, so its own fuzz target covers them.
 fn write(mut request: BatchRequest) -> Result<Option<Request>, Failure> {
     let session = session_from(request.session.take())?;
-    Plan::of(request.clone().into())?;
+    (FEATURES.plan)(request.clone().into())?;
     Ok(Some(Request { session, client: None, command: request.into() }))
 }
 
@@ -229,7 +229,7 @@ fn requests_of_callers() {
             Ok(None) => Verdict::Accepted,
             Ok(Some(request)) => {
                 // The Raft log accepts everything that the API accepts.
-                plan_request(encode_request(&request)).unwrap();
+                FEATURES.plan_request(encode_request(&request)).unwrap();
                 assert_eq!(decode_request(encode_request(&request)), Ok(request));
                 Verdict::Accepted
             }

@@ -20,7 +20,7 @@ mod snapshots;
 mod watch;
 
 use ratoon_api::rpc::WriteRequest;
-use ratoon_core::store::admit;
+use ratoon_core::FEATURES;
 use ratoon_model::proto::v1::SessionSequence;
 use ratoon_model::proto::{invalid, session_from};
 use ratoon_model::types::{Code, Command, EncodedResponse, Failure, Index, Request};
@@ -90,7 +90,7 @@ impl Services {
             );
         }
 
-        let command = admit(command, caller)?;
+        let command = FEATURES.admit(command, caller)?;
         self.handle.execute(Request { session, client: Some(caller.principal()), command }).await
     }
 }

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use ratoon_core::features::files::{chunks_of_pages, corrupt_content, digest_from, pieces};
+use ratoon_core::features::files::{corrupt_content, digest_from, pieces};
 use ratoon_core::features::mirrors::messages::PageRequest;
 use ratoon_core::features::mirrors::{
-    self, note_push_progress, pack, prepare_pages, push_state, read_pages, receive_pushed,
+    self, chunks_of_pages, note_push_progress, pack, prepare_pages, push_state, read_pages,
+    receive_pushed,
 };
 use ratoon_model::limits::{
     ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX, PIECE_BYTES,

@@ -1,7 +1,8 @@
 //! Records: put, get, patch, delete, batch, scan, history, sessions, locks.
 
+use ratoon_core::FEATURES;
 use ratoon_core::features::locks;
-use ratoon_core::store::{admit, read};
+use ratoon_core::store::read;
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{collection_from, consistency_from, keys_from, revision_from};
 use ratoon_model::types::{
@@ -62,7 +63,7 @@ impl Records for Services {
         client: Caller,
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Failure> {
-        admit(request.clone().into(), &client)?;
+        FEATURES.admit(request.clone().into(), &client)?;
         // Each range deletion takes space until it is collected, so skip it if the range is empty.
         // A truncation is still useful then: it gets rid of the earlier range deletions.
         let is_truncation = request.start.is_empty() && request.end.is_empty();

@@ -7,6 +7,7 @@ mod certificate;
 mod command;
 mod guests;
 mod keyring;
+mod lost_time;
 mod membership;
 mod register;
 mod slot;
@@ -26,6 +27,7 @@ pub use command::{
 };
 pub use guests::{GuestPermissions, Invitations};
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
+pub use lost_time::{LostTime, Risk};
 pub use membership::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
 pub use register::Register;
 pub use slot::SetSlot;

@@ -14,13 +14,13 @@ use ratoon_cli::node_commands::{BackupSource, BootstrapFlags, InitArguments};
 use ratoon_cli::progress::Progress;
 use ratoon_cli::{describe, parse, text};
 use ratoon_core::features::backups::messages::{BackupManifest, BackupPoint};
-use ratoon_core::features::backups::{Download, Restore, restore_points};
+use ratoon_core::features::backups::{Restore, restore_points};
 use ratoon_core::features::files;
-use ratoon_core::features::recovery::lost_time::LostTime;
+use ratoon_core::ranges::Download;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::BackupAction;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{Code, Failure, Revision};
+use ratoon_model::types::{Code, Failure, LostTime, Revision};
 use serde_json::json;
 
 use crate::config::Config;

@@ -2,8 +2,7 @@
 //! after the surviving state. That may revive a revoked credential, or destroy a clone whose TTL
 //! was extended.
 
-use ratoon_core::features::recovery::lost_time::LostTime;
-use ratoon_model::types::printable;
+use ratoon_model::types::{LostTime, printable};
 use serde_json::{Value, json};
 
 /// Objects of each kind that are listed in the text output. JSON lists everything.

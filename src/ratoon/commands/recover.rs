@@ -4,8 +4,7 @@ use ratoon_cli::context::Context;
 use ratoon_cli::describe;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::RecoverArguments;
-use ratoon_core::features::recovery::lost_time::LostTime;
-use ratoon_model::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure, LostTime};
 use serde_json::{Value, json};
 
 use super::init::{next_steps, quoted};

@@ -20,6 +20,7 @@ use ratoon_cli::progress::Progress;
 use ratoon_cli::restore::{BackupPart, Restore};
 use ratoon_cli::{address, parse};
 use ratoon_client::Client;
+use ratoon_core::FEATURES;
 use ratoon_core::features::backups::{self, RestoredChunks};
 use ratoon_core::features::files::ChunkSource;
 use ratoon_core::features::mirrors::messages::{Page, PageRequest};
@@ -392,7 +393,7 @@ impl PushSource for &Sender<'_> {
     }
 
     async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure> {
-        Ok(mirrors::state::read_pages(&*self.view, &request, 0)?)
+        Ok(mirrors::state::read_pages(&*self.view, FEATURES, &request, 0)?)
     }
 
     fn chunks(&self) -> &dyn ChunkSource {

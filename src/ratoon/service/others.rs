@@ -6,14 +6,15 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ratoon_core::features::files;
-use ratoon_core::features::recovery::lost_time::{LostTime, Risk};
-use ratoon_core::features::{backups, recovery};
+use ratoon_core::FEATURES;
+use ratoon_core::features::recovery::{self, lost_time};
+use ratoon_core::features::{backups, files};
+use ratoon_core::host::epochs;
 use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::{Authority, TakeOver};
 use ratoon_model::proto::v1::{AnnounceTakeOverRequest, TakeOverNotice};
-use ratoon_model::types::{ClusterId, Code, Failure, Index};
+use ratoon_model::types::{ClusterId, Code, Failure, Index, LostTime, Risk};
 use ratoon_node::announce;
 use ratoon_storage::objects::Store;
 use tokio::net::TcpStream;
@@ -104,13 +105,13 @@ impl OtherTakeOvers {
         let (cluster, _) = read::cluster(view)?;
         let mut places = Vec::new();
         for url in files::stores(view)?.used {
-            places.push((files::packs_url(&url, cluster), recovery::EPOCHS.to_owned()));
+            places.push((files::packs_url(&url, cluster), epochs::EPOCHS.to_owned()));
         }
         for backup in backups::list(view, read::time(view)?)? {
             places.push((backup.url, recovery::epochs_of_backup(cluster)));
         }
         let list = async |(url, directory): (String, String)| {
-            recovery::marked_epochs(&Store::open(&url)?, &directory).await
+            epochs::marked_epochs(&Store::open(&url)?, &directory).await
         };
         let listings = places.into_iter().map(|place| timeout(LISTING_TIMEOUT, list(place)));
         let mut unknown = BTreeSet::new();
@@ -155,7 +156,7 @@ pub(super) fn survey(
     nodes: &OldNodes,
     others: &OtherTakeOvers,
 ) -> Result<LostTime, Failure> {
-    let mut lost_time = LostTime::of(view)?;
+    let mut lost_time = lost_time::survey(view, FEATURES)?;
     for node in nodes.described(&[Presence::Running, Presence::Silent, Presence::Unreachable]) {
         lost_time.add(Risk::OldNodes, node);
     }

@@ -8,18 +8,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_core::features::backups;
-use ratoon_core::features::files;
+use ratoon_core::FEATURES;
 use ratoon_core::features::recovery::epochs::Tail;
-use ratoon_core::features::recovery::lost_time::LostTime;
 use ratoon_core::features::recovery::{Survivor, replay_log};
+use ratoon_core::features::{backups, files};
 use ratoon_core::store::{StateError, read};
 use ratoon_model::kv::View;
 use ratoon_model::log::LogStore;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Authority;
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, StorageError};
-use ratoon_model::types::{ClusterId, Code, CollectionName, Failure, Index, NodeId, Term};
+use ratoon_model::types::{
+    ClusterId, Code, CollectionName, Failure, Index, LostTime, NodeId, Term,
+};
 use ratoon_net::{CertificateAuthority, Identity, NetError};
 use ratoon_storage::objects::{PackDirectory, Store};
 use ratoon_storage::{DataDir, RaftLog, RecoveryDirectory, Remains, StateDb};
@@ -245,7 +246,7 @@ impl Recovery {
 
         let before = authority(&*db.view(), identity.as_ref()).map_err(unreadable)?;
         let replayed = match &log {
-            Some(log) => replay_log(&db, log),
+            Some(log) => replay_log(&db, log, FEATURES),
             None => Survivor::without_log(&*db.view()),
         };
         let Survivor { term, index, tail, corruption } = replayed.map_err(unreadable)?;

@@ -15,18 +15,16 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::{Objects, PutMode};
+use ratoon_core::FEATURES;
 use ratoon_core::features::backups::messages::{
     BackupManifest, BackupPoint, ObjectRef, StoredPart,
 };
-use ratoon_core::features::backups::{
-    Download, Manifests, ObjectSnapshotStore, Restore, RestoredPacks,
-};
+use ratoon_core::features::backups::{Manifests, ObjectSnapshotStore, Restore, RestoredPacks};
 use ratoon_core::features::files::messages::PackRow;
 use ratoon_core::features::files::{self, digest_of};
 use ratoon_core::features::recovery::epochs::Tail;
-use ratoon_core::features::recovery::lost_time::LostTime;
 use ratoon_core::host::Host;
-use ratoon_core::ranges::BackupPull;
+use ratoon_core::ranges::{BackupPull, Download};
 use ratoon_core::store::{State, StateError};
 use ratoon_model::kv::View;
 use ratoon_model::log::{HardState, InstallPlan, LogStart};
@@ -34,7 +32,8 @@ use ratoon_model::manifest::is_part_name;
 use ratoon_model::pack::PackId;
 use ratoon_model::storage::{Generations, StateStorage, StorageError};
 use ratoon_model::types::{
-    ClusterId, Code, CollectionName, Failure, Index, NodeId, Release, Revision, SnapshotId,
+    ClusterId, Code, CollectionName, Failure, Index, LostTime, NodeId, Release, Revision,
+    SnapshotId,
 };
 use ratoon_net::Identity;
 use ratoon_node::create_joiner;
@@ -193,7 +192,7 @@ impl<'a> BackupReader<'a> {
         databases.stop_waiting();
         ratoon_storage::raise_open_files_max();
         let db = StateDb::open(directory, &databases, options).map_err(of_storage)?;
-        plan.replay(&db).await.map(|()| db)
+        plan.replay(&db, FEATURES).await.map(|()| db)
     }
 
     async fn download_parts(&self, plan: &Restore, directory: &Path) -> Result<(), Failure> {
@@ -417,8 +416,8 @@ impl<'a> BackupReader<'a> {
 
         let began = Instant::now();
         let state = loop {
-            self.plan(&Revision::Now).await?.replay(&db).await?;
-            match State::load(&*db.view())? {
+            self.plan(&Revision::Now).await?.replay(&db, FEATURES).await?;
+            match State::load(&*db.view(), FEATURES)? {
                 state if has_node(&state, identity.node()) => break state,
                 _ if began.elapsed() > ENROLLMENT_WAIT => {
                     return Err(Failure::new(

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 use ratoon_client::Profile;
-use ratoon_core::features::recovery;
+use ratoon_core::FEATURES;
 use ratoon_core::features::recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
-use ratoon_core::features::recovery::lost_time::LostTime;
+use ratoon_core::features::recovery::{self, lost_time};
 use ratoon_core::store::{Genesis, StateError, read};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Authority;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{ClusterId, Failure, Index, Keyring, Node};
+use ratoon_model::types::{ClusterId, Failure, Index, Keyring, LostTime, Node};
 use ratoon_net::{CertificateAuthority, Identity, advertised};
 use ratoon_node::{make_first, read_state};
 use ratoon_storage::{DataDir, StateDb};
@@ -149,7 +149,7 @@ impl Inherited {
     ) -> Result<(), Failure> {
         let Inherited { generation, db, tail, lost_packs } = self;
         let new = NewEpoch { epoch, node, keyring, identity, tail, lost_packs };
-        db.write(&epochs::begin(&*db.view(), &new)?).map_err(StateError::from)?;
+        db.write(&epochs::begin(&*db.view(), FEATURES, &new)?).map_err(StateError::from)?;
         make_first(data, generation, db, &storage_options(config)).map_err(of_node)
     }
 }
@@ -190,5 +190,5 @@ pub fn administrators(config: &Config) -> Result<Vec<String>, Failure> {
 pub fn lost_time(config: &Config) -> Result<LostTime, Failure> {
     let state = read_state(&config.data, &storage_options(config)).map_err(of_storage)?;
     let Some(state) = state else { return Ok(LostTime::default()) };
-    Ok(LostTime::of(&*state.view())?)
+    Ok(lost_time::survey(&*state.view(), FEATURES)?)
 }

@@ -2,6 +2,7 @@
 //! live and retained versions.
 
 use bytes::Bytes;
+use ratoon_core::FEATURES;
 use ratoon_core::features::integrity::content_digest;
 use ratoon_core::store::{Genesis, Planner, State, StepSizes, genesis};
 use ratoon_model::codec::{encode_entry, encode_request};
@@ -57,7 +58,7 @@ impl Replica {
             feature_level: Release::THIS.levels.highest,
         }))
         .unwrap();
-        let state = State::load(&*db.view()).unwrap();
+        let state = State::load(&*db.view(), FEATURES).unwrap();
         let planner = Planner::new(StepSizes { rows: 500, times: 100, ..StepSizes::default() });
         let mut replica = Replica { db, state, clock_ms: 1_000, planner, _root: root };
         let settings = SettingsChange { history_ms: Some(0), ..SettingsChange::default() };
@@ -94,7 +95,8 @@ impl Replica {
 
     fn collect(&mut self) {
         self.clock_ms += 6_000;
-        while let Some(step) = self.planner.next(&*self.db.view(), self.clock_ms).unwrap() {
+        while let Some(step) = self.planner.next(&*self.db.view(), FEATURES, self.clock_ms).unwrap()
+        {
             self.propose(&step.encode());
         }
         if self.db.has_unflushed_deletions().unwrap() {

@@ -1,6 +1,7 @@
 //! Reads that use cursors over rows: RocksDB and its in-memory fake return the same.
 
 use bytes::Bytes;
+use ratoon_core::FEATURES;
 use ratoon_core::features::branches::log;
 use ratoon_core::store::stored::Applied;
 use ratoon_core::store::{Genesis, State, genesis, read};
@@ -91,7 +92,7 @@ fn apply_commands(store: &impl StateStorage) {
         feature_level: Release::THIS.levels.highest,
     });
     store.write(&genesis).unwrap();
-    let mut state = State::load(&store.latest()).unwrap();
+    let mut state = State::load(&store.latest(), FEATURES).unwrap();
     for (number, command) in commands().into_iter().enumerate() {
         let request = encode_request(&Request::from(command));
         let entry = encode_entry(FOUNDED_MS + number as u64, &request);

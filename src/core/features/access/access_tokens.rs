@@ -10,17 +10,17 @@ use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{AccessToken, Code, Credential, Failure, Grants, Name, TokenId};
 
+use crate::features::access::tables::{ACCESS_TOKENS, AccessTokenRow, TOKEN_RESTRICTIONS};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::permissions::client_not_found;
+use crate::store::read;
 use crate::store::transaction::Transaction;
-use crate::store::{read, rows, stored};
 
 type AccessTokens = BTreeMap<(Name, TokenId), AccessToken>;
 
 pub fn load(view: &dyn View) -> Result<AccessTokens, StateError> {
     let mut tokens = AccessTokens::new();
-    for row in rows::access_tokens().rows(view) {
+    for row in ACCESS_TOKENS.scan().rows(view) {
         let ((client, id), row) = row?;
         let token = with_restriction(view, &client, row)?;
         tokens.insert((client, id), token);
@@ -31,19 +31,19 @@ pub fn load(view: &dyn View) -> Result<AccessTokens, StateError> {
 /// The access tokens of one client, expired or not.
 pub fn access_tokens(view: &dyn View, client: &Name) -> Result<Vec<AccessToken>, RequestError> {
     read::client(view, client)?.ok_or_else(|| client_not_found(client))?;
-    let first = Key::AccessToken(client.clone(), TokenId([0; 8]));
-    let last = Key::AccessToken(client.clone(), TokenId([u8::MAX; 8]));
-    let rows = rows::access_tokens().starting_at(&first).up_to(&last).all(view)?;
+    let first = (client.clone(), TokenId([0; 8]));
+    let last = (client.clone(), TokenId([u8::MAX; 8]));
+    let rows = ACCESS_TOKENS.scan().starting_at(&first).up_to(&last).all(view)?;
     rows.into_iter().map(|(_, row)| Ok(with_restriction(view, client, row)?)).collect()
 }
 
 fn with_restriction(
     view: &dyn View,
     client: &Name,
-    stored::AccessToken { hash, expires }: stored::AccessToken,
+    AccessTokenRow { hash, expires }: AccessTokenRow,
 ) -> Result<AccessToken, StateError> {
-    let key = Key::TokenRestriction(client.clone(), TokenId::of(&hash));
-    let Some(row) = rows::message::<v1::Grants>(view, &key)? else {
+    let key = (client.clone(), TokenId::of(&hash));
+    let Some(row) = TOKEN_RESTRICTIONS.get(view, &key)? else {
         return Ok(AccessToken { hash, expires, restriction: None });
     };
     let grants =
@@ -84,11 +84,11 @@ pub fn create_access_token(
 
     remove_access_tokens(tx, client, is_over);
     let id = TokenId::of(&hash);
-    let row = stored::AccessToken { hash, expires };
-    tx.put(&Key::AccessToken(client.clone(), id), &row);
+    let row = AccessTokenRow { hash, expires };
+    ACCESS_TOKENS.put(tx, &(client.clone(), id), &row);
     if let Some(grants) = &restriction {
-        let key = Key::TokenRestriction(client.clone(), id);
-        tx.put_message(&key, &v1::Grants::from(grants));
+        let key = (client.clone(), id);
+        TOKEN_RESTRICTIONS.put(tx, &key, &v1::Grants::from(grants));
     }
     let token = with_restriction(tx, client, row)?;
     access_tokens_mut(tx).insert((client.clone(), id), token);
@@ -121,10 +121,10 @@ pub fn remove_access_tokens(
     let chosen = tx.state.register.access_tokens_of(client).filter(|token| is_chosen(token));
     let ids: Vec<TokenId> = chosen.map(|token| TokenId::of(&token.hash)).collect();
     for id in ids {
-        tx.delete(&Key::AccessToken(client.clone(), id));
+        ACCESS_TOKENS.delete(tx, &(client.clone(), id));
         let removed = access_tokens_mut(tx).remove(&(client.clone(), id));
         if removed.is_some_and(|token| token.restriction.is_some()) {
-            tx.delete(&Key::TokenRestriction(client.clone(), id));
+            TOKEN_RESTRICTIONS.delete(tx, &(client.clone(), id));
         }
     }
 }

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use ratoon_model::limits::CLIENTS_MAX;
+use ratoon_model::kv::View;
+use ratoon_model::limits::{CLIENTS_MAX, GRANTS_MAX};
+use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Failure, Grants, Name, RegisteredClient};
 
 use super::{access_tokens, guests, isolation, s3_keys};
-use crate::store::error::RequestError;
-use crate::store::key::Key;
+use crate::store::error::{RequestError, StateError};
 use crate::store::permissions::client_not_found;
+use crate::store::tables::CLIENTS;
 use crate::store::transaction::Transaction;
 use crate::store::{idempotency, stored, tokens};
 
@@ -73,7 +75,7 @@ pub fn drop_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestE
     idempotency::forget_idempotency_keys(tx, name)?;
     tokens::revoke_tokens(tx, Some(name))?;
     guests::end_invitations_of(tx, name);
-    tx.delete(&Key::Client(name.clone()));
+    CLIENTS.delete(tx, &name);
     Arc::make_mut(&mut tx.state.register).clients.remove(name);
     Ok(())
 }
@@ -88,8 +90,7 @@ fn put_client(tx: &mut Transaction<'_>, client: RegisteredClient) -> Result<(), 
     if !client.is_administrator() {
         require_other_administrator(tx, &client.name)?;
     }
-    let key = Key::Client(client.name.clone());
-    tx.put(&key, &stored::Client::from(&client));
+    CLIENTS.put(tx, &client.name, &stored::Client::from(&client));
     Arc::make_mut(&mut tx.state.register).clients.insert(client.name.clone(), Arc::new(client));
     Ok(())
 }
@@ -105,4 +106,20 @@ fn require_other_administrator(tx: &Transaction<'_>, than: &Name) -> Result<(), 
         format!("{than} is the last administrator of the cluster"),
     )
     .hint("give another client the grant admin first"))
+}
+
+/// Describes a client for a listing. Other clients decide how many invitations it has, so only its
+/// first invitations are shown.
+pub fn describe_client(
+    view: &dyn View,
+    client: &RegisteredClient,
+) -> Result<v1::Client, StateError> {
+    let namespaces =
+        guests::invitations_of(view, &client.name).take(GRANTS_MAX).collect::<Result<_, _>>()?;
+    Ok(v1::Client {
+        name: client.name.to_string(),
+        grants: client.grants.to_texts(),
+        disabled: client.disabled,
+        guest_grants: Grants { namespaces, ..Grants::default() }.to_texts(),
+    })
 }

@@ -10,18 +10,19 @@ use std::sync::Arc;
 use ratoon_model::kv::View;
 use ratoon_model::types::{Invitations, Name, Permission};
 
+use crate::features::access::tables::{INVITATIONS, Invitation};
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::permissions::client_not_found;
-use crate::store::stored::{Invitation, Namespace};
+use crate::store::stored::Namespace;
+use crate::store::tables::NAMESPACES;
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, rows};
 
 type ByGuest = BTreeMap<Name, Arc<Invitations>>;
 
 pub fn load(view: &dyn View) -> Result<ByGuest, StateError> {
     let mut all = ByGuest::new();
-    for row in rows::invitations(None).rows(view) {
+    for row in INVITATIONS.scan().rows(view) {
         let ((guest, namespace), row) = row?;
         Arc::make_mut(all.entry(guest).or_default()).insert(namespace, permission_of(&row)?);
     }
@@ -33,7 +34,7 @@ pub fn invitations_of(
     view: &dyn View,
     guest: &Name,
 ) -> impl Iterator<Item = Result<(Name, Permission), StateError>> {
-    rows::invitations(Some(guest)).rows(view).map(|row| {
+    INVITATIONS.with_prefix(guest).rows(view).map(|row| {
         let ((_, namespace), row) = row?;
         Ok((namespace, permission_of(&row)?))
     })
@@ -67,7 +68,7 @@ pub fn invite(
     }
     let row = catalog::require_namespace(tx, namespace)?;
     let guests = invited.iter().map(|(guest, _)| guest.name.to_string()).collect();
-    tx.put(&Key::Namespace(namespace.clone()), &Namespace { guests, ..row });
+    NAMESPACES.put(tx, &namespace, &Namespace { guests, ..row });
     for (guest, permission) in invited {
         put_invitation(tx, &guest.name, namespace, permission);
     }
@@ -85,15 +86,15 @@ fn put_invitation(
     namespace: &Name,
     permission: Permission,
 ) {
-    let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
-    tx.put(&key, &Invitation { permission: permission.as_str().to_owned() });
+    let key = (guest.clone(), namespace.clone());
+    INVITATIONS.put(tx, &key, &Invitation { permission: permission.as_str().to_owned() });
     let own = invitations_mut(tx).entry(guest.clone()).or_default();
     Arc::make_mut(own).insert(namespace.clone(), permission);
 }
 
 fn end_invitation(tx: &mut Transaction<'_>, guest: &Name, namespace: &Name) {
-    let key = Key::Invitation { guest: guest.clone(), namespace: namespace.clone() };
-    tx.delete(&key);
+    let key = (guest.clone(), namespace.clone());
+    INVITATIONS.delete(tx, &key);
     let all = invitations_mut(tx);
     let Some(own) = all.get_mut(guest) else { return };
     Arc::make_mut(own).remove(namespace);

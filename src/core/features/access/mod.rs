@@ -7,8 +7,10 @@ pub(crate) mod guests;
 pub(super) mod hooks;
 pub(crate) mod isolation;
 pub(crate) mod s3_keys;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 
 pub use access_tokens::access_tokens;
+pub use clients::describe_client;
 pub use s3_keys::s3_client;

@@ -10,16 +10,15 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::S3Key;
 use ratoon_model::types::{Name, Register, RegisteredClient, S3KeyHash};
 
+use crate::features::access::tables::S3_KEYS;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::permissions::client_not_found;
-use crate::store::rows;
 use crate::store::transaction::Transaction;
 
 pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
-    let hashes = rows::s3_keys().rows(view).map(|row| {
+    let hashes = S3_KEYS.scan().rows(view).map(|row| {
         let (client, row) = row?;
-        Ok((client, S3KeyHash::of(&rows::decode_message(row)?)))
+        Ok((client, S3KeyHash::of(&row)))
     });
     hashes.collect()
 }
@@ -30,7 +29,7 @@ pub fn s3_client(
     register: &Register,
     name: &Name,
 ) -> Result<Option<(RegisteredClient, String)>, StateError> {
-    let Some(key) = rows::message::<S3Key>(view, &Key::S3Secret(name.clone()))? else {
+    let Some(key) = S3_KEYS.get(view, &name)? else {
         return Ok(None);
     };
     let signer = register.signer(name, &S3KeyHash::of(&key));
@@ -43,13 +42,13 @@ pub fn set_s3_key(tx: &mut Transaction<'_>, key: &S3Key) -> Result<(), RequestEr
     let name = Name::parse("client", &key.client)?;
     let client = tx.state.register.clients.get(&name).ok_or_else(|| client_not_found(&name))?;
     let key = S3Key { client_key: client.key.to_vec().into(), ..key.clone() };
-    tx.put_message(&Key::S3Secret(name.clone()), &key);
+    S3_KEYS.put(tx, &name, &key);
     s3_keys_mut(tx).insert(name, S3KeyHash::of(&key));
     Ok(())
 }
 
 pub fn revoke_s3_key(tx: &mut Transaction<'_>, client: &Name) {
-    tx.delete(&Key::S3Secret(client.clone()));
+    S3_KEYS.delete(tx, &client);
     s3_keys_mut(tx).remove(client);
 }
 

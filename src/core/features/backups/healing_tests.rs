@@ -12,6 +12,7 @@ use ratoon_model::types::{BackupCommand, Command, Index, Release, Revision};
 use super::messages::ObjectRef;
 use super::tests::{HOUR_MS, URL, request};
 use super::*;
+use crate::FEATURES;
 use crate::memory::testing::{Cluster, noise, shown_in};
 
 const FIRST: &str = "a=1 f=file(600)";
@@ -85,7 +86,7 @@ impl Cluster {
                     let part: Vec<_> =
                         plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
                     let db = self.nodes[0].state_of(&part.concat()).unwrap();
-                    plan.replay(&db).await.map(|()| db)
+                    plan.replay(&db, FEATURES).await.map(|()| db)
                 };
                 match building.await {
                     Err(_) if plan.avoid_losses()? => {}

@@ -15,9 +15,11 @@
 //! | rebuild a state | `restore.rs` |
 
 pub(crate) mod commands;
+mod conditions;
 mod healing;
 #[cfg(test)]
 mod healing_tests;
+pub(super) mod hooks;
 mod job;
 pub mod messages;
 mod packs;
@@ -25,6 +27,7 @@ mod restore;
 mod retention;
 mod state;
 mod store;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -39,7 +42,7 @@ use thiserror::Error;
 use crate::store::{RequestError, StateError};
 
 pub use job::BackupJob;
-pub use restore::{Download, Restore, RestoredChunks, RestoredPacks};
+pub use restore::{Restore, RestoredChunks, RestoredPacks};
 pub use retention::LogRetention;
 pub use state::*;
 pub use store::{Manifests, ObjectSnapshotStore};

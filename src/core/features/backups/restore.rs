@@ -28,7 +28,7 @@ use ratoon_model::limits::MIB;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::LoggedEntry;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{Code, Failure, Index, Release, Revision};
+use ratoon_model::types::{Code, Failure, Release, Revision};
 
 use super::messages::{BackupManifest, BackupPoint, LogSegment, ObjectRef, StoredPart};
 use super::state;
@@ -36,6 +36,7 @@ use super::store::{ObjectSnapshotStore, corrupt, data_name};
 use super::timeline::{Timeline, restore_points};
 use crate::features::files::messages::PackRow;
 use crate::features::files::{self, Chunk, ChunkRef, ChunkSource};
+use crate::store::hooks::Features;
 use crate::store::{State, StateError, to_committed};
 
 /// The number of concurrent reads of large objects.
@@ -53,33 +54,6 @@ pub struct Restore {
     timeline: Timeline,
     /// The objects that reads have found missing or corrupt.
     lost: parking_lot::Mutex<Vec<ObjectRef>>,
-}
-
-/// A step in the download of a restore point. Sizes are without compression.
-#[derive(Clone, Copy, Debug)]
-pub enum Download {
-    /// The files of the snapshot come next. This step is repeated if the plan changes.
-    State {
-        index: Index,
-        bytes: u64,
-    },
-    /// The packs come next.
-    Packs {
-        bytes: u64,
-    },
-    /// This many bytes need no download: they are on the disk already, or do not belong there.
-    Skipped(u64),
-    Received(u64),
-}
-
-impl Download {
-    /// By how many bytes this step advances the download.
-    pub fn done_bytes(self) -> u64 {
-        match self {
-            Download::Skipped(bytes) | Download::Received(bytes) => bytes,
-            Download::State { .. } | Download::Packs { .. } => 0,
-        }
-    }
 }
 
 /// The packs that a restored state needs.
@@ -200,8 +174,12 @@ impl Restore {
 
     /// Applies the log up to the point, and checks the result. `db` must have the state of the
     /// snapshot, or of a point after it.
-    pub async fn replay(&self, db: &impl StateStorage) -> Result<(), Failure> {
-        let mut state = State::load(&*db.view())?;
+    pub async fn replay(
+        &self,
+        db: &impl StateStorage,
+        features: &'static Features,
+    ) -> Result<(), Failure> {
+        let mut state = State::load(&*db.view(), features)?;
         let later =
             self.timeline.points.iter().filter(|point| point.summary.index > state.applied());
         let segments: Vec<_> = later.flat_map(|point| point.contents.log.clone()).collect();

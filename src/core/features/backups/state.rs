@@ -9,10 +9,12 @@ use ratoon_model::types::{
 };
 
 use super::messages::BackupRow;
+use crate::features::backups::tables::BACKUPS;
+use crate::features::files::tables::FILE_STORAGE;
 use crate::store::collections::limit_reached;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
+use crate::store::table::AnyTable;
+use crate::store::tables::{APPLIED, CONF_STATE, COUNTERS};
 use crate::store::transaction::Transaction;
 
 const BACKUPS_MAX: usize = 16;
@@ -21,7 +23,7 @@ const BACKUP_KEEP_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
 const BACKUP_PROOF_MS_MAX: u64 = 24 * 3_600_000;
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
-    let row = rows::message(view, &Key::Backup(url.to_owned()))?;
+    let row = BACKUPS.get(view, &url.to_owned())?;
     row.ok_or_else(|| {
         Failure::new(Code::BackupNotFound, format!("the cluster writes no backups to {url}")).into()
     })
@@ -29,8 +31,8 @@ pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError
 
 /// All destinations, without their keys.
 pub fn list(view: &dyn View, now: CommitTime) -> Result<Vec<Backup>, StateError> {
-    let all = rows::backups().rows(view).map(|row| {
-        let backup = rows::decode_message::<BackupRow>(row?.1)?.status.unwrap_or_default();
+    let all = BACKUPS.scan().rows(view).map(|row| {
+        let backup = row?.1.status.unwrap_or_default();
         Ok(Backup { warning: warning(&backup, now), ..backup })
     });
     all.collect()
@@ -69,8 +71,9 @@ pub fn needed_log(backups: &[Backup], log_start: Index) -> Index {
 /// A digest of rows that depend on nearly every entry. It shows whether a restore has reached this state.
 pub fn fingerprint(view: &dyn View) -> Result<Bytes, StateError> {
     let mut hasher = blake3::Hasher::new();
-    for key in [Key::Applied, Key::ConfState, Key::Counters, Key::FileStorage] {
-        hasher.update(&view.get(Family::Meta, &key.encode())?.unwrap_or_default());
+    let tables: [&dyn AnyTable; 4] = [&APPLIED, &CONF_STATE, &COUNTERS, &FILE_STORAGE];
+    for table in tables {
+        hasher.update(&view.get(Family::Meta, &table.range().start)?.unwrap_or_default());
     }
     Ok(hasher.finalize().as_bytes()[..16].to_vec().into())
 }
@@ -105,18 +108,17 @@ pub fn backup_command(
         }
     };
 
-    tx.put_message(&Key::Backup(url.clone()), &row);
+    BACKUPS.put(tx, &url, &row);
     Ok(())
 }
 
 fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), RequestError> {
     validate_store_url(&set.url)?;
-    let key = Key::Backup(set.url.clone());
     let invalid = |it: &str| Err(Failure::new(Code::InvalidArgument, it).into());
 
     let mut row = match destination(tx, &set.url) {
         Err(RequestError::Refused(_)) if !set.key.is_empty() => {
-            if rows::backups().rows(tx).count() >= BACKUPS_MAX {
+            if BACKUPS.scan().rows(tx).count() >= BACKUPS_MAX {
                 return Err(limit_reached("destinations of backups", BACKUPS_MAX as u64).into());
             }
             let status = Backup {
@@ -170,11 +172,11 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
         }
         BackupAction::NoteVerified => backup.verified_unix_ms = tx.time().unix_ms,
         BackupAction::Forget => {
-            tx.delete(&key);
+            BACKUPS.delete(tx, &set.url);
             return Ok(());
         }
     }
 
-    tx.put_message(&key, &row);
+    BACKUPS.put(tx, &set.url, &row);
     Ok(())
 }

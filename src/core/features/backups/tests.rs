@@ -11,6 +11,7 @@ use ratoon_model::types::Release;
 use ratoon_raft::Input;
 
 use super::*;
+use crate::FEATURES;
 use crate::host::Host;
 use crate::memory::testing::{Cluster, noise, shown_in};
 use crate::memory::{Machine, MemoryObjects};
@@ -62,7 +63,7 @@ impl Cluster {
             let plan = Restore::plan(&store, &manifest, &revision, &Release::THIS).await?;
             let part: Vec<_> = plan.read(plan.parts()[0].pieces.clone()).try_collect().await?;
             let db = self.nodes[0].state_of(&part.concat()).unwrap();
-            plan.replay(&db).await?;
+            plan.replay(&db, FEATURES).await?;
             plan.require_wanted()?;
             plan.packs(&*db.view())?.require_complete()?;
             Ok((plan, db))

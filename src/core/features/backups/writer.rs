@@ -45,9 +45,9 @@ use super::store::{
 use super::timeline::{Point, Timeline, restore_points};
 use super::uploader::Uploader;
 use super::{BackupError, state};
+use crate::features::files;
 use crate::features::files::messages::PackRow;
-use crate::features::{files, recovery};
-use crate::host::Host;
+use crate::host::{Host, epochs};
 use crate::store::read;
 
 /// The parts of a snapshot are cut into objects of this many chunks.
@@ -163,7 +163,7 @@ async fn refuse_rival(host: &Arc<dyn Host>, manifest: &BackupManifest) -> Result
     if own.includes(author.epoch) || author.includes(own.epoch) {
         return Ok(());
     }
-    recovery::record_rivals(host, &[author.epoch]).await?;
+    epochs::record_rivals(host, &[author.epoch]).await?;
     host.live().register().keyring.require_no_rival()
 }
 
@@ -609,7 +609,7 @@ impl Writer {
     /// replaced for any one span of time, the right store gets no manifest that names an object it
     /// lacks.
     pub async fn publish(&mut self) -> Result<(), BackupError> {
-        self.manifest.authority = Some(recovery::authority_of(&self.host)?);
+        self.manifest.authority = Some(epochs::authority_of(&self.host)?);
         let list_length = self.host.options().files.packs.page;
         for point in &mut self.timeline.points {
             if point.summary.contents.is_none() {

@@ -1,15 +1,24 @@
 //! Keeps the merge bases of clones, and ends the loads that nobody continues.
 
-use super::merge::{load, publish, rearrange};
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::AdvanceMerge;
+use ratoon_model::types::{Command, Index};
+
+use super::merge::{load, publish, rearrange, steps};
+use crate::features::branches::tables::{MERGE_OUTCOMES, MERGES};
 use crate::store::StateError;
 use crate::store::deadlines::set_deadline;
-use crate::store::hooks::{Event, Feature};
-use crate::store::key::{Expiring, Key};
+use crate::store::hooks::{Epoch, Event, Feature};
+use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
 
 pub struct Hooks;
 
 impl Feature for Hooks {
+    fn tables(&self) -> &'static [&'static dyn AnyTable] {
+        super::tables::ALL
+    }
+
     fn react(&self, tx: &mut Transaction<'_>, event: Event<'_>) -> Result<(), StateError> {
         match event {
             Event::NamespaceCloned { clone, source_index } => {
@@ -18,12 +27,32 @@ impl Feature for Hooks {
             Event::NamespaceDropped(name, _) => rearrange::forget_merges_of(tx, name),
             Event::CollectionRemoved(id) => publish::set_merge_base(tx, id, None),
             Event::ClientEvicted(client) => load::cancel_loads_of(tx, client),
-            Event::DeadlinePassed(Expiring::Load(index)) => load::expire_load(tx, *index),
-            Event::DeadlinePassed(owner @ Expiring::MergeOutcome(index)) => {
-                tx.delete(&Key::MergeOutcome(*index));
-                set_deadline(tx, owner.clone(), None)
+            Event::DeadlinePassed(key) => expire(tx, key),
+            Event::EpochBegun(&Epoch { uncertain_after: Some(committed), .. }) => {
+                steps::restart_merges_after(tx, committed)
             }
             _ => Ok(()),
         }
     }
+
+    fn next_step(
+        &self,
+        view: &dyn View,
+        from: Index,
+        is_disk_full: bool,
+    ) -> Result<Option<(Index, Command)>, StateError> {
+        let step = |began_index| (began_index, AdvanceMerge { began_index, is_disk_full }.into());
+        Ok(super::merge::first_to_advance(view, from)?.map(step))
+    }
+}
+
+/// Ends a load whose client has timed out, or forgets the outcome of a merge.
+fn expire(tx: &mut Transaction<'_>, key: &[u8]) -> Result<(), StateError> {
+    if let Some(index) = MERGES.decode_key(key) {
+        load::expire_load(tx, index)?;
+    } else if let Some(index) = MERGE_OUTCOMES.decode_key(key) {
+        MERGE_OUTCOMES.delete(tx, &index);
+        set_deadline(tx, MERGE_OUTCOMES.expiring(&index), None)?;
+    }
+    Ok(())
 }

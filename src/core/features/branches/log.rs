@@ -10,17 +10,18 @@ use std::collections::BTreeMap;
 use prost::Message;
 use ratoon_model::kv::View;
 use ratoon_model::limits::NOTES_ANSWER_BYTES_MAX;
-use ratoon_model::proto::internal::v1::LogRow;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::proto::v1::{LogEntry, LogResponse};
 use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
 use super::compare::branch::{Known, Member, known_members};
+use crate::store::audit::AuditPart;
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{AuditPart, Expiring, Key};
+use crate::store::key::Expiring;
 use crate::store::read::{self, expires_unix_ms};
 use crate::store::stored::AuditEntry;
-use crate::store::{catalog, rows};
+use crate::store::tables::{LOG, TAGS};
 
 /// Entries in one page of the commit history. A page may exceed it so as not to split the entries
 /// of one index.
@@ -57,7 +58,7 @@ pub fn log(view: &dyn View, scope: &Scope, before: Index) -> Result<LogResponse,
 pub fn audit(view: &dyn View, before: Index) -> Result<LogResponse, StateError> {
     let mut entries = Vec::new();
     for part in AuditPart::ALL {
-        let older = rows::audit(part).before(&Key::Audit(part, before));
+        let older = part.table().scan().before(&before);
         for (index, row) in older.last_rows(view, LOG_PAGE_ENTRIES)? {
             let AuditEntry { unix_ms, client, action, object } = row;
             let kind = Kind::Audit.into();
@@ -125,7 +126,7 @@ fn add_tags(
     collection_id: CollectionId,
     before: Index,
 ) -> Result<(), StateError> {
-    for row in rows::tags(collection_id).rows(view) {
+    for row in TAGS.of(&collection_id).rows(view) {
         let (tag, row) = row?;
         let index = row.namespace_index.unwrap_or(row.at.index);
         if index >= before || tag.is_temporary_tag() {
@@ -156,10 +157,10 @@ fn add_entries(
 ) -> Result<(), StateError> {
     let layer = catalog::layer(view, catalog::newest_descriptor(view, collection_id)?.layer)?;
     let now_unix_ms = read::time(view)?.unix_ms;
-    let newest = Key::Log { collection_id, index: before.saturating_sub(1) };
-    for row in rows::log(collection_id).starting_at(&newest).rows(view).take(LOG_PAGE_ENTRIES) {
-        let (index, row) = row?;
-        let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
+    let newest = Reverse(before.saturating_sub(1));
+    for row in LOG.of(&collection_id).starting_at(&newest).rows(view).take(LOG_PAGE_ENTRIES) {
+        let (Reverse(index), row) = row?;
+        let entry = row.entry.unwrap_or_default();
         let retained_until = expires_unix_ms(view, Expiring::Undo(collection_id, index))?;
         let history_end = entry.unix_ms.saturating_add(layer.settings.history_ms);
         let undo_unix_ms = retained_until.max((history_end > now_unix_ms).then_some(history_end));

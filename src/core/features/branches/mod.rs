@@ -7,6 +7,7 @@ pub(crate) mod compare;
 pub(super) mod hooks;
 pub mod log;
 pub(crate) mod merge;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 

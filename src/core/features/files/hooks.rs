@@ -1,16 +1,24 @@
 //! Counts the references of versions to chunks, and keeps each S3 prefix in one place.
 
-use super::prefixes;
-use super::state::{self, chunks, packs, uploads};
-use crate::store::hooks::{Event, Feature, Proposal};
-use crate::store::transaction::Transaction;
-use crate::store::{RequestError, StateError};
 use ratoon_api::files::ChunkRef;
 use ratoon_model::types::CollectionId;
+
+use super::state::{self, chunks, packs, uploads};
+use super::{StoreProbes, Upkeep, prefixes};
+use crate::conditions::HealthRules;
+use crate::host::{JobKind, Priority, Runs, Service};
+use crate::store::hooks::{Event, Feature, Proposal};
+use crate::store::table::AnyTable;
+use crate::store::transaction::Transaction;
+use crate::store::{RequestError, StateError};
 
 pub struct Hooks;
 
 impl Feature for Hooks {
+    fn tables(&self) -> &'static [&'static dyn AnyTable] {
+        super::tables::ALL
+    }
+
     fn check(&self, tx: &Transaction<'_>, proposal: Proposal<'_>) -> Result<(), RequestError> {
         match proposal {
             Proposal::Write(write) => prefixes::require_reachable(tx, write),
@@ -32,6 +40,7 @@ impl Feature for Hooks {
                 prefixes::leave_family(tx, name, row)
             }
             Event::LearnerAdded(node) => packs::note_lacking_packs(tx, node),
+            Event::EpochBegun(epoch) => packs::reassign_packs(tx, epoch),
             _ => Ok(()),
         }
     }
@@ -44,5 +53,30 @@ impl Feature for Hooks {
         by: i64,
     ) -> Result<u64, StateError> {
         chunks::count_references(tx, Some(collection), chunks, by)
+    }
+}
+
+const JOBS: &[JobKind] = &[
+    JobKind::new(
+        "packs",
+        Priority::Normal,
+        JobKind::LONG_STEP,
+        Runs::OnEveryNode(|host| Box::new(Upkeep::new(host))),
+    ),
+    JobKind::new(
+        "stores",
+        Priority::Normal,
+        JobKind::LONG_STEP,
+        Runs::OnEveryNode(|host| Box::new(StoreProbes::new(host))),
+    ),
+];
+
+impl Service for Hooks {
+    fn jobs(&self) -> &'static [JobKind] {
+        JOBS
+    }
+
+    fn health_rules(&self) -> Option<&'static dyn HealthRules> {
+        Some(&super::conditions::Rules)
     }
 }

@@ -14,6 +14,7 @@
 //! | upload or download within a node | `local.rs` |
 
 pub(crate) mod commands;
+mod conditions;
 pub(super) mod hooks;
 mod local;
 #[cfg(test)]
@@ -26,6 +27,7 @@ mod replica;
 mod replication;
 pub mod state;
 mod stores;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -37,19 +39,3 @@ pub use replica::{Packs, User};
 pub use state::*;
 pub use stores::StoreProbes;
 pub use upkeep::Upkeep;
-
-use ratoon_model::types::Failure;
-
-use super::mirrors::messages::Page;
-
-/// The chunks that the records in these pages refer to. A page is a batch of records from another
-/// cluster, and can only be applied once these chunks are stored here.
-pub fn chunks_of_pages(pages: &[Page]) -> Result<Vec<ChunkRef>, Failure> {
-    let mut chunks = Vec::new();
-    for row in pages.iter().flat_map(|page| &page.rows) {
-        if let Some(value) = &row.value {
-            chunks.extend(chunks_of(&row.content_type, value)?);
-        }
-    }
-    Ok(chunks)
-}

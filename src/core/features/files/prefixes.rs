@@ -21,26 +21,26 @@
 //! closed. The shared list also keeps the collections of many branches from adding up in their
 //! source.
 
-use crate::store::hooks::{self, Proposal};
 use std::sync::LazyLock;
 
+use ratoon_api::files::UPLOADS_COLLECTION;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{
     MIB, PREFIX_COLLECTIONS_MAX, SCAN_PAGE_READ_BYTES_MAX, SCAN_PAGE_ROWS_MAX,
 };
 use ratoon_model::types::{Action, Code, CollectionName, Failure, Name, Revision, Scope, Write};
 
-use super::state::UPLOADS_COLLECTION;
-use super::state::messages::PrefixList;
+use crate::features::files::tables::PREFIX_LISTS;
+use crate::store::catalog;
 use crate::store::collections::clones;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
+use crate::store::hooks::{self, Proposal};
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::{ReadView, resolve};
 use crate::store::read::{self, ROW_COST_BYTES};
-use crate::store::stored::{CollectionEntry, Namespace};
+use crate::store::stored::Namespace;
+use crate::store::tables::{COLLECTIONS, NAMESPACES};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, rows};
 
 /// The name of the collection, in each namespace, that holds the objects whose prefix has no
 /// collection.
@@ -87,7 +87,7 @@ pub fn split_key<'a>(namespace: &Name, key: &'a str) -> Option<(CollectionName, 
 }
 
 pub fn has_collection(view: &dyn View, prefix: &CollectionName) -> Result<bool, StateError> {
-    Ok(rows::find::<CollectionEntry>(view, &Key::Collection(prefix.clone()))?.is_some())
+    Ok(COLLECTIONS.get(view, &prefix)?.is_some())
 }
 
 pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, RequestError> {
@@ -101,7 +101,7 @@ pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, Reque
         }
     }
     let key = list_key(view, &prefix.namespace)?;
-    let list: PrefixList = rows::message(view, &key)?.unwrap_or_default();
+    let list = PREFIX_LISTS.get(view, &key)?.unwrap_or_default();
     if list.names.iter().any(|name| name == prefix.name.as_str()) {
         Ok(Place::Collection)
     } else if list.is_closed {
@@ -119,14 +119,14 @@ pub fn place_prefix(tx: &mut Transaction<'_>, prefix: &CollectionName) -> Result
         return Ok(());
     }
     let key = list_key(view, &prefix.namespace)?;
-    let mut list: PrefixList = rows::message(view, &key)?.unwrap_or_default();
+    let mut list = PREFIX_LISTS.get(view, &key)?.unwrap_or_default();
     let existing = catalog::count_collections(view, &prefix.namespace, PREFIX_COLLECTIONS_MAX)?;
     if list.names.len().max(existing) < PREFIX_COLLECTIONS_MAX {
         list.names.push(prefix.name.to_string());
     } else {
         list.is_closed = true;
     }
-    tx.put_message(&key, &list);
+    PREFIX_LISTS.put(tx, &key, &list);
     Ok(())
 }
 
@@ -139,9 +139,8 @@ pub fn leave_family(
 ) -> Result<(), StateError> {
     let source = catalog::source_of(tx, dropped)?;
     for owner in [name.clone()].into_iter().chain(source) {
-        let key = Key::PrefixList(owner.clone());
-        if rows::message::<PrefixList>(tx, &key)?.is_some() && !has_clones(tx, &owner)? {
-            tx.delete(&key);
+        if PREFIX_LISTS.get(tx, &owner)?.is_some() && !has_clones(tx, &owner)? {
+            PREFIX_LISTS.delete(tx, &owner);
         }
     }
     Ok(())
@@ -178,7 +177,7 @@ pub fn require_one_place_each(
     changed: Vec<CollectionName>,
 ) -> Result<(), RequestError> {
     let root_name = root_of(namespace);
-    let Some(root) = tx.find::<CollectionEntry>(&Key::Collection(root_name.clone()))? else {
+    let Some(root) = COLLECTIONS.get(tx, &root_name)? else {
         return Ok(());
     };
     let root = clones::current_read_view(tx, root.collection_id)?;
@@ -272,17 +271,17 @@ fn ancestors(view: &dyn View, namespace: &Name) -> Result<Vec<Name>, RequestErro
 
 /// The key of the prefix list of a namespace's family. The list is stored with the first namespace
 /// of the family.
-fn list_key(view: &dyn View, namespace: &Name) -> Result<Key, RequestError> {
+fn list_key(view: &dyn View, namespace: &Name) -> Result<Name, RequestError> {
     let first = ancestors(view, namespace)?.pop();
-    Ok(Key::PrefixList(first.unwrap_or_else(|| namespace.clone())))
+    Ok(first.unwrap_or_else(|| namespace.clone()))
 }
 
 /// Whether a namespace has clones. False for a namespace that was dropped.
 fn has_clones(view: &dyn View, name: &Name) -> Result<bool, StateError> {
-    let Some(own) = rows::find::<Namespace>(view, &Key::Namespace(name.clone()))? else {
+    let Some(own) = NAMESPACES.get(view, &name)? else {
         return Ok(false);
     };
-    for row in rows::namespaces().rows(view) {
+    for row in NAMESPACES.scan().rows(view) {
         let (_, other) = row?;
         if other.source.is_some_and(|source| source.created_index == own.created_index) {
             return Ok(true);

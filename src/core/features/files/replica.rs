@@ -31,9 +31,9 @@ use ratoon_model::types::{
 
 use super::proof::{Lists, PROOF_MS_MAX, Proof};
 use super::state::messages::ChunkRow;
-use super::state::{self, Wait};
+use super::state::{self, UPLOAD_BYTES_MIN, Wait};
 use super::{Chunk, ChunkRef};
-use crate::features::quotas::{self, UPLOAD_BYTES_MIN};
+use crate::features::quotas;
 use crate::host::{FileOptions, Host, Place};
 use crate::store::{RequestError, read};
 

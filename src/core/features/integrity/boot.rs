@@ -15,6 +15,7 @@ use ratoon_raft::{Boot, Offer};
 
 use crate::health::Health;
 use crate::replica::{Live, ReplicaError};
+use crate::store::hooks::Features;
 use crate::store::{State, StateError, load_supported};
 
 pub struct OpenedState<S> {
@@ -61,6 +62,7 @@ impl<S: StateStorage> OpenedState<S> {
 pub fn open_state<D: Storage>(
     storage: &D,
     release: Release,
+    features: &'static Features,
     seed_keys: &Arc<Register>,
     is_alone: bool,
     open: impl FnOnce(u64) -> Result<D::State, StorageError>,
@@ -82,7 +84,7 @@ pub fn open_state<D: Storage>(
     health.lock().corruption.clone_from(&corruption);
     let loaded = generation.map(|generation| {
         let db = open(generation)?;
-        Ok((load_supported(&*db.view(), &release)?, (generation, db)))
+        Ok((load_supported(&*db.view(), &release, features)?, (generation, db)))
     });
     let (state, database) = match loaded.transpose() {
         Ok(Some((state, database))) => (Some(state), Some(database)),
@@ -99,7 +101,7 @@ pub fn open_state<D: Storage>(
     }
     health.note_applied(state.as_ref().map(State::mark).as_slice());
     let trusted_keys = state.as_ref().map_or(seed_keys, State::register).clone();
-    let mut live = Live::new(database, trusted_keys);
+    let mut live = Live::new(database, trusted_keys, features);
     live.health = health;
     live.release = release;
     let applied = state.as_ref().map_or(*logged.start(), State::applied);

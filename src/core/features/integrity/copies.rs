@@ -19,15 +19,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
-use ratoon_api::backoff::Backoff;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
-use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Retry};
+use ratoon_model::types::{Code, Command, Failure, Index, NodeId};
 
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
 use crate::health::{Findings, VIEW_IDLE_MS};
 
-const PAUSE_MS_MAX: u64 = 1_000;
 /// The patience when an operator or a repair is waiting to go on.
 pub(super) const SHORT_PATIENCE_MS: u64 = 5_000;
 /// The patience of background work. It expires before the other nodes drop their idle views.
@@ -44,20 +42,14 @@ pub async fn ask(
     call: &ScrubCall,
     patience_ms: u64,
 ) -> Result<ScrubAnswer, Failure> {
-    let ends_ms = host.elapsed_ms() + patience_ms;
-    let mut backoff = Backoff::new(2, PAUSE_MS_MAX);
-    loop {
-        let result = if node == host.id() {
+    let once = || async {
+        if node == host.id() {
             answer(host, call.clone()).await
         } else {
             host.call(node, call.clone()).await
-        };
-        let is_retryable = result.as_ref().is_err_and(|failure| failure.retry != Retry::Never);
-        if !is_retryable || host.elapsed_ms() >= ends_ms {
-            return result;
         }
-        host.sleep(backoff.next_ms()).await;
-    }
+    };
+    host.retry(patience_ms, once).await
 }
 
 /// What the calls and votes have shown so far.

@@ -19,13 +19,13 @@ use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::KIB;
 use ratoon_model::types::{Digest, Index, LayerId};
 
-use crate::store::catalog;
 use crate::store::error::StateError;
-use crate::store::key::Key;
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::ReadView;
-use crate::store::rows::{self, KeyRange};
-use crate::store::stored::{Applied, Session};
+use crate::store::stored::Applied;
+use crate::store::table::KeyRange;
+use crate::store::tables::{self, APPLIED, COLLECTIONS, RANGES};
+use crate::store::{catalog, sessions};
 
 /// The domain separator. It is hashed before the content, so that digests of different algorithms
 /// differ. Change it together with the algorithm.
@@ -92,7 +92,7 @@ impl DigestRun {
         let mut hasher = BufferedHasher::default();
         hasher.frame(DOMAIN);
         Ok(DigestRun {
-            applied: rows::required(view, &Key::Applied)?,
+            applied: APPLIED.read(view)?,
             hasher,
             position: Position::Meta(Vec::new()),
             layers: BTreeSet::new(),
@@ -142,25 +142,19 @@ impl DigestRun {
             }
             self.read_bytes += (key.len() + value.len()) as u64;
             self.hasher.frame(&key);
-            match Key::decode(Family::Meta, &key)? {
-                key @ (Key::Session(_) | Key::KeyedAnswer(..)) => {
-                    let compared = rows::decode::<Session>(&key, &value)?.without_wording();
-                    self.hasher.frame(compared.as_deref().unwrap_or(&value));
-                }
-                _ => self.hasher.frame(&value),
-            }
+            self.hasher.frame(&sessions::compared(Family::Meta, &key, &value));
         }
-        Ok(Position::Collections(rows::collections(None).range.start))
+        Ok(Position::Collections(COLLECTIONS.scan().range.start))
     }
 
     fn next_collection(&mut self, view: &dyn View, from: Vec<u8>) -> Result<Position, StateError> {
-        let mut collections = rows::collections(None);
+        let mut collections = COLLECTIONS.scan();
         collections.range.start = from;
         let Some((name, entry)) = collections.first(view)? else { return Ok(Position::Layers) };
         let Applied { index, time, .. } = self.applied;
         let layer = catalog::layer(view, entry.layer)?;
         let read_view = ReadView::of_layer(entry.layer, &layer, index, time);
-        let mut next = Key::Collection(name).encode();
+        let mut next = COLLECTIONS.encode_key(&name);
         self.read_bytes += next.len() as u64;
         self.hasher.frame(&next);
         // The next possible key.
@@ -213,7 +207,7 @@ impl DigestRun {
 
     fn next_layer(&mut self) -> Position {
         match self.layers.pop_first() {
-            Some(layer) => Position::Rows(vec![rows::ranges(layer).range, rows::records(layer)]),
+            Some(layer) => Position::Rows(vec![RANGES.of(&layer).range, tables::records(layer)]),
             None => Position::Done,
         }
     }

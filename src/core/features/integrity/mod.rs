@@ -14,6 +14,7 @@
 
 mod boot;
 pub(crate) mod commands;
+mod conditions;
 mod copies;
 mod digest;
 #[cfg(test)]
@@ -27,12 +28,18 @@ mod reconcile;
 mod repair;
 mod scrub;
 mod serve;
-pub(crate) mod staged;
+pub mod tables;
+
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
+
+use ratoon_model::kv::View;
+use ratoon_model::types::{Failure, NodeId};
+
+use crate::host::Host;
 
 pub use ratoon_model::proto::internal::v1::corruption::Cause;
 pub use ratoon_model::proto::internal::v1::scrub_call::Kind as CallKind;
@@ -48,11 +55,6 @@ pub use repair::Repair;
 pub use scrub::{Scrubber, SelfCheck};
 pub use serve::answer;
 pub use state::status as scrub_status;
-
-use ratoon_model::kv::View;
-use ratoon_model::types::{Failure, NodeId};
-
-use crate::host::Host;
 
 /// A view of the live state, whether that is corrupt or not.
 fn own_view(host: &Arc<dyn Host>) -> Result<Arc<dyn View>, Failure> {

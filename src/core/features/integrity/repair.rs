@@ -21,8 +21,6 @@
 //! The start, the failures and the end of a repair are committed as *events*, which operators can
 //! list.
 
-use super::ranges::hash_of;
-use super::ranges::sum_of;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -36,12 +34,12 @@ use ratoon_raft::Input;
 use slog::{error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS, Sums};
-use super::ranges::Sweep;
+use super::ranges::{Sweep, hash_of, sum_of};
 use super::reconcile::Goal;
 use super::scrub::notify_outvoted;
-use super::staged::{clear, describe};
 use super::{Cause, Host, own_view};
 use crate::host::{Job, JobStep};
+use crate::ranges::staged::{clear, describe};
 
 const POLL_MS: u64 = 250;
 const INSTALL_POLL_MS: u64 = 20;
@@ -275,6 +273,7 @@ impl Running {
         let meta = describe(
             ratoon_snapshot::Digest::of(format!("a repair at index {index}").as_bytes()),
             &*staged,
+            live.features(),
         )?;
         fault::point(Point::RepairStaged);
         let generation = live.generation();

@@ -12,12 +12,13 @@ use ratoon_model::proto::v1::{Repair, Scrub, ScrubRequest, ScrubStatus};
 use ratoon_model::types::{LayerId, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
 use crate::features::files;
+use crate::features::integrity::tables::SCRUB;
 use crate::store::collections::limit_reached;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::stored::{self, Applied};
+use crate::store::tables::{self, APPLIED, CLUSTER, LAYERS};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, read, rows};
+use crate::store::{catalog, read};
 
 /// The limit of each list: running scrubs, finished ones, and repair events.
 const LISTED_MAX: usize = 8;
@@ -46,7 +47,7 @@ pub fn scrub_command(
             is_new
         }
     };
-    tx.put_message(&Key::Scrub, &row);
+    SCRUB.put(tx, &(), &row);
     tx.starts_work = is_event;
     Ok(is_event)
 }
@@ -58,7 +59,7 @@ pub fn note_uncompared(tx: &mut Transaction<'_>, node: NodeId) -> Result<(), Sta
         let mut row = row(tx)?;
         row.uncompared.insert(node.0, tx.index());
         row.uncompared.retain(|id, _| tx.state.nodes.contains_key(&NodeId(*id)));
-        tx.put_message(&Key::Scrub, &row);
+        SCRUB.put(tx, &(), &row);
     }
     Ok(())
 }
@@ -122,10 +123,10 @@ fn push<T>(list: &mut Vec<T>, newest: T) {
 }
 
 pub fn row(view: &dyn View) -> Result<ScrubRow, StateError> {
-    if let Some(row) = rows::message(view, &Key::Scrub)? {
+    if let Some(row) = SCRUB.get(view, &())? {
         return Ok(row);
     }
-    let cluster: stored::Cluster = rows::required(view, &Key::Cluster)?;
+    let cluster = CLUSTER.read(view)?;
     Ok(ScrubRow { cycle_ms: cluster.created_unix_ms, ..ScrubRow::default() })
 }
 
@@ -136,7 +137,7 @@ pub fn status(view: &dyn View) -> Result<ScrubStatus, StateError> {
 }
 
 pub fn opened(view: &dyn View) -> Result<OpenedView, StateError> {
-    let Applied { index, term, chain, .. } = rows::required(view, &Key::Applied)?;
+    let Applied { index, term, chain, .. } = APPLIED.read(view)?;
     let uncompared = row(view)?.uncompared.into_keys().collect();
     Ok(OpenedView { index, term, chain, voters: read::conf_state(view)?.voters, uncompared })
 }
@@ -148,7 +149,7 @@ fn layers(view: &dyn View, collection: &str) -> Result<BTreeSet<LayerId>, Reques
         entry => catalog::layers_of(view, entry?.collection_id)?,
     };
     for id in layers.clone() {
-        let layer: Option<stored::Layer> = rows::find(view, &Key::Layer(id))?;
+        let layer = LAYERS.get(view, &id)?;
         layers.extend(layer.iter().flat_map(|it| &it.below).map(|it| it.layer));
     }
     Ok(layers)
@@ -180,10 +181,10 @@ pub fn packs(view: &dyn View, collection: &str) -> Result<Vec<PackId>, RequestEr
     }
     let mut packs = BTreeSet::new();
     let mut lists = BTreeSet::new();
-    for row in layers(view, collection)?.into_iter().flat_map(|it| rows::records(it).rows(view)) {
+    for row in layers(view, collection)?.into_iter().flat_map(|it| tables::records(it).rows(view)) {
         let (_, value) = row?;
-        let record = rows::decode_record(&value)?;
-        let mut chunks = rows::references(&record)?;
+        let record = stored::decode_record(&value)?;
+        let mut chunks = record.references()?;
         while let Some(chunk) = chunks.pop() {
             if !chunk.is_list() {
                 packs.extend(

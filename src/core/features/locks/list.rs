@@ -6,10 +6,10 @@ use ratoon_model::proto::v1;
 use ratoon_model::types::{CommitTime, Scope};
 
 use super::held_until;
+use crate::features::locks::tables::{LOCKS, key_of, name_of};
+use crate::store::catalog;
 use crate::store::error::RequestError;
-use crate::store::key::Key;
 use crate::store::read::describe::after;
-use crate::store::{catalog, rows};
 
 /// Even with the longest keys, a page has only 2 MiB.
 const PAGE_LOCKS_MAX: usize = 500;
@@ -24,8 +24,9 @@ pub fn list_locks(
     catalog::require_namespace(view, &scope.namespace)?;
 
     let mut page = v1::ListLocksResponse::default();
-    for row in after(rows::locks_in(scope), cursor)?.rows(view) {
-        let (name, lock) = row?;
+    for row in after(LOCKS.in_scope(scope), cursor)?.rows(view) {
+        let (key, lock) = row?;
+        let name = name_of(key);
         let Some(end) = held_until(view, &name, now)? else { continue };
         page.locks.push(v1::Lock {
             collection: Some((&name.collection).into()),
@@ -37,7 +38,7 @@ pub fn list_locks(
             expires_unix_ms: end.unix_at(now),
         });
         if page.locks.len() == PAGE_LOCKS_MAX {
-            page.cursor = Key::Lock(name).encode().into();
+            page.cursor = LOCKS.encode_key(&key_of(&name)).into();
             break;
         }
     }

@@ -18,6 +18,7 @@
 pub(crate) mod commands;
 pub(super) mod hooks;
 mod list;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 
@@ -30,12 +31,13 @@ use ratoon_model::types::{
     RunningTime, Scope, ShownDuration, Write,
 };
 
+use crate::features::locks::tables::{
+    LOCK_COUNTS, LOCKS, Lock, LockCount, LockKey, key_of, name_of,
+};
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Expiring, Key};
 use crate::store::permissions;
-use crate::store::rows::{self, Table};
-use crate::store::stored::{Lock, LockCount};
+use crate::store::table::Scan;
 use crate::store::transaction::Transaction;
 use crate::store::visibility::require_thawed;
 use crate::store::write::shown_key;
@@ -54,7 +56,7 @@ pub fn held_until(
     name: &LockName,
     now: CommitTime,
 ) -> Result<Option<RunningTime>, StateError> {
-    Ok(deadline_of(view, &Expiring::Lock(name.clone()))?.filter(|end| !end.has_passed(now)))
+    Ok(deadline_of(view, &LOCKS.expiring(&key_of(name)))?.filter(|end| !end.has_passed(now)))
 }
 
 /// The time until all locks of a collection are free, unless they are renewed.
@@ -64,8 +66,8 @@ pub fn longest_lock_ms(
     now: CommitTime,
 ) -> Result<Option<u64>, StateError> {
     let mut longest_ms = None;
-    for row in rows::locks_in(&collection.into()).rows(view) {
-        let (name, _) = row?;
+    for row in LOCKS.with_prefix(collection).rows(view) {
+        let name = name_of(row?.0);
         let left_ms = held_until(view, &name, now)?.map(|end| left_ms(end, now));
         longest_ms = longest_ms.max(left_ms);
     }
@@ -111,7 +113,7 @@ pub fn renew_lock(
 ) -> Result<(), RequestError> {
     require_lockable(tx, name)?;
     let lock = require_holder(tx, name, fence)?;
-    deadlines::set_deadline(tx, Expiring::Lock(name.clone()), Some(lock.reserved_ms))?;
+    deadlines::set_deadline(tx, LOCKS.expiring(&key_of(name)), Some(lock.reserved_ms))?;
     Ok(())
 }
 
@@ -137,24 +139,23 @@ pub fn break_lock(tx: &mut Transaction<'_>, name: &LockName) -> Result<(), Reque
 }
 
 pub fn remove_lock(tx: &mut Transaction<'_>, name: &LockName) -> Result<(), StateError> {
-    let key = Key::Lock(name.clone());
-    let Some(lock) = tx.find::<Lock>(&key)? else { return Ok(()) };
+    let Some(lock) = LOCKS.get(tx, &key_of(name))? else { return Ok(()) };
     count_locks(tx, &lock.client, -1)?;
-    tx.delete(&key);
-    deadlines::set_deadline(tx, Expiring::Lock(name.clone()), None)
+    LOCKS.delete(tx, &key_of(name));
+    deadlines::set_deadline(tx, LOCKS.expiring(&key_of(name)), None)
 }
 
 pub fn remove_locks_in(tx: &mut Transaction<'_>, scope: &Scope) -> Result<(), StateError> {
-    for (name, _) in rows::locks_in(scope).all(tx)? {
-        remove_lock(tx, &name)?;
+    for (key, _) in LOCKS.in_scope(scope).all(tx)? {
+        remove_lock(tx, &name_of(key))?;
     }
     Ok(())
 }
 
 pub(super) fn remove_locks_of(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {
-    for (name, lock) in rows::locks().all(tx)? {
+    for (key, lock) in LOCKS.scan().all(tx)? {
         if lock.client == client.as_str() {
-            remove_lock(tx, &name)?;
+            remove_lock(tx, &name_of(key))?;
         }
     }
     Ok(())
@@ -164,11 +165,11 @@ pub(super) fn remove_locks_of(tx: &mut Transaction<'_>, client: &Name) -> Result
 /// are revoked, but their deadlines stay, because the holders do not know that yet.
 pub(super) fn succeed_locks(
     tx: &mut Transaction<'_>,
-    locks: Table<LockName, Lock>,
+    locks: Scan<LockKey, Lock>,
     last_fence: u64,
 ) -> Result<(), StateError> {
-    for (name, lock) in locks.all(tx)? {
-        tx.put(&Key::Lock(name), &Lock { fence: REVOKED, ..lock });
+    for (key, lock) in locks.all(tx)? {
+        LOCKS.put(tx, &key, &Lock { fence: REVOKED, ..lock });
     }
 
     let counters = &mut tx.state.counters;
@@ -182,10 +183,11 @@ pub(super) fn await_former_holders(
     tx: &mut Transaction<'_>,
     collection: CollectionName,
     left_ms: u64,
-) -> Result<(), RequestError> {
-    let left_ms = left_ms.min(LockTtl::from_ms(LOCK_TTL_MS_MAX)?.reserved_ms());
+) -> Result<(), StateError> {
+    let longest = LockTtl::from_ms(LOCK_TTL_MS_MAX).expect("the limit is a valid TTL");
+    let left_ms = left_ms.min(longest.reserved_ms());
     let lock = Lock { fence: REVOKED, reserved_ms: left_ms, ..Lock::default() };
-    Ok(put_lock(tx, &LockName::all_of(collection), lock)?)
+    put_lock(tx, &LockName::all_of(collection), lock)
 }
 
 /// Whether a write is the guard of a lock's current holder.
@@ -199,27 +201,26 @@ pub fn is_valid_guard(tx: &Transaction<'_>, write: &Write) -> Result<bool, State
 
 fn put_lock(tx: &mut Transaction<'_>, name: &LockName, lock: Lock) -> Result<(), StateError> {
     let lock = Lock { acquired_unix_ms: tx.time().unix_ms, ..lock };
-    tx.put(&Key::Lock(name.clone()), &lock);
-    deadlines::set_deadline(tx, Expiring::Lock(name.clone()), Some(lock.reserved_ms))
+    LOCKS.put(tx, &key_of(name), &lock);
+    deadlines::set_deadline(tx, LOCKS.expiring(&key_of(name)), Some(lock.reserved_ms))
 }
 
 /// Adds to the number of a client's locks, and returns it. The locks of nodes are not counted.
 fn count_locks(tx: &mut Transaction<'_>, client: &str, more: i64) -> Result<u64, StateError> {
     let Ok(client) = Name::parse("client", client) else { return Ok(0) };
-    let key = Key::LockCount(client);
-    let LockCount(count) = tx.find(&key)?.unwrap_or_default();
+    let LockCount(count) = LOCK_COUNTS.get(tx, &client)?.unwrap_or_default();
     let count = count.saturating_add_signed(more);
     if count == 0 {
-        tx.delete(&key);
+        LOCK_COUNTS.delete(tx, &client);
     } else {
-        tx.put(&key, &LockCount(count));
+        LOCK_COUNTS.put(tx, &client, &LockCount(count));
     }
     Ok(count)
 }
 
 fn held_lock(tx: &Transaction<'_>, name: &LockName) -> Result<Option<Lock>, StateError> {
     match held_until(tx, name, tx.time())? {
-        Some(_) => tx.find(&Key::Lock(name.clone())),
+        Some(_) => LOCKS.get(tx, &key_of(name)),
         None => Ok(None),
     }
 }

@@ -7,10 +7,10 @@ use ratoon_model::limits::LOCKS_OF_CLIENT_MAX;
 use ratoon_model::proto::v1;
 
 use super::list;
+use crate::features::locks::tables::{LOCK_COUNTS, LOCKS, LockCount};
 use crate::features::quotas;
-use crate::store::key::Key;
-use crate::store::rows;
-use crate::store::stored::{self, LockCount};
+use crate::store::stored;
+use crate::store::tables::DUE;
 use crate::store::testing::*;
 
 /// How long the cluster keeps the lock of `acquire_lock`.
@@ -57,8 +57,8 @@ fn a_lock_lasts_from_its_last_renewal_and_then_leaves_no_row() {
     replica.clock_ms += RESERVED_MS - 1;
     assert_refused(replica.acquire(&cron()), Code::ConditionFailed);
     replica.run_steps_after(60_000);
-    assert_eq!(rows::locks().all(&replica.view()).unwrap(), []);
-    assert_eq!(rows::deadlines().all(&replica.view()).unwrap(), []);
+    assert_eq!(LOCKS.scan().all(&replica.view()).unwrap(), []);
+    assert_eq!(DUE.scan().all(&replica.view()).unwrap(), []);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn the_limit_of_a_client_counts_only_the_locks_that_it_still_has() {
     let mut replica = Replica::with_collection();
     let worker = replica.create_client("worker", &["default=write"]);
     let count = stored::encode(&LockCount(LOCKS_OF_CLIENT_MAX - 1));
-    replica.put_row(Family::Meta, Key::LockCount(name("worker")).encode(), count);
+    replica.put_row(Family::Meta, LOCK_COUNTS.encode_key(&name("worker")), count);
     replica.run_as(&worker, acquire_lock(&cron())).unwrap();
 
     let another = || acquire_lock(&lock_name("c", "another"));

@@ -22,16 +22,14 @@ use ratoon_model::types::{
     Scope,
 };
 
+use super::pages::chunks_of_pages;
 use super::state::messages::PageRequest;
 use super::{
     note_push_progress, note_refused_start, pack, prepare_pages, push_state, read_pages,
     receive_pushed, state,
 };
-use crate::features::files::{
-    Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Packs, Upload, User, chunks_of_pages,
-};
+use crate::features::files::{Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Packs, Upload, User};
 use crate::host::{Host, PackedPages, PageStream, Priority, Remote, TransferOptions};
-use crate::store::admit;
 
 /// How often an idle source polls for changes until its heartbeat is due.
 const POLL_MS: u64 = REPLICATION_HEARTBEAT_MS / 4;
@@ -166,7 +164,7 @@ impl Remote for Direct {
 
     async fn start_replication(&self, options: v1::StartReplicationRequest) -> Result<(), Failure> {
         let options = v1::StartReplicationRequest { session: None, ..options };
-        let command = admit(options.clone().into(), &administrator())?;
+        let command = self.own.features().admit(options.clone().into(), &administrator())?;
         let request = Request { session: None, client: Some(administrator().principal()), command };
         let starting = self.call(move |host| async move {
             let started = host.propose(request).await;

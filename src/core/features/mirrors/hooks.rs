@@ -1,13 +1,28 @@
 //! Reserves the names that a replication controls, and moves its row with its collection.
 
+use std::sync::Arc;
+
+use ratoon_model::kv::View;
+use ratoon_model::proto::v1;
+use ratoon_model::types::{Failure, Index, Scope};
+
 use super::state::{archive, quota, reservations};
-use crate::store::hooks::{Event, Feature, Proposal};
+use super::{Fetch, PushTarget, PushedMirror};
+use crate::conditions::HealthRules;
+use crate::features::mirrors::tables::REMOTES;
+use crate::host::{Assignment, Host, JobKind, Priority, Runs, Service};
+use crate::store::hooks::{Event, Feature, Holds, Proposal};
+use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
 use crate::store::{RequestError, StateError};
 
 pub struct Hooks;
 
 impl Feature for Hooks {
+    fn tables(&self) -> &'static [&'static dyn AnyTable] {
+        super::tables::ALL
+    }
+
     fn check(&self, tx: &Transaction<'_>, proposal: Proposal<'_>) -> Result<(), RequestError> {
         match proposal {
             Proposal::TakeName(name) => reservations::require_unreserved(tx, name),
@@ -22,7 +37,60 @@ impl Feature for Hooks {
             Event::CollectionMoved { from, to } => reservations::move_replication(tx, from, to),
             Event::NamespaceDropped(name, _) => reservations::unlink_namespace(tx, name),
             Event::CollectionRemoved(id) => quota::unregister_incoming(tx, id),
+            Event::EpochBegun(epoch) if epoch.is_new_cluster => suspend_remotes(tx),
             _ => Ok(()),
         }
     }
+
+    fn hold(&self, view: &dyn View, holds: &mut Holds) -> Result<(), StateError> {
+        archive::hold_sources(view, holds)
+    }
+}
+
+/// The cluster that was restored may still run, so the new one calls none of its remotes.
+fn suspend_remotes(tx: &mut Transaction<'_>) -> Result<(), StateError> {
+    for (name, remote) in REMOTES.scan().all(tx)? {
+        REMOTES.put(tx, &name, &v1::Remote { is_suspended: true, ..remote });
+    }
+    Ok(())
+}
+
+const JOBS: &[JobKind] = &[
+    JobKind::new("replication", Priority::Normal, JobKind::HUGE_STEP, Runs::OnLeader(fetches))
+        .following_entries(),
+    JobKind::new(
+        "replication",
+        Priority::Normal,
+        JobKind::HUGE_STEP,
+        Runs::OnLeader(pushed_mirrors),
+    ),
+    PUSH,
+];
+
+impl Service for Hooks {
+    fn jobs(&self) -> &'static [JobKind] {
+        JOBS
+    }
+
+    fn health_rules(&self) -> Option<&'static dyn HealthRules> {
+        Some(&super::conditions::Rules)
+    }
+}
+
+pub(super) const PUSH: JobKind =
+    JobKind::new("push", Priority::Normal, JobKind::HUGE_STEP, Runs::OnRequest);
+
+fn fetches(host: &Arc<dyn Host>) -> Result<Vec<Assignment>, Failure> {
+    let assign = |scope: Scope| Assignment::new(scope.clone(), |host| Fetch::new(host, scope));
+    Ok(super::active_replications(&*host.state()?)?.into_iter().map(assign).collect())
+}
+
+fn pushed_mirrors(host: &Arc<dyn Host>) -> Result<Vec<Assignment>, Failure> {
+    let assign = |(target, started_index): (PushTarget, Index)| Assignment {
+        started_index,
+        ..Assignment::new(target.clone(), move |host| {
+            PushedMirror::new(host, target, started_index)
+        })
+    };
+    Ok(super::pushed_mirrors(&*host.state()?)?.into_iter().map(assign).collect())
 }

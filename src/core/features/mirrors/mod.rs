@@ -16,6 +16,7 @@
 //! | reach a remote | `connection.rs`, and `direct.rs` within one process |
 
 pub(crate) mod commands;
+mod conditions;
 mod connection;
 mod direct;
 mod fetch;
@@ -28,13 +29,14 @@ mod reports;
 mod sender;
 mod source;
 pub mod state;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 
 pub use connection::drop_remote_slot;
 pub use direct::{Call, Direct, Wire};
 pub use fetch::Fetch;
-pub use pages::pack;
+pub use pages::{chunks_of_pages, pack};
 pub use push::{Push, PushSource};
 pub use receiver::{
     note_push_progress, note_refused_start, push_state, receive_pushed, replication_request,

@@ -9,7 +9,7 @@ use ratoon_model::proto::decode_bounded;
 use ratoon_model::types::{Code, Failure};
 
 use super::state::messages::{Page, Pages};
-use crate::features::files::{ChunkRef, FILE_TYPE, chunks_of_pages};
+use crate::features::files::{ChunkRef, FILE_TYPE, chunks_of};
 use crate::host::PackedPages;
 
 const ZSTD_LEVEL: i32 = 1;
@@ -65,6 +65,18 @@ impl Arrived {
         }
         Ok(roots)
     }
+}
+
+/// The chunks that the records in these pages refer to. A page is a batch of records from another
+/// cluster, and can only be applied once these chunks are stored here.
+pub fn chunks_of_pages(pages: &[Page]) -> Result<Vec<ChunkRef>, Failure> {
+    let mut chunks = Vec::new();
+    for row in pages.iter().flat_map(|page| &page.rows) {
+        if let Some(value) = &row.value {
+            chunks.extend(chunks_of(&row.content_type, value)?);
+        }
+    }
+    Ok(chunks)
 }
 
 #[cfg(test)]

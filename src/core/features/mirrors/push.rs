@@ -31,13 +31,11 @@ use ratoon_model::types::{Code, Failure, Index, Retry, Revision, Scope};
 
 use super::connection::as_job_failure;
 use super::pacer::{ReplicationPacer, Setback, is_interruption, storable, storable_text};
-use super::pages::pack;
+use super::pages::{chunks_of_pages, pack};
 use super::reports::with_reports;
 use super::state::messages::{Page, PageRequest};
 use super::{BACKOFF, BACKOFF_MS_MIN, state};
-use crate::features::files::{
-    ChunkRef, ChunkSource, Meter, Progress, chunks_of_pages, content_bytes,
-};
+use crate::features::files::{ChunkRef, ChunkSource, Meter, Progress, content_bytes};
 use crate::host::{Clock, Job, JobStep, Remote, TransferOptions};
 
 /// How often the source of a mirror polls for changes until its heartbeat is due.

@@ -21,8 +21,8 @@ use super::source::{prepare_as, read_pages, read_pushed_pages};
 use super::state::messages::{Page, PageRequest, Row};
 use super::state::{self, PushTarget};
 use crate::features::files::{ChunkSource, Packs, chunks_of};
-use crate::host::{Clock, Host, Job, JobId, JobStep, Priority, Remote, Supervised, Task};
-use crate::store::{Plan, read};
+use crate::host::{Clock, Host, Job, JobStep, Priority, Remote, Supervised, Task};
+use crate::store::read;
 
 /// How often the reporter checks the status. A new state or failure is reported within this time.
 const CHECK_MS: u64 = 250;
@@ -80,7 +80,7 @@ impl SinglePush {
             return Err(Failure::new(Code::InvalidArgument, message));
         }
         // The plan is made only to validate the options.
-        Plan::of(Command::StartReplication(options.clone()))?;
+        (host.features().plan)(Command::StartReplication(options.clone()))?;
         let target = PushTarget::parse(&request.remote, &options.scope)?;
         // Read the source once first: a source that does not exist must not make the target
         // read-only.
@@ -121,8 +121,8 @@ impl SinglePush {
     /// Runs the push as a job of its node, until it is complete or cannot succeed.
     pub async fn run(self) -> Result<(), Failure> {
         let reporting = self.reporter.clone().spawn();
-        let id = JobId::Push { target: self.target.to_string() };
-        let mut job = Supervised::new(self.host, id, self.push);
+        let subject = self.target.to_string();
+        let mut job = Supervised::new(self.host, &super::hooks::PUSH, subject, self.push);
         let result = loop {
             match job.step().await {
                 Ok(JobStep::Finished) => break Ok(()),

@@ -16,7 +16,7 @@ use super::state::messages::{Hold, Page, PageRequest};
 use super::state::{self, Preparation};
 use crate::host::Host;
 use crate::replica::StateView;
-use crate::store::{RequestError, admit};
+use crate::store::RequestError;
 
 /// Sets the slot and the fence that a request needs, and limits its size. Afterwards, the state of this
 /// node is newer than the request.
@@ -40,7 +40,7 @@ pub(super) async fn prepare_as(
     for Preparation { command, is_required } in commands.map_err(for_receiver)? {
         let executing = async {
             let Some(client) = client else { return host.commit(command).await };
-            let command = admit(command, client)?;
+            let command = host.features().admit(command, client)?;
             let client = Some(client.principal());
             host.commit(Request { session: None, client, command }).await
         };
@@ -75,7 +75,7 @@ pub(super) fn read_pushed_pages(
     if request.revision.is_some() {
         request.revision = (&state.resolve(revision_from(request.revision)?)).into();
     }
-    state::read_pushed_pages(&*state.view, &request, state.now.monotonic_ms, hold)
+    state::read_pushed_pages(&*state.view, state.features, &request, state.now.monotonic_ms, hold)
         .map_err(for_receiver)
 }
 

@@ -12,11 +12,12 @@ use ratoon_model::proto::v1;
 use ratoon_model::types::{CollectionId, Name, NamespacePattern};
 
 use super::{charges, clamped};
+use crate::features::quotas::tables::{ACCOUNTS, Account, PREFIX_LENGTHS, PrefixLengths};
+use crate::store::catalog;
 use crate::store::collections::limit_reached;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
-use crate::store::stored::{Account, Charge, Counters, PrefixLengths};
+use crate::store::stored::Charge;
+use crate::store::tables::COUNTERS;
 use crate::store::transaction::Transaction;
 
 /// The share of a quota from which space counts as scarce, so that any garbage is worth collecting.
@@ -62,7 +63,7 @@ pub fn list_quotas(
     percent: u64,
 ) -> Result<Vec<(NamespacePattern, v1::Quota)>, StateError> {
     let mut listed = Vec::new();
-    for row in rows::accounts().rows(view) {
+    for row in ACCOUNTS.scan().rows(view) {
         let (pattern, account) = row?;
         if account.reaches(percent) {
             let quota = account.describe(&pattern);
@@ -93,10 +94,10 @@ pub fn has_room_for_changes(view: &dyn View, id: CollectionId) -> Result<bool, S
 }
 
 fn of_collection(view: &dyn View, id: CollectionId) -> Result<Vec<Account>, StateError> {
-    if rows::required::<Counters>(view, &Key::Counters)?.quotas == 0 {
+    if COUNTERS.read(view)?.quotas == 0 {
         return Ok(Vec::new());
     }
-    let Some(owner) = charges::owner(view, id)? else { return Ok(Vec::new()) };
+    let Some(owner) = catalog::owner(view, id)? else { return Ok(Vec::new()) };
     Ok(covering(view, &owner.namespace)?.into_iter().map(|(_, account)| account).collect())
 }
 
@@ -105,14 +106,14 @@ pub fn covering(
     view: &dyn View,
     namespace: &Name,
 ) -> Result<Vec<(NamespacePattern, Account)>, StateError> {
-    let PrefixLengths(lengths) = rows::find(view, &Key::PrefixLengths)?.unwrap_or_default();
+    let PrefixLengths(lengths) = PREFIX_LENGTHS.get(view, &())?.unwrap_or_default();
     let prefixes = lengths
         .into_iter()
         .filter_map(|length| namespace.as_str().get(..length.into()))
         .map(|prefix| NamespacePattern::Prefix(prefix.to_owned()));
     let mut accounts = Vec::new();
     for pattern in prefixes.chain([namespace.into()]) {
-        if let Some(account) = rows::find(view, &Key::Account(pattern.clone()))? {
+        if let Some(account) = ACCOUNTS.get(view, &pattern)? {
             accounts.push((pattern, account));
         }
     }
@@ -125,14 +126,13 @@ pub fn set_quota(
     pattern: &NamespacePattern,
     bytes_max: u64,
 ) -> Result<(), RequestError> {
-    let key = Key::Account(pattern.clone());
-    match (tx.find::<Account>(&key)?, bytes_max) {
+    match (ACCOUNTS.get(tx, &pattern)?, bytes_max) {
         (None, 0) => {}
         (Some(_), 0) => {
-            tx.delete(&key);
+            ACCOUNTS.delete(tx, &pattern);
             tx.state.counters.quotas -= 1;
         }
-        (Some(account), _) => tx.put(&key, &Account { bytes_max, ..account }),
+        (Some(account), _) => ACCOUNTS.put(tx, &pattern, &Account { bytes_max, ..account }),
         (None, _) => {
             if tx.state.counters.quotas >= NAMESPACES_MAX as u64 {
                 return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
@@ -142,7 +142,7 @@ pub fn set_quota(
             for charge in charges.into_values() {
                 account.charge += charge;
             }
-            tx.put(&key, &account);
+            ACCOUNTS.put(tx, &pattern, &account);
             tx.state.counters.quotas += 1;
         }
     }
@@ -154,11 +154,11 @@ pub fn set_quota(
 
 fn index_prefixes(tx: &mut Transaction<'_>) -> Result<(), StateError> {
     let mut lengths = BTreeSet::new();
-    for row in rows::accounts().rows(tx) {
+    for row in ACCOUNTS.scan().rows(tx) {
         if let (NamespacePattern::Prefix(prefix), _) = row? {
             lengths.insert(prefix.len() as u8);
         }
     }
-    tx.put(&Key::PrefixLengths, &PrefixLengths(Vec::from_iter(lengths)));
+    PREFIX_LENGTHS.put(tx, &(), &PrefixLengths(Vec::from_iter(lengths)));
     Ok(())
 }

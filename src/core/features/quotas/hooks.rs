@@ -1,13 +1,24 @@
 //! Charges what each command has written, and refuses what exceeds a quota.
 
-use super::{check_quotas, require_quota, settle};
+use ratoon_model::kv::View;
+use ratoon_model::types::CollectionId;
+
+use super::{accounts, check_quotas, require_quota, settle};
+use crate::conditions::HealthRules;
+use crate::host::Service;
 use crate::store::RequestError;
-use crate::store::hooks::{Feature, Proposal};
+use crate::store::error::StateError;
+use crate::store::hooks::{Feature, Proposal, Shortage};
+use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
 
 pub struct Hooks;
 
 impl Feature for Hooks {
+    fn tables(&self) -> &'static [&'static dyn AnyTable] {
+        super::tables::ALL
+    }
+
     fn check(&self, tx: &Transaction<'_>, proposal: Proposal<'_>) -> Result<(), RequestError> {
         match proposal {
             Proposal::KeepWrites => check_quotas(tx),
@@ -18,5 +29,23 @@ impl Feature for Hooks {
 
     fn settle(&self, tx: &mut Transaction<'_>, may_overdraw: bool) -> Result<(), RequestError> {
         settle(tx, may_overdraw)
+    }
+
+    fn has_shortage(
+        &self,
+        view: &dyn View,
+        collection: CollectionId,
+        shortage: Shortage,
+    ) -> Result<bool, StateError> {
+        match shortage {
+            Shortage::Scarce => accounts::is_space_scarce(view, collection),
+            Shortage::NearlyFull => accounts::is_nearly_full(view, collection),
+        }
+    }
+}
+
+impl Service for Hooks {
+    fn health_rules(&self) -> Option<&'static dyn HealthRules> {
+        Some(&super::conditions::Rules)
     }
 }

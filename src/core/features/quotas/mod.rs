@@ -32,11 +32,12 @@
 
 pub(crate) mod accounts;
 mod charges;
+mod conditions;
 pub(super) mod hooks;
 mod metadata;
+pub mod tables;
 #[cfg(test)]
 pub(crate) mod tests;
-mod usage;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -46,15 +47,13 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::UPLOAD_IDLE_MS;
 use ratoon_model::types::{Code, Failure, Name, NamespacePattern, ShownDuration, ShownSize};
 
-use super::mirrors::is_updated_by_replication;
+use crate::features::quotas::tables::{ACCOUNTS, Account};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::stored::{Account, Charge};
+use crate::store::stored::Charge;
+use crate::store::tables::UPSTREAMS;
 use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 
-pub use accounts::{has_room_for_changes, is_nearly_full, is_space_scarce, list_quotas, quota_of};
-pub use charges::{UPLOAD_BYTES_MIN, chunk_bytes, owner, uploads_by_namespace};
-pub use usage::{UsageOptions, usage};
+pub use accounts::{has_room_for_changes, list_quotas, quota_of};
 
 /// What the running entry changes in one account.
 struct Posting {
@@ -166,7 +165,9 @@ pub fn require_swept(view: &dyn View, namespace: &Name) -> Result<(), RequestErr
 /// The overdraft that new packs of a namespace get. The content of a replication's files arrives
 /// before its pages, and needs the same overdraft as the pages.
 pub fn overdraft_for_packs(view: &dyn View, namespace: &Name) -> Result<u64, StateError> {
-    Ok(if is_updated_by_replication(view, namespace)? { FULL_OVERDRAFT } else { 0 })
+    let upstreams = UPSTREAMS.with_prefix(namespace).all(view)?;
+    let is_updated = upstreams.iter().any(|(_, upstream)| upstream.is_updating);
+    Ok(if is_updated { FULL_OVERDRAFT } else { 0 })
 }
 
 /// The quotas that would refuse the entry that adds a pack of this cost, each with its refusal.
@@ -201,7 +202,7 @@ pub fn settle(tx: &mut Transaction<'_>, may_overdraw: bool) -> Result<(), Reques
         let Posting { pattern, mut account, change } = posting;
         if change.growth != Charge::default() {
             account.charge += change.growth;
-            tx.put(&Key::Account(pattern), &account);
+            ACCOUNTS.put(tx, &pattern, &account);
         }
     }
     Ok(())
@@ -234,7 +235,7 @@ fn changes(tx: &Transaction<'_>) -> Result<BTreeMap<Name, Change>, StateError> {
     if !tx.has_accounts() {
         return Ok(BTreeMap::new());
     }
-    charges::changes(&tx.rows, &tx.ledger.tombstone_bytes)
+    charges::changes(tx)
 }
 
 /// Sums the changes for each account, so a rename within a pattern costs that pattern nothing.

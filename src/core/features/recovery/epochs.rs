@@ -17,29 +17,27 @@
 //! at index 105. Locks are revoked, because they may have passed to another holder; see
 //! `lost_time.rs`.
 
-use crate::store::hooks::{self};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ratoon_model::codec::keys::encode_keyring;
 use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::pack::PackId;
-use ratoon_model::proto::v1::{FileStorage, Remote};
 use ratoon_model::types::{
     ClusterId, ConfState, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
 };
 
-use crate::features::backups::messages::BackupRow;
-use crate::features::branches::merge::steps;
-use crate::features::{files, locks};
 use crate::store::audit::{self, Audit};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
+use crate::store::hooks::{self, Epoch, Event, Features};
+use crate::store::key::{self, Key, UserKey};
 use crate::store::overlay::Overlay;
-use crate::store::stored::{self, AtIndex, Cluster, Gap};
+use crate::store::stored::{self, AtIndex, Gap};
+use crate::store::tables::{CLIENTS, CLUSTER, COLLECTIONS, CONF_STATE, NODES, REMOVED_NODES};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::publications;
-use crate::store::{State, apply, collections, deadlines, read, rows, write};
+use crate::store::{State, apply, collections, deadlines, read, write};
 
 /// The distance of an epoch from the last known index, if the clock cannot be used.
 const STEP: Index = 1 << 32;
@@ -88,9 +86,9 @@ impl Tail {
     pub fn add(&mut self, committed: Index, batch: &Batch) -> Result<(), StateError> {
         self.after = Some(committed);
         for row in batch.family(Family::Records).puts.keys() {
-            if let Key::Record { layer, key, .. } = Key::decode(Family::Records, row)? {
-                self.keys.entry(layer).or_default().insert(key);
-            }
+            let (layer, UserKey(key), Reverse(_)) =
+                Key::decode(row).ok_or_else(|| key::invalid(Family::Records, row))?;
+            self.keys.entry(layer).or_default().insert(key);
         }
         Ok(())
     }
@@ -110,23 +108,23 @@ pub fn first_node(last_known: u64) -> NodeId {
 }
 
 /// The writes that begin the epoch. The Raft log of the node must start at its first index.
-pub fn begin(view: &dyn View, new: &NewEpoch) -> Result<Batch, StateError> {
+pub fn begin(
+    view: &dyn View,
+    features: &'static Features,
+    new: &NewEpoch,
+) -> Result<Batch, StateError> {
     let mut batch = Batch::default();
     let mut transaction = Overlay::new(view, &mut batch);
+    for table in features.tables().filter(|table| table.is_deleted_by_takeover()) {
+        table.range().delete_all(view, &mut transaction)?;
+    }
     replace_cluster(view, &mut transaction, new)?;
     replace_nodes(view, &mut transaction, new)?;
-    reassign_packs(view, &mut transaction, new)?;
-    // An alarm concerns the old nodes, and would keep the new one from building snapshots.
-    transaction.delete(&Key::Scrub);
-    match &new.identity {
-        ClusterIdentity::New { administrator, .. } => {
-            leave_original_alone(view, &mut transaction)?;
-            let name = administrator.name.clone();
-            transaction.put(&Key::Client(name), &stored::Client::from(administrator));
-        }
-        ClusterIdentity::TakeOver => cancel_pruning(view, &mut transaction)?,
+    if let ClusterIdentity::New { administrator, .. } = &new.identity {
+        CLIENTS.put(&mut transaction, &administrator.name, &administrator.into());
     }
-    let mut state = State::load(&transaction)?;
+
+    let mut state = State::load(&transaction, features)?;
     perform_first_entry(&mut Transaction::at(&mut state, transaction, new.epoch), new)?;
     Ok(batch)
 }
@@ -136,7 +134,7 @@ fn replace_cluster(
     transaction: &mut Overlay<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
-    let mut row = rows::required::<Cluster>(view, &Key::Cluster)?;
+    let mut row = CLUSTER.read(view)?;
     let applied = read::applied(view)?;
     assert!(new.epoch > applied, "an epoch begins after the state");
     row.gaps.push(Gap { committed: new.tail.after.unwrap_or(applied), applied, epoch: new.epoch });
@@ -144,18 +142,7 @@ fn replace_cluster(
     if let ClusterIdentity::New { cluster, .. } = new.identity {
         row.id = cluster.0;
     }
-    transaction.put(&Key::Cluster, &row);
-    Ok(())
-}
-
-fn delete_all(
-    view: &dyn View,
-    transaction: &mut Overlay<'_>,
-    table: &rows::KeyRange,
-) -> Result<(), StateError> {
-    for row in table.rows(view) {
-        transaction.delete(&Key::decode(Family::Meta, &row?.0)?);
-    }
+    CLUSTER.put(transaction, &(), &row);
     Ok(())
 }
 
@@ -164,69 +151,17 @@ fn replace_nodes(
     transaction: &mut Overlay<'_>,
     new: &NewEpoch,
 ) -> Result<(), StateError> {
-    for table in
-        [rows::nodes().range, rows::priorities().range, rows::pins().range, rows::tokens().range]
-    {
-        delete_all(view, transaction, &table)?;
-    }
     match new.identity {
-        ClusterIdentity::New { .. } => delete_all(view, transaction, &rows::removed_nodes().range)?,
+        ClusterIdentity::New { .. } => REMOVED_NODES.scan().range.delete_all(view, transaction)?,
         ClusterIdentity::TakeOver => {
             for old in read::nodes(view)? {
-                transaction.put(&Key::RemovedNode(old.id), &AtIndex { index: new.epoch });
+                REMOVED_NODES.put(transaction, &old.id, &AtIndex { index: new.epoch });
             }
         }
     }
     let members = ConfState { voters: vec![new.node.id.0], ..ConfState::default() };
-    transaction.put(&Key::ConfState, &stored::ConfState::from(&members));
-    transaction.put(&Key::Node(new.node.id), &stored::Node::from(&new.node));
-    Ok(())
-}
-
-fn reassign_packs(
-    view: &dyn View,
-    transaction: &mut Overlay<'_>,
-    new: &NewEpoch,
-) -> Result<(), StateError> {
-    let leaves_stores = matches!(new.identity, ClusterIdentity::New { keeps_stores: false, .. });
-    let pack_changes = files::storage(view)?.pack_changes;
-    let mut totals = FileStorage { pack_changes, ..FileStorage::default() };
-    for (id, mut row) in files::packs(view, |_, _| true)? {
-        if leaves_stores {
-            row.store.clear();
-        }
-        row.is_corrupt |= new.lost_packs.contains(&id);
-        let is_held = row.store.is_empty() && !row.is_corrupt;
-        row.holders = Vec::from_iter(is_held.then_some(new.node.id.0));
-        row.count_in(&mut totals, 1);
-        transaction.put_message(&Key::Pack(id), &row);
-    }
-    transaction.put_message(&Key::FileStorage, &totals);
-    if leaves_stores {
-        transaction.delete(&Key::FileStores);
-    }
-    Ok(())
-}
-
-/// Clears the prune requests of all backups. The restore point that a prune writes still contains
-/// the prune request. After a restore, that request would delete the newer restore points of the
-/// old cluster.
-fn cancel_pruning(view: &dyn View, transaction: &mut Overlay<'_>) -> Result<(), StateError> {
-    for (url, row) in rows::backups().all(view)? {
-        let row = BackupRow { prune_requested: 0, ..rows::decode_message(row)? };
-        transaction.put_message(&Key::Backup(url), &row);
-    }
-    Ok(())
-}
-
-fn leave_original_alone(view: &dyn View, transaction: &mut Overlay<'_>) -> Result<(), StateError> {
-    delete_all(view, transaction, &rows::token_restrictions())?;
-    delete_all(view, transaction, &rows::access_tokens().range)?;
-    delete_all(view, transaction, &rows::backups().range)?;
-    for (name, row) in rows::remotes().all(view)? {
-        let suspended = Remote { is_suspended: true, ..rows::decode_message(row)? };
-        transaction.put_message(&Key::Remote(name), &suspended);
-    }
+    CONF_STATE.put(transaction, &(), &stored::ConfState::from(&members));
+    NODES.put(transaction, &new.node.id, &stored::Node::from(&new.node));
     Ok(())
 }
 
@@ -237,21 +172,23 @@ fn perform_first_entry(tx: &mut Transaction<'_>, new: &NewEpoch) -> Result<(), S
     tx.state.applied.pass_time(tx.time().monotonic_ms + 1);
     // Cursors and `--overwrite` name collections by their ids.
     tx.state.counters.next_layer = new.epoch;
-    let action = match new.identity {
-        ClusterIdentity::TakeOver => "take over",
-        ClusterIdentity::New { .. } => {
-            // No mirror follows the new cluster, so a lag limit would block its writes forever.
-            tx.state.counters.lag_guards.clear();
-            "found cluster"
-        }
-    };
-    locks::succeed_locks(tx, rows::locks(), tx.state.counters.last_fence)?;
     // See `first_index`.
     let outage_ms = (new.epoch / 1_000).saturating_sub(tx.time().unix_ms);
     deadlines::postpone_clones(tx, outage_ms + CLONE_GRACE_MS)?;
     renew_versions(tx, &new.tail)?;
+
+    let is_new_cluster = matches!(new.identity, ClusterIdentity::New { .. });
+    let epoch = Epoch {
+        node: new.node.id,
+        is_new_cluster,
+        leaves_stores: matches!(new.identity, ClusterIdentity::New { keeps_stores: false, .. }),
+        lost_packs: &new.lost_packs,
+        uncertain_after: new.tail.after,
+    };
+    hooks::announce(tx, Event::EpochBegun(&epoch))?;
     charge_new_versions(tx)?;
-    new.tail.after.map_or(Ok(()), |committed| steps::restart_merges_after(tx, committed))?;
+
+    let action = if is_new_cluster { "found cluster" } else { "take over" };
     audit::audit(tx, Audit::access(action, format!("node {}", new.node.id)))?;
     apply::close(tx, &counters);
     Ok(())
@@ -262,7 +199,7 @@ fn perform_first_entry(tx: &mut Transaction<'_>, new: &NewEpoch) -> Result<(), S
 /// writes, and are left as they are.
 fn renew_versions(tx: &mut Transaction<'_>, tail: &Tail) -> Result<(), StateError> {
     let Some(committed) = tail.after else { return Ok(()) };
-    for (_, entry) in rows::collections(None).all(tx)? {
+    for (_, entry) in COLLECTIONS.scan().all(tx)? {
         let layers = entry.below.iter().map(|below| below.layer).chain([entry.layer]);
         let keys: BTreeSet<&Bytes> =
             layers.filter_map(|layer| tail.keys.get(&layer)).flatten().collect();

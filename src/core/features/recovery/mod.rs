@@ -10,6 +10,7 @@
 //! | know what the lost writes may have changed | `recovery/lost_time.rs` |
 
 pub mod epochs;
+pub(super) mod hooks;
 pub mod lost_time;
 pub(crate) mod notice;
 pub(crate) mod replay;
@@ -17,6 +18,6 @@ mod rivals;
 #[cfg(test)]
 mod tests;
 
-pub use notice::{Announcer, answer_announcement, authority_of, take_over};
+pub use notice::{Announcer, answer_announcement, take_over};
 pub use replay::{Survivor, replay_log};
-pub use rivals::{EPOCHS, RivalWatch, epochs_of_backup, marked_epochs, record_rivals};
+pub use rivals::{RivalWatch, epochs_of_backup};

@@ -18,7 +18,7 @@ use ratoon_model::proto::v1::{
 };
 use ratoon_model::types::{Code, Failure, Index, Keyring, add_new};
 
-use super::rivals::{own_take_over, record_rivals};
+use crate::host::epochs::{own_take_over, record_rivals};
 use crate::host::{Host, Job, JobStep};
 use crate::store::read;
 
@@ -30,15 +30,6 @@ const ANNOUNCED_MS: u64 = 90 * 24 * 3_600_000;
 fn proof(secret: &[u8], epoch: Index) -> blake3::Hash {
     let key = blake3::derive_key("ratoon 2026-12 notice of a take-over", secret);
     blake3::keyed_hash(&key, &epoch.to_be_bytes())
-}
-
-/// Returns what a successor of this cluster needs to know: the keyring, the cluster secret, and the
-/// API addresses.
-pub fn authority_of(host: &Arc<dyn Host>) -> Result<Authority, Failure> {
-    let keyring = host.live().register().keyring.clone();
-    let secret = host.cluster_secret(&keyring)?.to_vec().into();
-    let endpoints = read::nodes(&*host.state()?)?.into_iter().map(|node| node.addresses.api);
-    Ok(Authority { keyring: Some((*keyring).clone()), secret, endpoints: endpoints.collect() })
 }
 
 /// Builds the record of a takeover, which the keyring of the new epoch keeps. `authorities` are the

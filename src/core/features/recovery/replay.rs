@@ -7,6 +7,9 @@ use ratoon_model::types::{Code, Failure, Index, Term};
 use ratoon_raft::logged_entry;
 
 use super::epochs::Tail;
+use crate::store::hooks::Features;
+use crate::store::stored::Applied;
+use crate::store::tables::APPLIED;
 use crate::store::{State, to_committed};
 
 const READ_BYTES: u64 = 4 * MIB as u64;
@@ -25,17 +28,19 @@ pub struct Survivor {
 impl Survivor {
     /// A node that has only its state, because its log cannot be opened.
     pub fn without_log(view: &dyn View) -> Result<Survivor, Failure> {
-        let state = State::load(view)?;
-        let term = state.applied_term();
-        let index = state.applied();
+        let Applied { index, term, .. } = APPLIED.read(view)?;
         Ok(Survivor { term, index, tail: Tail::default(), corruption: None })
     }
 }
 
 /// Applies the whole log to the state. That includes the entries that the node does not know to be
 /// committed: a quorum may have had them, and the leader may have acknowledged them.
-pub fn replay_log(db: &impl StateStorage, log: &impl LogStorage) -> Result<Survivor, Failure> {
-    let mut state = State::load(&*db.view())?;
+pub fn replay_log(
+    db: &impl StateStorage,
+    log: &impl LogStorage,
+    features: &'static Features,
+) -> Result<Survivor, Failure> {
+    let mut state = State::load(&*db.view(), features)?;
     if state.applied() < log.start().index {
         let message = "the log of this node begins after its state";
         return Err(Failure::new(Code::Corrupt, message).hint("use another survivor, or a backup"));

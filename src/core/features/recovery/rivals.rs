@@ -22,46 +22,24 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_model::proto::internal::v1::{RecordRival, TakeOver};
-use ratoon_model::types::{ClusterId, Command, Failure, Index};
+use ratoon_model::types::{ClusterId, Failure, Index};
 
 use crate::features::backups;
 use crate::features::files::{self, state};
+use crate::host::epochs::{EPOCHS, marked_epochs, own_take_over, record_rivals};
 use crate::host::{Host, Job, JobStep, Place};
 use crate::store::read;
 
-/// The directory of the markers of takeovers, beside a cluster's packs in an object store.
-pub const EPOCHS: &str = "epochs";
 /// The pause between two listings is the age of the takeover divided by this. Listings cost money,
 /// and rivals mostly begin during the same outage.
 const AGE_PER_PAUSE: u64 = 1_000;
 const PAUSE_MS_MIN: u64 = 5_000;
 const PAUSE_MS_MAX: u64 = 600_000;
 
-pub(super) fn own_take_over(host: &Arc<dyn Host>) -> TakeOver {
-    host.live().register().keyring.take_over.clone().unwrap_or_default()
-}
-
-/// Records each epoch in `epochs` that is a new rival. The caller must have evidence that these
-/// takeovers have run.
-pub async fn record_rivals(host: &Arc<dyn Host>, epochs: &[Index]) -> Result<(), Failure> {
-    for &epoch in epochs {
-        if own_take_over(host).is_new_rival(epoch) {
-            host.commit(Command::from(RecordRival { epoch })).await?;
-        }
-    }
-    Ok(())
-}
-
 /// Like `EPOCHS`, beside a backup. The URL of a backup does not name the cluster, so another
 /// cluster may use it by mistake.
 pub fn epochs_of_backup(cluster: ClusterId) -> String {
     format!("{EPOCHS}/{cluster}")
-}
-
-/// The epochs of the takeovers that have used a store.
-pub async fn marked_epochs(store: &dyn Objects, directory: &str) -> Result<Vec<Index>, Failure> {
-    Ok(store.list(directory).await?.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
 /// Where the markers are in one store.

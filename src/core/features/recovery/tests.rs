@@ -12,7 +12,9 @@ use ratoon_raft::normal_entry;
 use super::epochs::{self, ClusterIdentity, NewEpoch};
 use super::notice::accept_notice;
 use super::*;
+use crate::FEATURES;
 use crate::features::watches;
+use crate::host::epochs::authority_of;
 use crate::memory::testing::{Cluster, noise, shown_in};
 use crate::store::read::{self, ScanBudget, describe};
 use crate::store::testing::*;
@@ -45,7 +47,7 @@ impl Disk {
     }
 
     fn take_over(self, old: &Cluster) -> Cluster {
-        let survivor = replay_log(&self.db, self.storage.log()).unwrap();
+        let survivor = replay_log(&self.db, self.storage.log(), FEATURES).unwrap();
         let view = self.db.view();
         let now_unix_ms = old.host().now().unix_ms;
         let epoch = epochs::first_index(survivor.index, now_unix_ms);
@@ -62,7 +64,7 @@ impl Disk {
             tail: survivor.tail,
             lost_packs: BTreeSet::new(),
         };
-        self.db.write(&epochs::begin(&*view, &new).unwrap()).unwrap();
+        self.db.write(&epochs::begin(&*view, FEATURES, &new).unwrap()).unwrap();
         let node = old.machine.resume(self.db);
         node.packs.content().extend(old.nodes[0].packs.content().clone());
         old.resumed(node)

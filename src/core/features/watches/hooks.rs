@@ -1,13 +1,22 @@
 //! Ends named watches with their client or namespace, and holds writes back for late mirrors.
 
+use ratoon_model::kv::View;
+
 use super::slots;
-use crate::store::hooks::{Event, Feature, Proposal};
+use crate::conditions::HealthRules;
+use crate::host::Service;
+use crate::store::hooks::{Event, Feature, Holds, Proposal};
+use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
 use crate::store::{RequestError, StateError};
 
 pub struct Hooks;
 
 impl Feature for Hooks {
+    fn tables(&self) -> &'static [&'static dyn AnyTable] {
+        super::tables::ALL
+    }
+
     fn check(&self, tx: &Transaction<'_>, proposal: Proposal<'_>) -> Result<(), RequestError> {
         match proposal {
             Proposal::ChangeRecords(name, layer) => {
@@ -26,7 +35,26 @@ impl Feature for Hooks {
             Event::NamespaceDropped(name, _) => {
                 slots::remove_slots(tx, |namespace, _| namespace == name)
             }
+            // No mirror follows the new cluster, so a lag limit would block its writes forever.
+            Event::EpochBegun(epoch) if epoch.is_new_cluster => {
+                tx.state.counters.lag_guards.clear();
+                Ok(())
+            }
             _ => Ok(()),
         }
+    }
+
+    fn hold(&self, view: &dyn View, holds: &mut Holds) -> Result<(), StateError> {
+        let slots = slots::Slots::load(view)?;
+        if !slots.is_empty() {
+            holds.readers.push(Box::new(slots));
+        }
+        Ok(())
+    }
+}
+
+impl Service for Hooks {
+    fn health_rules(&self) -> Option<&'static dyn HealthRules> {
+        Some(&super::conditions::Rules)
     }
 }

@@ -11,15 +11,17 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::{SLOT_BYTES_DEFAULT, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, SetSlot,
+    Code, CollectionId, CollectionName, CommitTime, Failure, Index, Name, SetSlot,
 };
 
-use crate::features::{mirrors, quotas};
+use crate::features::quotas;
+use crate::features::watches::tables::{MirrorReport, SLOTS, Slot};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::stored::{LagGuard, Layer, MirrorReport, Slot};
+use crate::store::hooks::ChangeReaders;
+use crate::store::stored::{LagGuard, Layer};
+use crate::store::tables::UPSTREAMS;
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, permissions, rows, visibility};
+use crate::store::{catalog, permissions, read};
 
 pub const SLOT_IDLE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 /// Mirrors with a maximum lag. Every write checks all of them.
@@ -30,7 +32,7 @@ pub struct Slots(Vec<(CollectionName, Slot)>);
 
 impl Slots {
     pub fn load(view: &dyn View) -> Result<Slots, StateError> {
-        rows::slots().all(view).map(Slots)
+        SLOTS.scan().all(view).map(Slots)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -54,23 +56,22 @@ impl Slots {
         });
         Ok(slots.collect())
     }
+}
 
-    /// The highest version whose changes may be deleted if the layer's GC horizon is `horizon`.
-    pub fn trim_limit(
+impl ChangeReaders for Slots {
+    fn read_up_to(
         &self,
         view: &dyn View,
-        (id, layer): (LayerId, &Layer),
-        horizon: Index,
+        layer: &Layer,
+        index: Index,
         now: CommitTime,
     ) -> Result<Index, StateError> {
         let slots = self.of(view, layer)?.into_iter().map(|(_, slot)| slot);
         let slots =
             slots.filter(|slot| layer.changes.bytes <= slot.bytes_max && !is_idle(slot, now));
-        let mut index = slots.map(|slot| slot.index).fold(horizon, Index::min);
-        if index < horizon && !quotas::has_room_for_changes(view, layer.collection_id)? {
-            index = horizon;
-        }
-        visibility::visible_up_to(view, id, layer, index)
+        let lowest = slots.map(|slot| slot.index).fold(index, Index::min);
+        let is_kept = lowest < index && quotas::has_room_for_changes(view, layer.collection_id)?;
+        Ok(if is_kept { lowest } else { index })
     }
 }
 
@@ -96,13 +97,15 @@ pub fn list_slots(
 /// The slots that cover a collection.
 pub fn list_slots_of(
     view: &dyn View,
-    namespace: &Name,
-    id: CollectionId,
-    now: CommitTime,
-) -> Result<Vec<v1::NamedWatch>, StateError> {
+    collection: &CollectionName,
+) -> Result<Vec<v1::NamedWatch>, RequestError> {
+    let id = catalog::collection(view, collection)?.collection_id;
+    let now = read::time(view)?;
     let mut slots = Slots::load(view)?.0;
-    slots.retain(|(name, slot)| name.namespace == *namespace && covers(slot.collection_id, id));
-    slots.into_iter().map(|(name, slot)| describe(view, &name.name, slot, now)).collect()
+    slots.retain(|(name, slot)| {
+        name.namespace == collection.namespace && covers(slot.collection_id, id)
+    });
+    slots.into_iter().map(|(name, slot)| Ok(describe(view, &name.name, slot, now)?)).collect()
 }
 
 /// The slots of mirrors in other clusters, the most lagging first.
@@ -127,7 +130,9 @@ fn describe(
 ) -> Result<v1::NamedWatch, StateError> {
     // After a promotion, the slot stays although its mirror no longer replicates.
     let mirror = match (slot.mirror, slot.scope.parse()) {
-        (Some(report), Ok(scope)) if mirrors::accepts_writes(view, &scope)? => {
+        (Some(report), Ok(scope))
+            if !UPSTREAMS.get(view, &scope)?.is_some_and(|it| it.is_read_only) =>
+        {
             Some(report.describe(slot.set_at.monotonic_ms, now.monotonic_ms))
         }
         _ => None,
@@ -212,7 +217,7 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
         guards.push(LagGuard { namespace, slot, collection_id, until_ms });
     }
 
-    tx.put(&Key::Slot(name), &slot);
+    SLOTS.put(tx, &name, &slot);
     Ok(if slot.needs_content { 0 } else { slot.index })
 }
 
@@ -257,7 +262,7 @@ pub fn drop_slot(tx: &mut Transaction<'_>, name: CollectionName) -> Result<(), R
 
 /// Returns the slot with this name, if it exists. Fails if the client may not change it.
 fn own_slot(tx: &Transaction<'_>, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
-    let slot = tx.find::<Slot>(&Key::Slot(name.clone()))?;
+    let slot = SLOTS.get(tx, &name)?;
     if let Some(slot) = &slot
         && !slot.client.is_empty()
     {
@@ -278,7 +283,7 @@ pub fn remove_slots(
 
 pub fn remove_slot(tx: &mut Transaction<'_>, name: CollectionName) {
     remove_lag_guard(tx, &name);
-    tx.delete(&Key::Slot(name));
+    SLOTS.delete(tx, &name);
 }
 
 fn remove_lag_guard(tx: &mut Transaction<'_>, CollectionName { namespace, name }: &CollectionName) {
@@ -295,7 +300,7 @@ pub fn mark_lost_slots(
     let slots = Slots::load(tx)?;
     for (name, slot) in slots.of(tx, layer)? {
         if slot.index.max(slot.lost_to) < lost_to {
-            tx.put(&Key::Slot(name.clone()), &Slot { lost_to, ..slot.clone() });
+            SLOTS.put(tx, &name, &Slot { lost_to, ..slot.clone() });
         }
     }
     Ok(())

@@ -32,9 +32,10 @@ use crate::store::read::read_view::{
 use crate::store::stored::{
     CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
 };
+use crate::store::tables::{COLLECTIONS, DROPPED};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::{Published, adoption, publications, require_idle, times};
-use crate::store::{namesakes, protection, rows};
+use crate::store::{namesakes, protection};
 
 /// Clones that the error message lists if a collection cannot be dropped because of them.
 const DEPENDANTS_LISTED_MAX: usize = 20;
@@ -132,11 +133,11 @@ fn sources(
 ) -> Result<Vec<Source>, RequestError> {
     let mut ids = BTreeSet::new();
     let within = if is_now { Some(namespace) } else { None };
-    for row in rows::collections(within).rows(tx) {
+    for row in COLLECTIONS.in_namespace(within).rows(tx) {
         ids.insert(row?.1.collection_id);
     }
     if !is_now {
-        for row in rows::dropped(None).rows(tx) {
+        for row in DROPPED.scan().rows(tx) {
             let ((_, id), _) = row?;
             ids.insert(id);
         }

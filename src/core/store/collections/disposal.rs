@@ -4,7 +4,6 @@
 //! entry of the purge also deletes its rows if they are few, so that garbage collection need not
 //! keep up with a test suite.
 
-use crate::store::hooks::{self, Event};
 use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
 use ratoon_model::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Scope};
 
@@ -13,11 +12,13 @@ use super::drop_namespace;
 use super::log::log_drops;
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Expiring, Key, RetainedBy};
+use crate::store::hooks::{self, Event};
+use crate::store::key::{Expiring, RetainedBy};
 use crate::store::read::merge_iterator::ScanBudget;
-use crate::store::stored::{CollectionEvent, Layer};
+use crate::store::stored::CollectionEvent;
+use crate::store::tables::{COLLECTIONS, EVENTS, LAYERS, RETENTIONS};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, gc, rows};
+use crate::store::{catalog, gc};
 
 /// The age until which a clone without a TTL counts as disposable.
 const YOUNG_MS: u64 = 24 * 3_600_000;
@@ -46,7 +47,7 @@ pub fn drop_namespace_recursively(
     name: &Name,
     disposal: Disposal,
 ) -> Result<(), RequestError> {
-    let listed = rows::collections(Some(name)).rows(tx);
+    let listed = COLLECTIONS.with_prefix(name).rows(tx);
     let listed: Vec<_> = listed.take(CLONES_PER_COMMAND_MAX + 1).collect::<Result<_, _>>()?;
     if listed.len() > CLONES_PER_COMMAND_MAX {
         let message = format!("{name} has more than {CLONES_PER_COMMAND_MAX} collections");
@@ -80,9 +81,9 @@ pub(super) fn dispose_of(
     // A clone has a higher id than its source, which it retains until it is gone.
     dropped.sort_unstable();
     for collection_id in dropped.into_iter().rev() {
-        let key = Key::Event { index: tx.index(), collection_id };
-        let event: CollectionEvent = rows::required(tx, &key)?;
-        tx.put(&key, &CollectionEvent { is_purged: true, ..event });
+        let key = (tx.index(), collection_id);
+        let event = EVENTS.require(tx, &key)?;
+        EVENTS.put(tx, &key, &CollectionEvent { is_purged: true, ..event });
         purge_dropped(tx, collection_id, &mut budget)?;
     }
     Ok(())
@@ -95,7 +96,7 @@ fn purge_dropped(
 ) -> Result<(), RequestError> {
     // Tags keep the earlier layers of a collection until its last layer is gone.
     for layer_id in catalog::layers_of(tx, id)?.into_iter().rev() {
-        let Some(mut layer) = tx.find::<Layer>(&Key::Layer(layer_id))? else { continue };
+        let Some(mut layer) = LAYERS.get(tx, &layer_id)? else { continue };
         if layer.is_being_removed() {
             continue;
         }
@@ -105,7 +106,7 @@ fn purge_dropped(
         }
         layer.settings.history_ms = 0;
         layer.gc_horizon = tx.commit();
-        tx.put(&Key::Layer(layer_id), &layer);
+        LAYERS.put(tx, &layer_id, &layer);
         gc::remove_if_small(tx, layer_id, &layer, budget)?;
     }
     Ok(())
@@ -119,9 +120,9 @@ fn evict_siblings(
     budget: &mut ScanBudget,
 ) -> Result<(), RequestError> {
     // An earlier eviction of this entry may have removed it.
-    let Some(first) = tx.find::<Layer>(&Key::Layer(id))? else { return Ok(()) };
+    let Some(first) = LAYERS.get(tx, &id)? else { return Ok(()) };
     for below in first.below {
-        let source = tx.find::<Layer>(&Key::Layer(below.layer))?;
+        let source = LAYERS.get(tx, &below.layer)?;
         if source.is_some_and(|source| source.retentions >= CROWDED_RETENTIONS) {
             for clone in oldest_dropped_clones(tx, below.layer)? {
                 purge_dropped(tx, clone, budget)?;
@@ -136,7 +137,7 @@ fn oldest_dropped_clones(
     source: LayerId,
 ) -> Result<Vec<CollectionId>, StateError> {
     let mut found = Vec::new();
-    for row in rows::retentions(source).rows(tx) {
+    for row in RETENTIONS.of(&source).rows(tx) {
         let ((_, RetainedBy::Layer(clone)), _) = row? else { continue };
         let clone = tx.layer(clone)?;
         let is_restorable = clone.closed_at.is_some() && !clone.is_out_of_history();

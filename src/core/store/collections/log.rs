@@ -5,8 +5,10 @@
 //! replaced records retains both for the collection's `undo_ms`. A deletion or a drop retains nothing,
 //! so it can be reverted as long as the history lasts.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use prost::Message;
 use ratoon_model::proto::internal::v1::{LayerAt, LogRow};
 use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
@@ -17,10 +19,10 @@ use super::retention::{release, retain_readable};
 use crate::store::commits::last_of_age;
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::StateError;
-use crate::store::key::{Expiring, Key, RetainedBy};
+use crate::store::key::{Expiring, RetainedBy};
 use crate::store::read::read_view::ReadView;
-use crate::store::rows;
 use crate::store::stored::{Commit, Layer};
+use crate::store::tables::LOG;
 use crate::store::transaction::Transaction;
 
 /// The entries beyond the history among which each new entry looks for outdated deletions.
@@ -70,7 +72,7 @@ pub fn log_row(
     tx: &Transaction<'_>,
     collection_id: CollectionId,
 ) -> Result<Option<LogRow>, StateError> {
-    rows::message(tx, &Key::Log { collection_id, index: tx.index() })
+    LOG.get(tx, &(collection_id, Reverse(tx.index())))
 }
 
 pub fn amend_log(
@@ -81,7 +83,7 @@ pub fn amend_log(
     let row = log_row(tx, collection_id)?;
     let mut row = row.ok_or_else(|| StateError::corrupt("a change is not logged"))?;
     amend(&mut row);
-    tx.put_message(&Key::Log { collection_id, index: tx.index() }, &row);
+    LOG.put(tx, &(collection_id, Reverse(tx.index())), &row);
     Ok(())
 }
 
@@ -117,7 +119,7 @@ pub fn append_to_log(
     let sequence = make_room_in_log(tx, collection_id, entry.kind())?;
     let entry = Some(LogEntry { index, unix_ms, undo_index, ..entry });
     let row = LogRow { entry, sequence, retained, ..LogRow::default() };
-    tx.put_message(&Key::Log { collection_id, index }, &row);
+    LOG.put(tx, &(collection_id, Reverse(index)), &row);
     Ok(())
 }
 
@@ -128,15 +130,15 @@ fn make_room_in_log(
     collection_id: CollectionId,
     kind: Kind,
 ) -> Result<u64, StateError> {
-    let log = rows::log(collection_id);
+    let log = LOG.of(&collection_id);
     let Some((_, newest)) = log.first(tx)? else { return Ok(0) };
-    let stored = rows::decode_message::<LogRow>(newest)?.sequence + 1;
+    let stored = newest.sequence + 1;
     let count = stored.saturating_sub(prune_deletions(tx, collection_id)?);
     if count < LOG_ENTRIES_MAX {
         return Ok(count);
     }
 
-    let oldest = log.last(tx)?.map(|(index, _)| index);
+    let oldest = log.last(tx)?.map(|(Reverse(index), _)| index);
     let import = if kind == Kind::Import { oldest_import(tx, collection_id)? } else { None };
     import.or(oldest).map_or(Ok(()), |index| remove_from_log(tx, collection_id, index))?;
     Ok(count - 1)
@@ -151,14 +153,14 @@ fn prune_deletions(
     let history_ms = tx.layer(tx.descriptor(collection_id)?.layer)?.settings.history_ms;
     let horizon = last_of_age(tx, tx.time(), history_ms)?;
     let Some(Commit { index, .. }) = horizon else { return Ok(0) };
-    let past = rows::log(collection_id).starting_at(&Key::Log { collection_id, index });
+    let past = LOG.of(&collection_id).starting_at(&Reverse(index));
     let past = past.rows(tx).take(PRUNED_ENTRIES_MAX);
 
     let mut pruned = 0;
-    for (index, row) in past.collect::<Result<Vec<_>, _>>()? {
-        let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
+    for (Reverse(index), row) in past.collect::<Result<Vec<_>, _>>()? {
+        let entry = row.entry.unwrap_or_default();
         if entry.kind() == Kind::Delete {
-            tx.delete(&Key::Log { collection_id, index });
+            LOG.delete(tx, &(collection_id, Reverse(index)));
             pruned += 1;
         }
     }
@@ -169,16 +171,13 @@ fn oldest_import(
     tx: &Transaction<'_>,
     collection_id: CollectionId,
 ) -> Result<Option<Index>, StateError> {
-    let mut log = rows::log(collection_id);
-    while let Some((index, row)) = log.last(tx)? {
-        tx.work_bytes.add(row.0.len());
-        if rows::decode_message::<LogRow>(row)?
-            .entry
-            .is_some_and(|entry| entry.kind() == Kind::Import)
-        {
+    let mut log = LOG.of(&collection_id);
+    while let Some((Reverse(index), row)) = log.last(tx)? {
+        tx.work_bytes.add(row.encoded_len());
+        if row.entry.is_some_and(|entry| entry.kind() == Kind::Import) {
             return Ok(Some(index));
         }
-        log = log.up_to(&Key::Log { collection_id, index: index + 1 });
+        log = log.up_to(&Reverse(index + 1));
     }
     Ok(None)
 }
@@ -189,14 +188,14 @@ fn remove_from_log(
     index: Index,
 ) -> Result<(), StateError> {
     end_undo(tx, collection_id, index)?;
-    tx.delete(&Key::Log { collection_id, index });
+    LOG.delete(tx, &(collection_id, Reverse(index)));
     Ok(())
 }
 
 /// Deletes the commit history of a collection whose last layer is being removed.
 pub fn clear_log(tx: &mut Transaction<'_>, collection_id: CollectionId) -> Result<(), StateError> {
-    let all = rows::log(collection_id).all(tx)?;
-    all.into_iter().try_for_each(|(index, _)| remove_from_log(tx, collection_id, index))
+    let all = LOG.of(&collection_id).all(tx)?;
+    all.into_iter().try_for_each(|(Reverse(index), _)| remove_from_log(tx, collection_id, index))
 }
 
 /// Releases the content that an entry of the commit history retains. The entry itself stays.
@@ -206,15 +205,15 @@ pub fn end_undo(
     index: Index,
 ) -> Result<(), StateError> {
     deadlines::set_deadline(tx, Expiring::Undo(collection_id, index), None)?;
-    let key = Key::Log { collection_id, index };
-    let Some(mut row) = rows::message::<LogRow>(tx, &key)? else {
+    let key = (collection_id, Reverse(index));
+    let Some(mut row) = LOG.get(tx, &key)? else {
         return Ok(());
     };
     for side in std::mem::take(&mut row.retained) {
         release(tx, side.layer, side.index, RetainedBy::Log(index))?;
     }
     row.entry.get_or_insert_default().undo_index = None;
-    tx.put_message(&key, &row);
+    LOG.put(tx, &key, &row);
     Ok(())
 }
 
@@ -226,10 +225,10 @@ pub(super) fn shorten_undo(
     undo_ms: u64,
 ) -> Result<(), StateError> {
     let now = tx.time();
-    for (index, row) in rows::log(collection_id).all(tx)? {
+    for (Reverse(index), row) in LOG.of(&collection_id).all(tx)? {
         let owner = Expiring::Undo(collection_id, index);
         let Some(end) = deadline_of(tx, &owner)? else { continue };
-        let entry = rows::decode_message::<LogRow>(row)?.entry.unwrap_or_default();
+        let entry = row.entry.unwrap_or_default();
         let end_unix_ms = entry.unix_ms + undo_ms;
         if end_unix_ms < end.unix_at(now) {
             deadlines::set_deadline(tx, owner, Some(end_unix_ms.saturating_sub(now.unix_ms)))?;

@@ -10,7 +10,6 @@
 //! A pass of garbage collection removes the copies of an unfinished materialization. If it was
 //! cancelled, nothing remains of it. Otherwise it starts over.
 
-use crate::store::hooks::{self, Proposal};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -22,17 +21,20 @@ use ratoon_model::types::{
 
 use super::retention::release;
 use super::{estimate, put_layer};
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::{ExpiryKey, upkeep};
-use crate::store::key::{Key, RetainedBy, version_row, versions_of};
+use crate::store::hooks::{self, Proposal};
+use crate::store::key::{RetainedBy, version_row, versions_of};
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::store::sizes::{type_charge, with_overhead};
 use crate::store::stored::{self, CollectionEntry, Copies, Layer, LayerRef, Record as Row};
+use crate::store::table::Writer;
+use crate::store::tables::{LAYERS, RETENTIONS};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::adoption;
 use crate::store::write::earliest;
-use crate::store::{catalog, rows};
 
 /// Starts or cancels a materialization.
 pub fn materialize(
@@ -76,7 +78,7 @@ pub(super) fn want_copies(
         return Ok(false);
     }
     layer.copies.wanted = wanted;
-    tx.put(&Key::Layer(id), &layer);
+    LAYERS.put(tx, &id, &layer);
     Ok(true)
 }
 
@@ -150,7 +152,7 @@ fn copy_range(
             content_type: original.content_type,
             value: original.value,
         };
-        let chunks = rows::references(&copy)?;
+        let chunks = copy.references()?;
         let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
         copies.push((row, stored::encode_record(copy, stamp), chunks));
         if let Some(deadline) = original.expires {
@@ -179,13 +181,13 @@ fn copy_range(
     }
     layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
 
-    tx.put(&Key::Layer(step.layer), &layer);
+    LAYERS.put(tx, &step.layer, &layer);
     Ok(())
 }
 
 /// The layer, if records may be copied into it now.
 fn copying_layer(tx: &Transaction<'_>, id: LayerId) -> Result<Option<Layer>, StateError> {
-    let layer = tx.find::<Layer>(&Key::Layer(id))?;
+    let layer = LAYERS.get(tx, &id)?;
     Ok(layer.filter(|layer| layer.is_copying() && layer.pass.is_none()))
 }
 
@@ -195,7 +197,7 @@ pub fn end_copy(tx: &mut Transaction<'_>, id: LayerId, proved: bool) -> Result<(
     let Some(mut layer) = copying_layer(tx, id)? else { return Ok(()) };
     if !proved {
         layer.copies.wanted = false;
-        tx.put(&Key::Layer(id), &layer);
+        LAYERS.put(tx, &id, &layer);
         return Ok(());
     }
     if layer.copies.next_key.is_some() {
@@ -218,7 +220,7 @@ pub fn end_copy(tx: &mut Transaction<'_>, id: LayerId, proved: bool) -> Result<(
 /// copies instead. The entry that does this must also complete the materialization. Otherwise a
 /// pass of garbage collection could remove copies that a clone already reads.
 fn shorten_clones(tx: &mut Transaction<'_>, id: LayerId) -> Result<(), StateError> {
-    for ((_, owner), _) in rows::retentions(id).all(tx)? {
+    for ((_, owner), _) in RETENTIONS.of(&id).all(tx)? {
         let RetainedBy::Layer(clone) = owner else { continue };
         let mut row = tx.layer(clone)?;
         let position = row.below.iter().position(|below| below.layer == id);

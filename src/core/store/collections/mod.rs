@@ -15,6 +15,8 @@ pub(crate) mod materialize;
 pub(crate) mod retention;
 pub(crate) mod temporary_tags;
 
+use std::cmp::Reverse;
+
 use ratoon_api::limits::{EVENTS_MAX, KIB};
 use ratoon_model::limits::{
     COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
@@ -29,7 +31,7 @@ use ratoon_model::types::{
 use self::log::{append_to_log, log_entry, shorten_undo};
 use super::audit::shown_range;
 use super::error::{RequestError, StateError};
-use super::key::{Expiring, Key};
+use super::key::Expiring;
 use super::read::range_deletions::RangeDeletion;
 use super::stored::{
     AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Copies, Counts, Descriptor,
@@ -37,8 +39,10 @@ use super::stored::{
 };
 use super::transaction::Transaction;
 use super::visibility::{require_idle, times};
-use super::{catalog, change_log, deadlines, protection, rows, write};
+use super::{catalog, change_log, deadlines, protection, write};
 use crate::store::hooks::{self, Event, Proposal};
+use crate::store::key::UserKey;
+use crate::store::tables::{COLLECTIONS, DESCRIPTORS, DROPPED, EVENTS, LAYERS, NAMESPACES, RANGES};
 
 pub use disposal::Disposal;
 pub use log::count_all;
@@ -59,8 +63,7 @@ fn add_namespace(
     name: &Name,
     source: Option<SourceNamespace>,
 ) -> Result<(), RequestError> {
-    let key = Key::Namespace(name.clone());
-    if tx.find::<Namespace>(&key)?.is_some() {
+    if NAMESPACES.get(tx, &name)?.is_some() {
         let message = format!("namespace {name} exists already");
         return Err(Failure::new(Code::AlreadyExists, message).into());
     }
@@ -70,20 +73,20 @@ fn add_namespace(
     let created_index = tx.index();
     let created_unix_ms = tx.time().unix_ms;
     let row = Namespace { created_index, created_unix_ms, source, ..Namespace::default() };
-    tx.put(&key, &row);
+    NAMESPACES.put(tx, &name, &row);
     tx.state.counters.namespaces += 1;
     Ok(())
 }
 
 pub fn drop_namespace(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
     let row = catalog::require_namespace(tx, name)?;
-    if rows::collections(Some(name)).first(tx)?.is_some() {
+    if COLLECTIONS.with_prefix(name).first(tx)?.is_some() {
         let message = format!("namespace {name} has collections");
         return Err(Failure::new(Code::NamespaceNotEmpty, message).into());
     }
     hooks::check(tx, Proposal::CloseNamespace(name))?;
 
-    tx.delete(&Key::Namespace(name.clone()));
+    NAMESPACES.delete(tx, &name);
     deadlines::set_deadline(tx, Expiring::Namespace(name.clone()), None)?;
     decrement("namespaces", &mut tx.state.counters.namespaces)?;
     Ok(hooks::announce(tx, Event::NamespaceDropped(name, &row))?)
@@ -126,7 +129,7 @@ pub fn configure_collection(
     }
     put_event(tx, collection_id, catalog::placement(tx, collection_id)?)?;
     row.settings = updated_settings(row.settings, change);
-    tx.put(&Key::Layer(layer), &row);
+    LAYERS.put(tx, &layer, &row);
     if let Some(undo_ms) = undo_ms {
         shorten_undo(tx, collection_id, undo_ms)?;
     }
@@ -134,10 +137,10 @@ pub fn configure_collection(
     // Truncated content is kept as long as the rest of the history.
     for older in catalog::layers_of(tx, collection_id)? {
         if older != layer
-            && let Some(mut row) = tx.find::<Layer>(&Key::Layer(older))?
+            && let Some(mut row) = LAYERS.get(tx, &older)?
         {
             row.settings.history_ms = history_ms;
-            tx.put(&Key::Layer(older), &row);
+            LAYERS.put(tx, &older, &row);
         }
     }
     Ok(())
@@ -168,7 +171,7 @@ pub fn move_collection(
     entry: &CollectionEntry,
 ) -> Result<(), StateError> {
     hooks::announce(tx, Event::CollectionMoved { from, to: Some(to) })?;
-    tx.delete(&Key::Collection(from.clone()));
+    COLLECTIONS.delete(tx, &from);
     mark_rearranged(tx, from)?;
     put_name(tx, to, entry)?;
     // A clone that takes the place of its source must not expire later.
@@ -186,7 +189,7 @@ pub fn put_name(
         name: to.name.to_string(),
         ..tx.descriptor(entry.collection_id)?
     };
-    tx.put(&Key::Collection(to.clone()), entry);
+    COLLECTIONS.put(tx, &to, entry);
     times::put_arrival(tx, entry.layer)?;
     mark_rearranged(tx, to)?;
     put_descriptor(tx, entry.collection_id, &descriptor)
@@ -195,9 +198,8 @@ pub fn put_name(
 /// Records that the current names in its namespace no longer tell which collections it had at
 /// an earlier revision.
 fn mark_rearranged(tx: &mut Transaction<'_>, name: &CollectionName) -> Result<(), StateError> {
-    let key = Key::Namespace(name.namespace.clone());
-    if let Some(row) = tx.find::<Namespace>(&key)? {
-        tx.put(&key, &Namespace { rearranged_index: tx.index(), ..row });
+    if let Some(row) = NAMESPACES.get(tx, &name.namespace)? {
+        NAMESPACES.put(tx, &name.namespace, &Namespace { rearranged_index: tx.index(), ..row });
     }
     Ok(())
 }
@@ -211,11 +213,11 @@ pub fn drop_one(
     let CollectionEntry { collection_id, layer, .. } = entry;
     let descriptor = tx.descriptor(collection_id)?;
     let index = tx.index();
-    tx.delete(&Key::Collection(name.clone()));
+    COLLECTIONS.delete(tx, &name);
     mark_rearranged(tx, name)?;
     put_descriptor(tx, collection_id, &Descriptor { dropped: true, ..descriptor })?;
-    let dropped = Key::Dropped { name: name.clone(), collection_id };
-    tx.put(&dropped, &AtIndex { index });
+    let dropped = (name.clone(), collection_id);
+    DROPPED.put(tx, &dropped, &AtIndex { index });
     close_layer(tx, layer)?;
     hooks::announce(tx, Event::CollectionMoved { from: name, to: None })?;
     deadlines::set_deadline(tx, Expiring::Collection(collection_id), None)?;
@@ -236,10 +238,10 @@ pub fn undrop(
 
     let dropped = tx.descriptor(id)?;
     let last_name = catalog::name_in(&dropped)?;
-    tx.delete(&Key::Dropped { name: last_name, collection_id: id });
+    DROPPED.delete(tx, &(last_name, id));
     times::put_arrival(tx, layer_id)?;
     mark_rearranged(tx, name)?;
-    tx.put(&Key::Layer(layer_id), &layer);
+    LAYERS.put(tx, &layer_id, &layer);
     put_entry(tx, name, layer_id, &layer);
     let descriptor = Descriptor { name: name.name.to_string(), dropped: false, ..dropped };
     put_descriptor(tx, id, &descriptor)?;
@@ -266,7 +268,7 @@ pub fn close_layer(tx: &mut Transaction<'_>, id: LayerId) -> Result<(), StateErr
     layer.closed_at = Some(tx.index());
     let stored = &mut layer.stored;
     stored.superseded = stored.versions.saturating_sub(stored.retained);
-    tx.put(&Key::Layer(id), &layer);
+    LAYERS.put(tx, &id, &layer);
     Ok(())
 }
 
@@ -302,7 +304,7 @@ fn truncate(
     let id = new_id(tx)?;
     let new = new_layer(tx, collection_id, settings);
     close_layer(tx, old_id)?;
-    tx.put(&Key::Layer(id), &new);
+    LAYERS.put(tx, &id, &new);
     put_entry(tx, name, id, &new);
     put_descriptor(tx, collection_id, &Descriptor { layer: id, ..descriptor })
 }
@@ -316,8 +318,8 @@ fn add_range_deletion(
     require_room_for_range(tx, layer, &row, range)?;
     let index = tx.index();
     let end = (!range.end.is_empty()).then(|| range.end.to_vec());
-    let key = Key::Range { layer, start: range.start.clone(), index };
-    tx.put(&key, &RangeEnd { key: end.clone() });
+    let key = (layer, UserKey(range.start.clone()), Reverse(index));
+    RANGES.put(tx, &key, &RangeEnd { key: end.clone() });
     change_log::log_change(tx, layer, &mut row, &range.start, Change::DeleteRange { end });
     let stored = &mut row.stored;
     stored.ranges += 1;
@@ -327,7 +329,7 @@ fn add_range_deletion(
     // The number of versions in the range is unknown. This estimate makes a pass likely.
     stored.superseded += 1 + stored.versions / 4;
     row.counts.inexact = true;
-    tx.put(&Key::Layer(layer), &row);
+    LAYERS.put(tx, &layer, &row);
     put_entry(tx, &range.collection, layer, &row);
     Ok(())
 }
@@ -358,7 +360,7 @@ fn require_room_for_range(
 /// Fails if the collection exists, or its namespace does not.
 pub fn require_free(tx: &Transaction<'_>, name: &CollectionName) -> Result<(), RequestError> {
     catalog::require_namespace(tx, &name.namespace)?;
-    if tx.find::<CollectionEntry>(&Key::Collection(name.clone()))?.is_some() {
+    if COLLECTIONS.get(tx, &name)?.is_some() {
         let message = format!("collection {name} exists already");
         return Err(Failure::new(Code::AlreadyExists, message).into());
     }
@@ -403,7 +405,7 @@ pub fn put_collection(
     layer: &Layer,
     origin: Option<Origin>,
 ) -> Result<(), StateError> {
-    tx.put(&Key::Layer(id), layer);
+    LAYERS.put(tx, &id, layer);
     put_entry(tx, name, id, layer);
     let descriptor = Descriptor {
         namespace: name.namespace.to_string(),
@@ -420,7 +422,7 @@ pub fn put_collection(
 
 /// Writes a layer's row, and the copy of some of its fields in the row of the live collection.
 pub fn put_layer(tx: &mut Transaction<'_>, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-    tx.put(&Key::Layer(id), layer);
+    LAYERS.put(tx, &id, layer);
     if layer.closed_at.is_none()
         && let Some(name) = catalog::current_name(tx, layer.collection_id)?
     {
@@ -438,7 +440,7 @@ fn put_entry(tx: &mut Transaction<'_>, name: &CollectionName, id: LayerId, layer
         watermark: layer.frozen.map(|frozen| frozen.watermark),
         staged: layer.staging.map(|staging| staging.version),
     };
-    tx.put(&Key::Collection(name.clone()), &entry);
+    COLLECTIONS.put(tx, &name, &entry);
 }
 
 fn put_descriptor(
@@ -448,7 +450,7 @@ fn put_descriptor(
 ) -> Result<(), StateError> {
     let index = tx.index();
     let before = catalog::placement(tx, collection_id)?;
-    tx.put(&Key::Descriptor { collection_id, index }, descriptor);
+    DESCRIPTORS.put(tx, &(collection_id, Reverse(index)), descriptor);
     put_event(tx, collection_id, before)
 }
 
@@ -458,17 +460,17 @@ pub fn put_event(
     collection_id: CollectionId,
     before: Option<Placement>,
 ) -> Result<(), StateError> {
-    let key = Key::Event { index: tx.index(), collection_id };
+    let key = (tx.index(), collection_id);
     let counters = &mut tx.state.counters;
-    if rows::find::<CollectionEvent>(&tx.rows, &key)?.is_none() {
+    if EVENTS.get(&tx.rows, &key)?.is_none() {
         counters.events += 1;
     }
-    let oldest = Key::Event { index: counters.events_trimmed_to, collection_id: 0 };
+    let oldest = (counters.events_trimmed_to, 0);
     if counters.events > EVENTS_MAX
         && let Some(((index, collection_id), _)) =
-            rows::events().starting_at(&oldest).first(&tx.rows)?
+            EVENTS.scan().starting_at(&oldest).first(&tx.rows)?
     {
-        tx.rows.delete(&Key::Event { index, collection_id });
+        EVENTS.delete(&mut tx.rows, &(index, collection_id));
         counters.events = EVENTS_MAX;
         counters.events_trimmed_to = index;
     }
@@ -477,7 +479,7 @@ pub fn put_event(
     let is_empty = layer.is_some_and(|layer| {
         layer.below.is_empty() && layer.stored.first_write == 0 && layer.changes.trimmed_to == 0
     });
-    tx.put(&key, &CollectionEvent { before, after, is_empty, is_purged: false });
+    EVENTS.put(tx, &key, &CollectionEvent { before, after, is_empty, is_purged: false });
     Ok(())
 }
 

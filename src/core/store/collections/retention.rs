@@ -19,13 +19,14 @@ use super::{decrement, temporary_tags};
 use crate::store::catalog::{self, below_gc_horizon};
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Expiring, Key, RetainedBy};
+use crate::store::key::{Expiring, RetainedBy};
+use crate::store::permissions;
 use crate::store::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
-use crate::store::stored::{Commit, Layer, Retention, Tag};
+use crate::store::stored::{Commit, Retention, Tag};
+use crate::store::tables::{LAYERS, RETENTIONS, TAGS};
 use crate::store::transaction::Transaction;
-use crate::store::{permissions, rows};
 
 /// The work of tagging one collection, without the note.
 const TAG_COST_BYTES: usize = 4 * KIB;
@@ -39,7 +40,7 @@ pub fn retain(
     name: &CollectionName,
 ) -> Result<CommitTime, RequestError> {
     let row = tx.layer(layer)?;
-    let known = rows::retentions_at(layer, index).first(tx)?;
+    let known = RETENTIONS.with_prefix(&(layer, index)).first(tx)?;
     let time = match known {
         Some((_, known)) => known.time,
         None if index == tx.index() => tx.time(),
@@ -72,9 +73,9 @@ pub fn retain_readable(
     if is_counted(&owner) {
         let mut row = tx.layer(layer)?;
         row.retentions += 1;
-        tx.put(&Key::Layer(layer), &row);
+        LAYERS.put(tx, &layer, &row);
     }
-    tx.put(&Key::Retention { layer, index, owner }, &Retention { time });
+    RETENTIONS.put(tx, &(layer, index, owner), &Retention { time });
     Ok(())
 }
 
@@ -87,8 +88,8 @@ pub fn release(
     owner: RetainedBy,
 ) -> Result<(), StateError> {
     let was_counted = is_counted(&owner);
-    tx.delete(&Key::Retention { layer, index, owner });
-    let Some(mut row) = tx.find::<Layer>(&Key::Layer(layer))? else { return Ok(()) };
+    RETENTIONS.delete(tx, &(layer, index, owner));
+    let Some(mut row) = LAYERS.get(tx, &layer)? else { return Ok(()) };
     if was_counted {
         decrement("retention references", &mut row.retentions)?;
     }
@@ -100,7 +101,7 @@ pub fn release(
             pass.deferred += std::mem::take(&mut pass.retained);
         }
     }
-    tx.put(&Key::Layer(layer), &row);
+    LAYERS.put(tx, &layer, &row);
     Ok(())
 }
 
@@ -161,10 +162,10 @@ fn tag_collection(
     ttl_ms: Option<u64>,
 ) -> Result<Tag, RequestError> {
     let (collection_id, read_view) = own_revision(tx, collection, revision)?;
-    let key = Key::Tag { collection_id, name: tag.clone() };
+    let key = (collection_id, tag.clone());
     let expiring = Expiring::Tag(collection_id, tag.clone());
 
-    if let Some(known) = tx.find::<Tag>(&key)? {
+    if let Some(known) = TAGS.get(tx, &key)? {
         let Tag { at, namespace_index, .. } = known;
         let has_ttl = deadline_of(tx, &expiring)?.is_some();
         let is_repeated = at.index == read_view.index
@@ -185,7 +186,7 @@ fn tag_collection(
     let owner = RetainedBy::Tag { collection_id, name: tag.clone() };
     let (layer, at) = retain_read_view(tx, &read_view, owner, collection)?;
     let row = Tag { at, layer, ..row };
-    tx.put(&key, &row);
+    TAGS.put(tx, &key, &row);
     deadlines::set_deadline(tx, expiring, ttl_ms)?;
     Ok(row)
 }
@@ -216,9 +217,9 @@ pub fn remove_tag(
     collection_id: CollectionId,
     tag: &Name,
 ) -> Result<(), StateError> {
-    let key = Key::Tag { collection_id, name: tag.clone() };
-    let row: Tag = rows::required(tx, &key)?;
-    tx.delete(&key);
+    let key = (collection_id, tag.clone());
+    let row = TAGS.require(tx, &key)?;
+    TAGS.delete(tx, &key);
     deadlines::set_deadline(tx, Expiring::Tag(collection_id, tag.clone()), None)?;
     release(tx, row.layer, row.at.index, RetainedBy::Tag { collection_id, name: tag.clone() })
 }

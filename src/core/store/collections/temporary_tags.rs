@@ -6,12 +6,13 @@ use ratoon_model::limits::{RANGES_PER_LAYER_MAX, TEMPORARY_TAGS_OF_CLIENT_MAX};
 use ratoon_model::types::{Code, CollectionId, Failure, Name};
 
 use super::retention;
-use crate::features::quotas;
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
+use crate::store::hooks::{Features, Shortage};
+use crate::store::key::Expiring;
 use crate::store::stored::Tag;
+use crate::store::tables::{DEADLINES, TAGS};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, rows};
 
 /// The work of reading one temporary tag.
 const TAG_COST_BYTES: u64 = 256;
@@ -24,7 +25,11 @@ pub struct TemporaryTag {
 
 /// The temporary tags that expire early, because writers will soon need what they retain: the space
 /// of old versions in a quota or, with `lacks_space`, on a disk; or the places of range deletions.
-pub fn yielding_tags(view: &dyn View, lacks_space: bool) -> Result<Vec<TemporaryTag>, StateError> {
+pub fn yielding_tags(
+    view: &dyn View,
+    features: &Features,
+    lacks_space: bool,
+) -> Result<Vec<TemporaryTag>, StateError> {
     let mut yielding = Vec::new();
     for tag in temporary_tags(view)? {
         // The history keeps this revision anyway.
@@ -34,8 +39,9 @@ pub fn yielding_tags(view: &dyn View, lacks_space: bool) -> Result<Vec<Temporary
         }
 
         let has_old_versions = layer.stored.superseded + layer.stored.retained > 0;
-        let needs_space =
-            has_old_versions && (lacks_space || quotas::is_nearly_full(view, tag.collection_id)?);
+        let needs_space = has_old_versions
+            && (lacks_space
+                || features.has_shortage(view, tag.collection_id, Shortage::NearlyFull)?);
         if needs_space || layer.stored.ranges >= RANGES_PER_LAYER_MAX / 2 {
             yielding.push(tag);
         }
@@ -45,10 +51,11 @@ pub fn yielding_tags(view: &dyn View, lacks_space: bool) -> Result<Vec<Temporary
 
 fn temporary_tags(view: &dyn View) -> Result<Vec<TemporaryTag>, StateError> {
     let mut tags = Vec::new();
-    for deadline in rows::tag_deadlines().rows(view) {
-        let ((collection_id, name), _) = deadline?;
-        if name.is_temporary_tag() {
-            let row = rows::required(view, &Key::Tag { collection_id, name: name.clone() })?;
+    for deadline in DEADLINES.with_prefix(&[Expiring::TAG]).rows(view) {
+        if let (Expiring::Tag(collection_id, name), _) = deadline?
+            && name.is_temporary_tag()
+        {
+            let row = TAGS.require(view, &(collection_id, name.clone()))?;
             tags.push(TemporaryTag { collection_id, name, row });
         }
     }
@@ -57,7 +64,7 @@ fn temporary_tags(view: &dyn View) -> Result<Vec<TemporaryTag>, StateError> {
 
 /// Removes all yielding tags at once. If one stayed, its client could tag its revision again.
 pub fn remove_yielding_tags(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), StateError> {
-    for tag in yielding_tags(tx, lacks_space)? {
+    for tag in yielding_tags(tx, tx.state.features, lacks_space)? {
         retention::remove_tag(tx, tag.collection_id, &tag.name)?;
     }
     Ok(())

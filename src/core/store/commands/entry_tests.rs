@@ -8,7 +8,7 @@ use ratoon_model::types::{
     SessionSequence, SnapshotId, TokenId, Write, WriteBatch,
 };
 
-use super::plan_request;
+use crate::FEATURES;
 
 fn collection() -> CollectionName {
     CollectionName::parse("default", "c").unwrap()
@@ -72,7 +72,7 @@ fn commands_and_replies_round_trip() {
     for command in commands() {
         for session in [None, Some(SessionSequence { session: 5, sequence: 6 })] {
             let request = Request { session, client: None, command: command.clone() };
-            plan_request(encode_request(&request)).unwrap();
+            FEATURES.plan_request(encode_request(&request)).unwrap();
             assert_eq!(decode_request(encode_request(&request)), Ok(request));
         }
     }

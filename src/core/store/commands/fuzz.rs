@@ -12,7 +12,7 @@ use ratoon_model::types::{
     SessionSequence, SettingsChange, TokenId, Write, WriteBatch,
 };
 
-use super::plan_request;
+use crate::FEATURES;
 
 fn commands() -> Vec<(&'static str, Command)> {
     let namespace = Name::parse("namespace", "n").unwrap();
@@ -143,7 +143,7 @@ pub fn requests() {
     Target::new("request", examples).run(|input| {
         let decode = |bytes: &[u8]| {
             let bytes = Bytes::copy_from_slice(bytes);
-            plan_request(bytes.clone())?;
+            FEATURES.plan_request(bytes.clone())?;
             decode_request(bytes)
         };
         round_trips(input, decode, encode_request)

@@ -2,31 +2,28 @@
 //! state machine.
 //!
 //! Each command has a function of the same name in one of these modules or in the `commands.rs` of
-//! its feature. That validates the message and returns a [`Plan`]; `build.rs` generates the dispatch.
+//! its feature. That validates the message and returns a [`Plan`]; the core generates the dispatch.
 //! These functions never read the state: whether a collection exists is checked by the effect of the
 //! plan.
 
-pub(crate) mod cluster;
-mod collections;
+pub mod cluster;
+pub mod collections;
 #[cfg(test)]
 mod entry_tests;
 #[cfg(test)]
 pub(crate) mod fuzz;
-mod gc;
+pub mod gc;
 pub(crate) mod plan;
 #[cfg(test)]
 mod protection_tests;
-mod records;
-mod retention;
+pub mod records;
+pub mod retention;
 
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod validation_tests;
 
-use crate::features::backups::commands::*;
-use crate::features::integrity::commands::*;
-use crate::features::watches::commands::*;
 use bytes::Bytes;
 use ratoon_model::codec::{DecodeError, decode_request};
 use ratoon_model::proto::v1;
@@ -34,28 +31,11 @@ use ratoon_model::types::{
     Command, Failure, Principal, RegisteredClient, Request, SessionSequence, validate_writes,
 };
 
-use self::cluster::*;
-use self::collections::*;
-use self::gc::*;
 use self::plan::{Planned, Rules};
-use self::records::*;
-use self::retention::*;
-use crate::features::access::commands::*;
-use crate::features::branches::commands::*;
-use crate::features::files::commands::*;
-use crate::features::locks::commands::*;
-use crate::features::mirrors::commands::*;
+use super::hooks::Features;
+
 pub(super) use plan::Effect;
 pub use plan::Plan;
-
-include!(concat!(env!("OUT_DIR"), "/commands.rs"));
-
-impl Plan {
-    /// Validates a command. Every replica comes to the same result.
-    pub fn of(command: Command) -> Planned {
-        plan(command)
-    }
-}
 
 /// A request whose command is valid.
 #[derive(Debug)]
@@ -67,34 +47,36 @@ pub struct PlannedRequest {
     pub(super) opens_session: bool,
 }
 
-/// Decodes and validates a request. A leader also calls this before it proposes the request of
-/// another node, so that it never commits an entry that it cannot apply.
-pub fn plan_request(bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
-    let Request { session, client, command } = decode_request(bytes)?;
-    let runs_despite_rivals = super::rivals::runs_despite_rivals(&command);
-    let opens_session = matches!(command, Command::OpenSession(_));
-    let plan = Plan::of(command)?;
-    Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })
-}
-
-/// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats
-/// these checks, but a refusal here costs no log entry.
-pub fn admit(command: Command, client: &RegisteredClient) -> Result<Command, Failure> {
-    let plan = Plan::of(command.clone())?;
-    plan.permit(client)?;
-    if let Effect::Write(batch) = &plan.effect {
-        validate_writes(batch)?;
+impl Features {
+    /// Decodes and validates a request. A leader also calls this before it proposes the request of
+    /// another node, so that it never commits an entry that it cannot apply.
+    pub fn plan_request(&self, bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
+        let Request { session, client, command } = decode_request(bytes)?;
+        let runs_despite_rivals = super::rivals::runs_despite_rivals(&command);
+        let opens_session = matches!(command, Command::OpenSession(_));
+        let plan = (self.plan)(command)?;
+        Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })
     }
-    Ok(normalized(command))
-}
 
-/// [`Plan::stores_data`], for a caller that has no plan. An invalid command stores nothing.
-pub fn stores_data(command: &Command) -> bool {
-    match command {
-        // Writes are too frequent to copy and parse them for this question.
-        Command::Batch(batch) => stores_values(batch),
-        Command::Load(run) => run.record_count() > 0,
-        other => Plan::of(other.clone()).is_ok_and(|plan| plan.stores_data()),
+    /// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats
+    /// these checks, but a refusal here costs no log entry.
+    pub fn admit(&self, command: Command, client: &RegisteredClient) -> Result<Command, Failure> {
+        let plan = (self.plan)(command.clone())?;
+        plan.permit(client)?;
+        if let Effect::Write(batch) = &plan.effect {
+            validate_writes(batch)?;
+        }
+        Ok(normalized(command))
+    }
+
+    /// [`Plan::stores_data`], for a caller that has no plan. An invalid command stores nothing.
+    pub fn stores_data(&self, command: &Command) -> bool {
+        match command {
+            // Writes are too frequent to copy and parse them for this question.
+            Command::Batch(batch) => records::stores_values(batch),
+            Command::Load(run) => run.record_count() > 0,
+            other => (self.plan)(other.clone()).is_ok_and(|plan| plan.stores_data()),
+        }
     }
 }
 

@@ -64,7 +64,7 @@ enum Need {
 }
 
 impl<R> Plan<R> {
-    pub(super) fn untyped(self) -> Plan {
+    pub fn untyped(self) -> Plan {
         self.rules.effect(self.effect)
     }
 }

@@ -8,23 +8,23 @@ use prost::encoding::{WireType, encode_key};
 use ratoon_model::codec::encode_request;
 use ratoon_model::limits::SLOT_BYTES_DEFAULT;
 use ratoon_model::proto::internal::v1 as internal;
-use ratoon_model::types::{Action, TEST_LEVEL};
+use ratoon_model::types::{Action, Keyring, TEST_LEVEL};
 
 use super::*;
+use crate::FEATURES;
 use crate::features::branches;
 use crate::store::testing::*;
-// The functions of the commands have the same names.
-use ratoon_model::types::Keyring;
-
 use crate::store::testing::{acquire_lock, delete_range, purge, trim_changes};
+
+// The functions of the commands have the same names.
 
 /// A command, and its rules as `rules_of` shows them.
 type Row = (Command, &'static str);
 
 /// The grants that the command needs, its flags, and its line in the audit log.
 fn rules_of(command: &Command) -> String {
-    let plan = Plan::of(command.clone()).unwrap();
-    assert_eq!(stores_data(command), plan.stores_data(), "{command:?}");
+    let plan = (FEATURES.plan)(command.clone()).unwrap();
+    assert_eq!(FEATURES.stores_data(command), plan.stores_data(), "{command:?}");
     let mut rules = needed_grants(&plan);
     rules.extend(plan.stores_data().then(|| "stores".to_owned()));
     rules.extend(plan.rules.is_metered.then(|| "metered".to_owned()));
@@ -287,7 +287,7 @@ fn every_request_is_encoded_like_the_generated_message() {
 
 #[test]
 fn equivalent_requests_are_admitted_as_the_same_command() {
-    let admitted = |command| admit(command, &RegisteredClient::first([0; 32])).unwrap();
+    let admitted = |command| FEATURES.admit(command, &RegisteredClient::first([0; 32])).unwrap();
     let without_settings = v1::CreateCollectionRequest {
         collection: Some((&named("a/c")).into()),
         ..Default::default()

@@ -4,8 +4,9 @@
 use ratoon_model::proto::{DecodeError, v1};
 use ratoon_model::types::{Code, Failure};
 
+use super::Planned;
 use super::retention::TEMPORARY_TAG_TTL_MS_MAX;
-use super::{Plan, Planned};
+use crate::FEATURES;
 
 fn users() -> Option<v1::CollectionName> {
     Some(v1::CollectionName { namespace: "prod".into(), name: "users".into() })
@@ -19,13 +20,13 @@ fn code(planned: Planned) -> Code {
 fn an_unknown_kind_is_not_treated_as_unset() {
     let drop =
         v1::DropCollectionRequest { collection: users(), dependants: 99, ..Default::default() };
-    assert!(matches!(Plan::of(drop.into()), Err(DecodeError::Unknown { .. })));
+    assert!(matches!((FEATURES.plan)(drop.into()), Err(DecodeError::Unknown { .. })));
 }
 
 #[test]
 fn a_change_of_no_setting_is_refused() {
     let nothing = v1::ConfigureCollectionRequest { collection: users(), ..Default::default() };
-    assert_eq!(code(Plan::of(nothing.into())), Code::InvalidArgument);
+    assert_eq!(code((FEATURES.plan)(nothing.into())), Code::InvalidArgument);
 }
 
 #[test]
@@ -36,12 +37,12 @@ fn the_ttl_of_a_tag_is_checked() {
     };
     let day_ms = TEMPORARY_TAG_TTL_MS_MAX;
     for valid in [tag("v1", 0), tag("v1", day_ms + 1), tag("tmp-a", day_ms)] {
-        assert!(Plan::of(valid.into()).is_ok());
+        assert!((FEATURES.plan)(valid.into()).is_ok());
     }
 
     let of_namespace =
         v1::CreateTagRequest { collection: None, namespace: "a".into(), ..tag("v1", 1) };
     for invalid in [tag("v1", u64::MAX), tag("tmp-a", 0), tag("tmp-a", day_ms + 1), of_namespace] {
-        assert_eq!(code(Plan::of(invalid.into())), Code::InvalidArgument);
+        assert_eq!(code((FEATURES.plan)(invalid.into())), Code::InvalidArgument);
     }
 }

@@ -11,14 +11,14 @@
 use ratoon_model::kv::Family;
 use ratoon_model::types::{Code, CollectionName, CommitTime, Failure, LayerId};
 
-use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX, decode_key};
+use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::read::ScanBudget;
 use crate::store::read::lookup::Lookup;
 use crate::store::read::read_view::ReadView;
-use crate::store::rows::KeyRange;
 use crate::store::stored::{Encoded, Layer};
+use crate::store::table::KeyRange;
+use crate::store::tables::EXPIRY_CURSORS;
 use crate::store::transaction::Transaction;
 use crate::store::write::{self, Values};
 
@@ -59,8 +59,7 @@ pub fn delete_expired_ahead(
     layer: &mut Layer,
     mut budget: ScanBudget,
 ) -> Result<bool, RequestError> {
-    let cursor_key = Key::ExpiryCursor(id);
-    let cursor = tx.find::<Encoded>(&cursor_key)?;
+    let cursor = EXPIRY_CURSORS.get(tx, &id)?;
     let from = cursor.as_ref().map_or(&[][..], |Encoded(from)| from);
 
     let watermark = ReadView::published(id, layer, tx.index(), tx.time());
@@ -92,8 +91,8 @@ pub fn delete_expired_ahead(
 
     let is_done = next.is_none();
     match next {
-        Some(next) => tx.put(&cursor_key, &Encoded(next)),
-        None if cursor.is_some() => tx.delete(&cursor_key),
+        Some(next) => EXPIRY_CURSORS.put(tx, &id, &Encoded(next)),
+        None if cursor.is_some() => EXPIRY_CURSORS.delete(tx, &id),
         None => {}
     }
     Ok(is_done)
@@ -125,7 +124,8 @@ pub(super) fn expired_ahead(
                 continue;
             }
             let range = KeyRange { family: Family::Meta, start, end };
-            for row in range.map(view, |row, _| decode_key(row)).take(count_max - rows.len()) {
+            for row in range.map(view, |row, _| ExpiryKey::decode(row)).take(count_max - rows.len())
+            {
                 rows.push(row?);
             }
         }

@@ -11,10 +11,9 @@ use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
 
 use crate::store::commits::{first_index_past, known_time_of, oldest_timed_index};
 use crate::store::error::StateError;
-use crate::store::key::Key;
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
-use crate::store::rows;
 use crate::store::stored::{Commit, Layer};
+use crate::store::tables::WATERMARKS;
 use crate::store::visibility::watermark_at;
 
 /// The maximum number of watermarks that one call of `end_of_stretch` reads.
@@ -65,8 +64,7 @@ impl LayerClock<'_> {
         }
         let mut previous = watermark_at(self.view, self.id, self.layer, first - 1)?
             .map_or(BEFORE_EXPIRY, |watermark| watermark.time);
-        let watermarks =
-            rows::watermarks(self.id).starting_at(&Key::Watermark { layer: self.id, index: first });
+        let watermarks = WATERMARKS.of(&self.id).starting_at(&first);
         for (count, row) in watermarks.rows(self.view).enumerate() {
             let (index, watermark) = row?;
             match watermark.time {

@@ -27,9 +27,12 @@ use ratoon_model::kv::{Family, View};
 use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
 
 use super::error::StateError;
-use super::key::{self, Key, after_prefix, tagged};
-use super::rows::{self, KeyRange};
+use super::key;
 use super::stored::{AtIndex, LayerRef};
+use super::table::{Table, Writer};
+use super::tables::{COLLECTED_EXPIRIES, STORED_EXPIRIES};
+use crate::store::table::KeyRange;
+use crate::store::tables::{ExpiryFields, TRIMMED_EXPIRIES};
 
 pub use layer_clock::LayerClock;
 pub use set_back::{for_all_readers, set_back_at};
@@ -65,13 +68,13 @@ pub struct ExpiryKey {
 
 impl ExpiryTable {
     fn range(self, layer: LayerId) -> KeyRange {
-        KeyRange::of_prefix(Family::Meta, tagged(self.tag(), &[&layer.to_be_bytes()]))
+        self.rows().with_prefix(&layer).range
     }
 
-    fn tag(self) -> u8 {
+    fn rows(self) -> &'static Table<ExpiryFields, AtIndex> {
         match self {
-            ExpiryTable::Stored => key::STORED_EXPIRY,
-            ExpiryTable::Collected => key::COLLECTED_EXPIRY,
+            ExpiryTable::Stored => &STORED_EXPIRIES,
+            ExpiryTable::Collected => &COLLECTED_EXPIRIES,
         }
     }
 
@@ -87,7 +90,7 @@ impl ExpiryTable {
         while series.len() < count_max
             && let Some(first) = first_in(view, &range)?
         {
-            range.start = after_prefix(&first.series_prefix());
+            range.start = first.series().end;
             series.push(first);
         }
         Ok(series)
@@ -107,24 +110,27 @@ impl ExpiryKey {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let prefix = self.series_prefix();
-        [&prefix[..], &self.ms.to_be_bytes(), &self.version.to_be_bytes(), &self.key].concat()
+        self.table.rows().encode_key(&self.fields())
     }
 
-    /// Decodes a key of this table. `bytes` is the encoded key without its tag.
-    pub fn decode(table: ExpiryTable, bytes: &[u8]) -> Option<ExpiryKey> {
-        let (layer, rest) = bytes.split_first_chunk()?;
-        let (ahead_ms, rest) = rest.split_first_chunk()?;
-        let (ms, rest) = rest.split_first_chunk()?;
-        let (version, key) = rest.split_first_chunk()?;
-        Some(ExpiryKey {
-            table,
-            layer: u64::from_be_bytes(*layer),
-            ahead_ms: i64::from_be_bytes(*ahead_ms),
-            ms: u64::from_be_bytes(*ms),
-            version: u64::from_be_bytes(*version),
-            key: Bytes::copy_from_slice(key),
-        })
+    fn fields(&self) -> ExpiryFields {
+        (self.layer, (self.ahead_ms.cast_unsigned(), self.ms), (self.version, self.key.clone()))
+    }
+
+    fn decode(row: &[u8]) -> Result<ExpiryKey, StateError> {
+        let decoded = [ExpiryTable::Stored, ExpiryTable::Collected].into_iter().find_map(|table| {
+            let (layer, (ahead_ms, ms), (version, key)) = table.rows().decode_key(row)?;
+            Some(ExpiryKey { table, layer, ahead_ms: ahead_ms.cast_signed(), ms, version, key })
+        });
+        decoded.ok_or_else(|| key::invalid(Family::Meta, row))
+    }
+
+    fn put(&self, writer: &mut impl Writer, index: Index) {
+        self.table.rows().put(writer, &self.fields(), &AtIndex { index });
+    }
+
+    fn delete(&self, writer: &mut impl Writer) {
+        self.table.rows().delete(writer, &self.fields());
     }
 
     /// The deadline for a reader that sees the layer with this `LayerRef::shift`.
@@ -149,24 +155,24 @@ impl ExpiryKey {
 
     /// The first row of this series from this key on.
     pub fn seek(&self, view: &dyn View) -> Result<Option<ExpiryKey>, StateError> {
-        let series = KeyRange::of_prefix(Family::Meta, self.series_prefix());
-        first_in(view, &KeyRange { start: self.encode(), ..series })
+        first_in(view, &KeyRange { start: self.encode(), ..self.series() })
     }
 
     /// The value of this row, whose meaning depends on its table. None: it is 0, or there is no row.
     pub fn value(&self, view: &dyn View) -> Result<Option<Index>, StateError> {
-        let row = rows::find::<AtIndex>(view, &Key::Expiry(self.clone()))?;
+        let row = self.table.rows().get(view, &self.fields())?;
         Ok(row.map(|row| row.index).filter(|index| *index > 0))
     }
 
-    fn series_prefix(&self) -> Vec<u8> {
-        tagged(self.table.tag(), &[&self.layer.to_be_bytes(), &self.ahead_ms.to_be_bytes()])
+    /// The rows of this series.
+    fn series(&self) -> KeyRange {
+        self.table.rows().with_prefix(&(self.layer, self.ahead_ms.cast_unsigned())).range
     }
 }
 
 /// The index after which all expiries of a layer are still known.
 pub fn trimmed_to(view: &dyn View, layer: LayerId) -> Result<Index, StateError> {
-    Ok(rows::find::<AtIndex>(view, &Key::TrimmedExpiries(layer))?.map_or(0, |row| row.index))
+    Ok(TRIMMED_EXPIRIES.get(view, &layer)?.map_or(0, |row| row.index))
 }
 
 /// A time that has passed as soon as one more version of a layer has expired than at `time`.
@@ -184,12 +190,5 @@ pub fn next_deadline(
 }
 
 fn first_in(view: &dyn View, range: &KeyRange) -> Result<Option<ExpiryKey>, StateError> {
-    range.map(view, |row, _| decode_key(row)).next().transpose()
-}
-
-fn decode_key(row: &[u8]) -> Result<ExpiryKey, StateError> {
-    match Key::decode(Family::Meta, row)? {
-        Key::Expiry(key) => Ok(key),
-        _ => Err(StateError::corrupt("the expiry index has another table's row")),
-    }
+    range.map(view, |row, _| ExpiryKey::decode(row)).next().transpose()
 }

@@ -10,17 +10,16 @@ use ratoon_model::types::{CommitTime, Index, LayerId};
 
 use super::ahead::expired_ahead;
 use crate::store::error::StateError;
-use crate::store::key::Key;
 use crate::store::read::read_view::ReadView;
-use crate::store::rows;
 use crate::store::stored::{AtIndex, Commit, Layer};
+use crate::store::tables::TIME_SET_BACKS;
 use crate::store::transaction::Transaction;
 use crate::store::visibility::watermark_at;
 
 /// The last index at which expired records may have returned in a layer, or were about to; 0 if there
 /// is none.
 pub fn set_back_at(view: &dyn View, layer: LayerId) -> Result<Index, StateError> {
-    Ok(rows::find::<AtIndex>(view, &Key::TimeSetBack(layer))?.map_or(0, |row| row.index))
+    Ok(TIME_SET_BACKS.get(view, &layer)?.map_or(0, |row| row.index))
 }
 
 /// What a reader sees at a GC horizon, but with a time that no later reader is behind. So a version
@@ -49,7 +48,7 @@ pub fn note_set_back(
 ) -> Result<(), StateError> {
     let last = ReadView::published(id, layer, tx.index(), time);
     if !expired_ahead(tx, time, &last, &[], 1)?.is_empty() {
-        tx.put(&Key::TimeSetBack(id), &AtIndex { index: tx.index() });
+        TIME_SET_BACKS.put(tx, &id, &AtIndex { index: tx.index() });
     }
     Ok(())
 }

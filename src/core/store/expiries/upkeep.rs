@@ -4,14 +4,13 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::GARBAGE_STEP_ROWS_MAX;
 use ratoon_model::types::{Index, LayerId, RunningTime};
 
-use super::{ExpiryKey, ExpiryTable, LayerClock, decode_key, set_back_at, trimmed_to};
+use super::{ExpiryKey, ExpiryTable, LayerClock, set_back_at, trimmed_to};
 use crate::store::change_log::change_bytes;
 use crate::store::error::StateError;
 use crate::store::gc::rules::{GcDecision, KeyVersions};
-use crate::store::key::Key;
 use crate::store::read::range_deletions::RangeDeletion;
-use crate::store::rows;
 use crate::store::stored::{AtIndex, Commit, Layer, Record};
+use crate::store::tables::{COLLECTED_EXPIRIES, TIME_SET_BACKS, TRIMMED_EXPIRIES};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::{oldest_readable, published_at, window_at};
 
@@ -52,12 +51,12 @@ pub fn unindex_expiry(
     record: &Record<'_>,
 ) {
     if let Record::Value { expires: Some(deadline), .. } = record {
-        tx.delete(&Key::Expiry(ExpiryKey::stored(id, key, version, *deadline)));
+        ExpiryKey::stored(id, key, version, *deadline).delete(tx);
     }
 }
 
 pub fn put_expiry(tx: &mut Transaction<'_>, row: ExpiryKey) {
-    tx.put(&Key::Expiry(row), &AtIndex { index: 0 });
+    row.put(tx, 0);
 }
 
 /// Updates the expiry index according to the decisions of one step of garbage collection.
@@ -88,18 +87,18 @@ pub fn collect_expiries(
                         .map_or(key.newer.is_some(), |newer| *newer == GcDecision::Delete);
                 if outlives_successor && row.value(clock.view)?.is_none() {
                     let index = replaced()?.unwrap_or(0);
-                    tx.put(&Key::Expiry(row), &AtIndex { index });
+                    row.put(tx, index);
                 }
                 continue;
             }
 
             let has_feed = version.index > layer.copies_to() && !layer.is_out_of_history();
             let expired = if has_feed { expired_by(clock, &row, horizon, replaced)? } else { None };
-            tx.delete(&Key::Expiry(row.clone()));
+            row.delete(tx);
             if let Some(index) = expired {
                 layer.changes.bytes += change_bytes(&key.key);
                 let row = ExpiryKey { table: ExpiryTable::Collected, ..row };
-                tx.put(&Key::Expiry(row), &AtIndex { index });
+                row.put(tx, index);
             }
         }
     }
@@ -129,9 +128,9 @@ pub fn trim_expiries(
     }
     for row in obsolete {
         layer.changes.bytes = layer.changes.bytes.saturating_sub(change_bytes(&row.key));
-        tx.delete(&Key::Expiry(row));
+        row.delete(tx);
     }
-    tx.put(&Key::TrimmedExpiries(id), &AtIndex { index });
+    TRIMMED_EXPIRIES.put(tx, &id, &AtIndex { index });
     Ok(Some(index))
 }
 
@@ -143,10 +142,10 @@ pub fn remove_expiry_index(
     layer: &Layer,
 ) -> Result<(), StateError> {
     if layer.stored.has_expiry {
-        tx.delete(&Key::TrimmedExpiries(id));
+        TRIMMED_EXPIRIES.delete(tx, &id);
     }
     if set_back_at(tx, id)? > 0 {
-        tx.delete(&Key::TimeSetBack(id));
+        TIME_SET_BACKS.delete(tx, &id);
     }
     Ok(())
 }
@@ -202,8 +201,8 @@ fn collected(
     id: LayerId,
 ) -> impl Iterator<Item = Result<(ExpiryKey, Index), StateError>> {
     ExpiryTable::Collected.range(id).map(view, |row, value| {
-        let key = decode_key(row)?;
-        let AtIndex { index } = rows::decode(&Key::Expiry(key.clone()), value)?;
+        let key = ExpiryKey::decode(row)?;
+        let AtIndex { index } = COLLECTED_EXPIRIES.decode_value(value)?;
         Ok((key, index))
     })
 }

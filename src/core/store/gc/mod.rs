@@ -8,6 +8,7 @@
 mod planner;
 pub(crate) mod rules;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -23,23 +24,24 @@ use super::commits::{last_commit, last_of_age};
 use super::deadlines;
 use super::error::{RequestError, StateError};
 use super::expiries::{self, for_all_readers, upkeep};
-use super::key::{Expiring, Key, RetainedBy, version_row, versions_of};
+use super::key::{Expiring, RetainedBy, version_row, versions_of};
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
-use super::rows::{self, KeyRange};
 use super::sizes::type_charge;
 use super::stored::{Commit, Copies, Frozen, Horizons, Layer, Pass};
+use super::table::Writer;
 use super::transaction::Transaction;
 use super::visibility::{
     self, DeletedRows, next_watermark, oldest_readable, publications, published_at, watermarks,
     windows,
 };
 use super::write::earliest;
-use crate::features::mirrors::Holds;
-use crate::features::watches::slots::Slots;
-use crate::store::hooks::{self, Event};
+use crate::store::hooks::{self, Event, Holds};
+use crate::store::key::UserKey;
+use crate::store::table::KeyRange;
+use crate::store::tables::{self, DESCRIPTORS, DROPPED, LAYERS, RANGES, RETENTIONS, TAGS, TIMES};
 
 pub use planner::{Planner, Step, StepSizes};
 
@@ -58,7 +60,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
 
-    let Some(mut layer) = tx.find::<Layer>(&Key::Layer(purge.layer))? else {
+    let Some(mut layer) = LAYERS.get(tx, &purge.layer)? else {
         return Ok(nothing);
     };
     let mut pass = match layer.pass.take() {
@@ -102,7 +104,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         pass.next_above = next_above(purge, keys.last(), pass.next_above);
         pass.next_key = purge.to.to_vec();
         layer.pass = Some(pass);
-        tx.put(&Key::Layer(purge.layer), &layer);
+        LAYERS.put(tx, &purge.layer, &layer);
     } else if pass.everything {
         remove_layer(tx, purge.layer, &layer, &deletions)?;
     } else {
@@ -188,7 +190,7 @@ fn advance_horizon(tx: &Transaction<'_>, layer: &mut Layer) -> Result<(), StateE
         return Ok(());
     }
     let horizon = horizon(tx, layer.settings.history_ms)?.unwrap_or_default();
-    let horizon = Holds::load(tx)?.limit(layer, horizon);
+    let horizon = tx.state.features.holds(tx)?.limit(layer, horizon);
     layer.gc_horizon = layer.gc_horizon.max(horizon);
     Ok(())
 }
@@ -324,8 +326,8 @@ fn end_pass(
 }
 
 fn remove_range_deletion(tx: &mut Transaction<'_>, layer: LayerId, deletion: &RangeDeletion) {
-    let key = Key::Range { layer, start: deletion.start.clone(), index: deletion.index };
-    tx.rows.single_delete(Family::Ranges, key.encode());
+    let key = (layer, UserKey(deletion.start.clone()), Reverse(deletion.index));
+    tx.rows.single_delete(Family::Ranges, RANGES.encode_key(&key));
 }
 
 /// Deletes the remaining rows of a layer without records.
@@ -340,36 +342,36 @@ fn remove_layer(
     materialize::release_all(tx, id, &layer.below)?;
     let collection_id = layer.collection_id;
     // Only references that are deleted with the collection are left.
-    for ((index, owner), _) in rows::retentions(id).all(tx)? {
+    for ((index, owner), _) in RETENTIONS.of(&id).all(tx)? {
         // The base of a clone stays, and tells later merges that its source was dropped.
         if let RetainedBy::Tag { collection_id, name } = owner.clone() {
             deadlines::set_deadline(tx, Expiring::Tag(collection_id, name.clone()), None)?;
-            tx.delete(&Key::Tag { collection_id, name });
+            TAGS.delete(tx, &(collection_id, name));
         }
-        tx.delete(&Key::Retention { layer: id, index, owner });
+        RETENTIONS.delete(tx, &(id, index, owner));
     }
-    tx.delete(&Key::Layer(id));
+    LAYERS.delete(tx, &id);
     visibility::remove_visibility(tx, id, layer)?;
 
     // The newest descriptor of a dropped collection records the drop, and stays until its last
     // layer is removed.
-    let descriptors = rows::descriptors(collection_id).all(tx)?;
+    let descriptors = DESCRIPTORS.of(&collection_id).all(tx)?;
     let mut is_last = true;
     for (_, descriptor) in &descriptors {
-        is_last &= tx.find::<Layer>(&Key::Layer(descriptor.layer))?.is_none();
+        is_last &= LAYERS.get(tx, &descriptor.layer)?.is_none();
     }
     if is_last {
         log::clear_log(tx, collection_id)?;
         hooks::announce(tx, Event::CollectionRemoved(collection_id))?;
     }
-    for (age, (index, descriptor)) in descriptors.into_iter().enumerate() {
+    for (age, (Reverse(index), descriptor)) in descriptors.into_iter().enumerate() {
         if age == 0 && descriptor.layer == id {
             // The last layer is removed, so the collection cannot be restored.
             let name = name_in(&descriptor)?;
-            tx.delete(&Key::Dropped { name, collection_id });
+            DROPPED.delete(tx, &(name, collection_id));
         }
         if is_last || (age > 0 && descriptor.layer == id) {
-            tx.delete(&Key::Descriptor { collection_id, index });
+            DESCRIPTORS.delete(tx, &(collection_id, Reverse(index)));
         }
     }
     Ok(())
@@ -381,11 +383,10 @@ pub fn trim_changes(
     to: Index,
 ) -> Result<Purged, RequestError> {
     let mut removed = Removed::default();
-    let Some(mut layer) = tx.find::<Layer>(&Key::Layer(id))? else {
+    let Some(mut layer) = LAYERS.get(tx, &id)? else {
         return Ok(removed.purged(true));
     };
 
-    let slots = Slots::load(tx)?;
     let to = if is_dead(tx, id, &layer)? {
         to
     } else {
@@ -394,7 +395,8 @@ pub fn trim_changes(
             advance_horizon(tx, &mut layer)?;
         }
         let horizon = layer.gc_horizon.index;
-        to.min(slots.trim_limit(tx, (id, &layer), horizon, tx.time())?)
+        let holds = tx.state.features.holds(tx)?;
+        to.min(trim_limit(tx, &holds, (id, &layer), horizon, tx.time())?)
     };
 
     // All changes of a large merge have one version.
@@ -418,8 +420,23 @@ pub fn trim_changes(
 
     watermarks::trim_watermarks(tx, id, &mut layer, to, GARBAGE_STEP_ROWS_MAX)?;
     windows::trim_windows(tx, id, &layer)?;
-    tx.put(&Key::Layer(id), &layer);
+    LAYERS.put(tx, &id, &layer);
     Ok(removed.purged(true))
+}
+
+/// The highest version whose changes may be deleted if the layer's GC horizon is `horizon`.
+fn trim_limit(
+    view: &dyn View,
+    holds: &Holds,
+    (id, layer): (LayerId, &Layer),
+    horizon: Index,
+    now: CommitTime,
+) -> Result<Index, StateError> {
+    let mut index = horizon;
+    for readers in &holds.readers {
+        index = readers.read_up_to(view, layer, index, now)?;
+    }
+    visibility::visible_up_to(view, id, layer, index)
 }
 
 /// Deletes the commit times up to `to_ms` that are below the GC horizons of all layers. Keeps the
@@ -436,12 +453,12 @@ pub fn trim_times(tx: &mut Transaction<'_>, to_ms: u64) -> Result<Purged, Reques
     let Some(newest) = last_commit(tx, to)? else {
         return Ok(removed.purged(done));
     };
-    let end = Key::Time(newest.time.monotonic_ms).encode();
-    let older = KeyRange { end, ..rows::times().range };
+    let end = TIMES.encode_key(&newest.time.monotonic_ms);
+    let older = KeyRange { end, ..TIMES.scan().range };
     let rows: Result<Vec<_>, _> = older.rows(tx).collect();
     for (key, row) in rows? {
         removed.add((key.len() + row.len()) as u64);
-        tx.delete(&Key::decode(Family::Times, &key)?);
+        tx.delete_bytes(Family::Times, key);
     }
     Ok(removed.purged(done))
 }
@@ -452,12 +469,12 @@ pub fn trim_times(tx: &mut Transaction<'_>, to_ms: u64) -> Result<Purged, Reques
 /// The result stays true: a horizon never moves back, and a new layer has a higher id than all others.
 fn move_horizons(tx: &mut Transaction<'_>, horizons: Horizons) -> Result<Horizons, StateError> {
     let (from, mut lowest_ms) = horizons.pass.unwrap_or((0, tx.time().monotonic_ms));
-    let page = rows::layers().starting_at(&Key::Layer(from)).rows(tx);
+    let page = LAYERS.scan().starting_at(&from).rows(tx);
     let mut page: Vec<_> = page.take(HORIZONS_MOVED_MAX + 1).collect::<Result<_, _>>()?;
     let next = page.drain(page.len().min(HORIZONS_MOVED_MAX)..).next();
     // Most layers have a history of the same length.
     let mut by_history = BTreeMap::new();
-    let holds = Holds::load(tx)?;
+    let holds = tx.state.features.holds(tx)?;
     for (id, mut layer) in page {
         let history_ms = layer.settings.history_ms;
         let horizon = match by_history.entry(history_ms) {
@@ -467,7 +484,7 @@ fn move_horizons(tx: &mut Transaction<'_>, horizons: Horizons) -> Result<Horizon
         let horizon = holds.limit(&layer, horizon);
         if layer.pass.is_none() && layer.staging.is_none() && layer.gc_horizon < horizon {
             layer.gc_horizon = horizon;
-            tx.put(&Key::Layer(id), &layer);
+            LAYERS.put(tx, &id, &layer);
         }
         lowest_ms = lowest_ms.min(layer.gc_horizon.time.monotonic_ms);
     }
@@ -516,7 +533,7 @@ fn keys_of(
     purge: &Purge,
     from_above: Index,
 ) -> Result<Vec<KeyVersions>, StateError> {
-    let mut range = rows::records(purge.layer);
+    let mut range = tables::records(purge.layer);
     range.start = position(purge.layer, &purge.from, from_above);
     if !purge.to.is_empty() {
         range.end = position(purge.layer, &purge.to, purge.to_above);
@@ -554,7 +571,7 @@ fn next_above(purge: &Purge, last: Option<&KeyVersions>, from_above: Index) -> I
 /// The first row of a key's versions up to an index; 0: of all its versions.
 fn position(layer: LayerId, key: &[u8], above: Index) -> Vec<u8> {
     match (key.is_empty(), above) {
-        (true, _) => rows::records(layer).start,
+        (true, _) => tables::records(layer).start,
         (false, 0) => versions_of(layer, key),
         (false, above) => version_row(&versions_of(layer, key), above),
     }
@@ -562,7 +579,7 @@ fn position(layer: LayerId, key: &[u8], above: Index) -> Vec<u8> {
 
 /// The indexes at which a layer is retained, sorted.
 fn retained_commits(view: &dyn View, layer: LayerId) -> Result<Vec<Commit>, StateError> {
-    let commits = rows::retentions(layer).rows(view).map(|row| {
+    let commits = RETENTIONS.of(&layer).rows(view).map(|row| {
         let ((index, _), retention) = row?;
         Ok(Commit { index, time: retention.time })
     });
@@ -581,7 +598,7 @@ fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateErr
         return Ok(false);
     }
     let do_tags_count = do_tags_count(view, id, layer)?;
-    for row in rows::retentions(id).rows(view) {
+    for row in RETENTIONS.of(&id).rows(view) {
         let ((_, owner), _) = row?;
         if do_tags_count || !owner.ends_with_collection() {
             return Ok(false);
@@ -597,7 +614,7 @@ fn do_tags_count(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, St
     match descriptor_at(view, layer.collection_id, Index::MAX)? {
         Some(newest) if !newest.dropped => Ok(true),
         Some(newest) if newest.layer != id => {
-            let last = rows::find::<Layer>(view, &Key::Layer(newest.layer))?;
+            let last = LAYERS.get(view, &newest.layer)?;
             Ok(last.is_some_and(|last| !last.is_being_removed()))
         }
         Some(_) | None => Ok(false),

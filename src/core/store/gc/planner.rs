@@ -31,30 +31,23 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::{
     GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, SUPERFLUOUS_SHARE, TIMES_TRIMMED_MIN,
 };
-use ratoon_model::proto::internal::v1::{
-    AdvanceLayer, AdvanceMerge, Expire, TrimChanges, TrimTimes,
-};
+use ratoon_model::proto::internal::v1::{AdvanceLayer, Expire, TrimChanges, TrimTimes};
 use ratoon_model::types::{Command, CommitTime, Index, LayerId, Purge, Request, RunningTime};
 
 use super::rules::{VersionRow, versions};
 use super::{first_to_trim, is_dead, position, retained_commits};
-use crate::features::branches::merge::first_to_advance;
-use crate::features::mirrors::Holds;
-use crate::features::quotas::is_space_scarce;
-use crate::features::watches::slots::Slots;
 use crate::store::collections::next_step;
 use crate::store::collections::temporary_tags::yielding_tags;
 use crate::store::commits::last_of_age;
 use crate::store::error::StateError;
-use crate::store::key::Key;
+use crate::store::hooks::{Features, Holds, Shortage};
 use crate::store::read::lookup::Lookup;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::range_deletions::RangeDeletion;
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
-use crate::store::rows::{self, KeyRange};
-use crate::store::stored::{
-    Applied, Commit, Counters, FreezeReason, Horizons, Layer, LayerRef, Pass,
-};
+use crate::store::stored::{Applied, Commit, FreezeReason, Horizons, Layer, LayerRef, Pass};
+use crate::store::table::KeyRange;
+use crate::store::tables::{self, APPLIED, COUNTERS, LAYERS, TIMES};
 use crate::store::{change_log, deadlines, expiries};
 
 /// The number of consecutive steps that a merge or a rollback gets, because clients wait for it.
@@ -140,10 +133,10 @@ pub struct Planner {
     times_due_ms: u64,
     /// The layer of the last step of a rollback, and how many more it gets out of turn.
     advancing: Option<(LayerId, u32)>,
-    /// The merge that has had the last step. The next field counts the steps of merges since the
+    /// The background task that has had the last step. The next field counts such steps since the
     /// layers last had a turn.
-    last_merge: Index,
-    merge_steps: u32,
+    last_task: Index,
+    task_steps: u32,
     superseded: u64,
     /// The applied index when the last step was returned, until that step is applied.
     returned_at: Option<Index>,
@@ -174,7 +167,7 @@ impl BusyLayers {
         {
             self.last = id;
             self.steps_left -= 1;
-            if let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))? {
+            if let Some(layer) = LAYERS.get(inspector.view, &id)? {
                 let horizon = inspector.horizon(&layer)?;
                 let step = match inspector.advance(id, &layer) {
                     None => inspector.step(id, &layer, horizon)?,
@@ -235,8 +228,13 @@ impl Planner {
     ///
     /// Call it again once the step is applied and visible in `view`. After None, call it again a
     /// second later.
-    pub fn next(&mut self, view: &dyn View, clock_ms: u64) -> Result<Option<Step>, StateError> {
-        let applied: Applied = rows::required(view, &Key::Applied)?;
+    pub fn next(
+        &mut self,
+        view: &dyn View,
+        features: &Features,
+        clock_ms: u64,
+    ) -> Result<Option<Step>, StateError> {
+        let applied = APPLIED.read(view)?;
         // `clock_ms` is an estimate, and can be ahead of the time in the next entry. A step that is
         // due only by the estimate would have no effect, and would be due again immediately. So the
         // planner subtracts the difference that it has seen.
@@ -249,8 +247,8 @@ impl Planner {
             view,
             now,
             applied,
-            slots: Slots::load(view)?,
-            holds: Holds::load(view)?,
+            features,
+            holds: features.holds(view)?,
             sizes: self.sizes,
             copies: clock_ms >= self.copies_from_ms,
             pass_is_next: std::mem::take(&mut self.pass_is_next),
@@ -269,35 +267,38 @@ impl Planner {
     fn plan(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
         let has_expired = !deadlines::due(inspector.view, inspector.now)?.is_empty();
         let lacks_space = std::mem::take(&mut self.lacks_space);
-        if has_expired || !yielding_tags(inspector.view, lacks_space)?.is_empty() {
+        if has_expired
+            || !yielding_tags(inspector.view, inspector.features, lacks_space)?.is_empty()
+        {
             return Ok(Some(Step::Collect(Command::Expire(Expire { lacks_space }))));
         }
-        let merge = self.next_merge(inspector.view)?;
-        let is_turn_of_layers = merge.is_none() || self.merge_steps >= ADVANCES_PER_TURN;
+        let task = self.next_task(inspector)?;
+        let is_turn_of_layers = task.is_none() || self.task_steps >= ADVANCES_PER_TURN;
         if is_turn_of_layers {
-            self.merge_steps = 0;
+            self.task_steps = 0;
             if let Some(step) = self.plan_layers(inspector)? {
                 return Ok(Some(step));
             }
         }
-        let Some(began_index) = merge else { return Ok(None) };
-        self.last_merge = began_index;
-        self.merge_steps += 1;
-        let step = AdvanceMerge { began_index, is_disk_full: self.is_disk_full };
-        Ok(Some(Step::Collect(step.into())))
+        let Some((began_index, step)) = task else { return Ok(None) };
+        self.last_task = began_index;
+        self.task_steps += 1;
+        Ok(Some(Step::Collect(step)))
     }
 
-    /// Chooses the running merge that gets the next step, round-robin.
-    fn next_merge(&self, view: &dyn View) -> Result<Option<Index>, StateError> {
-        match first_to_advance(view, self.last_merge + 1)? {
-            None => first_to_advance(view, 0),
+    /// Chooses the background task of a feature that gets the next step, round-robin.
+    fn next_task(&self, inspector: &Inspector<'_>) -> Result<Option<(Index, Command)>, StateError> {
+        let Inspector { view, features, .. } = *inspector;
+        let first = |from| features.find(|it| it.next_step(view, from, self.is_disk_full));
+        match first(self.last_task + 1)? {
+            None => first(0),
             later => Ok(later),
         }
     }
 
     fn plan_layers(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
         if let Some((id, left @ 1..)) = self.advancing.take()
-            && let Some(layer) = rows::find::<Layer>(inspector.view, &Key::Layer(id))?
+            && let Some(layer) = LAYERS.get(inspector.view, &id)?
             && let Some(step) = inspector.advance(id, &layer)
         {
             self.advancing = Some((id, left - 1));
@@ -404,8 +405,8 @@ impl Planner {
         inspector: &mut Inspector<'_>,
         left: &mut usize,
     ) -> Result<Inspection, StateError> {
-        let from = Key::Layer(self.last_layer.map_or(0, |last| last + 1));
-        for row in rows::layers().starting_at(&from).rows(inspector.view) {
+        let from = self.last_layer.map_or(0, |last| last + 1);
+        for row in LAYERS.scan().starting_at(&from).rows(inspector.view) {
             if *left == 0 {
                 return Ok(Inspection::Interrupted);
             }
@@ -449,7 +450,7 @@ struct Inspector<'a> {
     view: &'a dyn View,
     now: CommitTime,
     applied: Applied,
-    slots: Slots,
+    features: &'a Features,
     holds: Holds,
     sizes: StepSizes,
     /// Whether materializations may copy.
@@ -472,7 +473,7 @@ impl Inspector<'_> {
             let expiry = match self.expiries.entry(below.layer) {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(unknown) => {
-                    let row = rows::find::<Layer>(self.view, &Key::Layer(below.layer))?;
+                    let row = LAYERS.get(self.view, &below.layer)?;
                     *unknown.insert(row.and_then(|row| row.stored.next_expiry))
                 }
             };
@@ -531,7 +532,7 @@ impl Inspector<'_> {
     /// Deletes the records of a dead layer, then its changes, then the layer.
     fn step_of_dead(&self, id: LayerId, layer: &Layer, pass: &Pass) -> Result<Command, StateError> {
         let start = position(id, &pass.next_key, pass.next_above);
-        let left = KeyRange { start, ..rows::records(id) };
+        let left = KeyRange { start, ..tables::records(id) };
         let has_records = versions(self.view, &left).next().transpose()?.is_some();
         if !has_records && first_to_trim(self.view, id, layer)?.is_some() {
             return self.trim_changes(id, layer, Index::MAX);
@@ -579,7 +580,9 @@ impl Inspector<'_> {
         }
 
         // One superseded version among many may be a large file.
-        if stored.superseded > 0 && is_space_scarce(self.view, layer.collection_id)? {
+        if stored.superseded > 0
+            && self.features.has_shortage(self.view, layer.collection_id, Shortage::Scarce)?
+        {
             return Ok(true);
         }
         Ok(stored.next_expiry.is_some_and(|expiry| expiry.has_passed(horizon.time))
@@ -612,7 +615,7 @@ impl Inspector<'_> {
         from: &[u8],
         above: Index,
     ) -> Result<Command, StateError> {
-        let left = KeyRange { start: position(id, from, above), ..rows::records(id) };
+        let left = KeyRange { start: position(id, from, above), ..tables::records(id) };
         let from = Bytes::copy_from_slice(from);
         let mut purge = Purge { layer: id, from, to: Bytes::new(), to_above: 0 };
 
@@ -671,13 +674,13 @@ impl Inspector<'_> {
     /// `last_to_trim`, its changes would never be due.
     fn needed_ms(&mut self, layer: &Layer, horizon: Commit) -> Result<u64, StateError> {
         let last_to_trim = self.last_to_trim(layer)?.unwrap_or_default();
-        let proof_ms = if self.slots.is_empty() { 0 } else { CURSOR_PROOF_MS };
+        let proof_ms = if self.holds.readers.is_empty() { 0 } else { CURSOR_PROOF_MS };
         let provable_from_ms = self.now.monotonic_ms.saturating_sub(proof_ms);
         Ok(last_to_trim.time.monotonic_ms.min(horizon.time.monotonic_ms).min(provable_from_ms))
     }
 
     fn trim_limit(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<Index, StateError> {
-        self.slots.trim_limit(self.view, (id, layer), horizon.index, self.now)
+        super::trim_limit(self.view, &self.holds, (id, layer), horizon.index, self.now)
     }
 
     /// Deletes the oldest changes of a layer, up to an index.
@@ -699,8 +702,7 @@ impl Inspector<'_> {
 
     /// Finishes the search for the lowest horizon, and then deletes the commit times below it.
     fn continue_trimming(&self, needed_ms: u64) -> Result<Option<Step>, StateError> {
-        let Horizons { floor_ms, pass } =
-            rows::required::<Counters>(self.view, &Key::Counters)?.horizons;
+        let Horizons { floor_ms, pass } = COUNTERS.read(self.view)?.horizons;
         match pass {
             Some(_) => Ok(Some(Step::Collect(Command::TrimTimes(TrimTimes { to_ms: 0 })))),
             None => Ok(self.obsolete_times(floor_ms.min(needed_ms))?.step(self.sizes)),
@@ -710,7 +712,7 @@ impl Inspector<'_> {
     /// The oldest commit times up to `needed_ms`, as many as one step can delete.
     fn obsolete_times(&self, needed_ms: u64) -> Result<ObsoleteTimes, StateError> {
         let mut obsolete = ObsoleteTimes { count: 0, newest_ms: 0 };
-        for row in rows::times().rows(self.view).take(self.sizes.rows + 1) {
+        for row in TIMES.scan().rows(self.view).take(self.sizes.rows + 1) {
             let (time, _) = row?;
             if time > needed_ms {
                 break;

@@ -19,8 +19,8 @@ use ratoon_model::types::{Index, RunningTime};
 
 use crate::store::error::StateError;
 use crate::store::key::{record_key, split_version};
-use crate::store::rows::{self, KeyRange};
-use crate::store::stored::{Commit, Record, Stamp};
+use crate::store::stored::{self, Commit, Record, Stamp};
+use crate::store::table::KeyRange;
 use crate::store::visibility::Window;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,8 +95,8 @@ fn version_row(
     key: Bytes,
     index: Index,
 ) -> Result<VersionRow, StateError> {
-    let (record, stamp) = rows::decode_stamped(value)?;
-    let chunks = rows::references(&record)?;
+    let (record, stamp) = stored::decode_stamped(value)?;
+    let chunks = record.references()?;
     let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
     let (value_bytes, is_tombstone, expires) = match record {
         Record::Tombstone => (0, true, None),

@@ -5,11 +5,13 @@
 //! the row of `ab`, because inverted indexes begin with FF. The index is inverted so that the
 //! newest version of a key comes first and one seek finds it.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use ratoon_model::kv::{Family, VERSION_BYTES};
 use ratoon_model::types::{Index, LayerId};
 
-use super::decode::unknown;
+use super::{Key, invalid};
 use crate::store::error::StateError;
 
 /// Ends an escaped user key.
@@ -21,13 +23,7 @@ const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 pub fn keys_with_prefix(layer: LayerId, prefix: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(prefix.len() + 24);
     bytes.extend_from_slice(&layer.to_be_bytes());
-    let mut copied = 0;
-    for zero in memchr::memchr_iter(0, prefix) {
-        bytes.extend_from_slice(&prefix[copied..zero]);
-        bytes.extend_from_slice(&ESCAPED_ZERO);
-        copied = zero + 1;
-    }
-    bytes.extend_from_slice(&prefix[copied..]);
+    escape(prefix, &mut bytes);
     bytes
 }
 
@@ -59,15 +55,35 @@ pub fn split_version(row: &[u8]) -> Result<(&[u8], Index), StateError> {
 
 /// The user key and the version of a row of the records family.
 pub fn record_key(row: &[u8]) -> Result<(Bytes, Index), StateError> {
-    let (_, key, index) = decode_versioned(row).ok_or_else(|| unknown(Family::Records, row))?;
+    let (_, UserKey(key), Reverse(index)) =
+        <(LayerId, _, _)>::decode(row).ok_or_else(|| invalid(Family::Records, row))?;
     Ok((key, index))
 }
 
-pub(super) fn decode_versioned(bytes: &[u8]) -> Option<(u64, Bytes, Index)> {
-    let (layer, rest) = bytes.split_first_chunk::<8>()?;
-    let (escaped, index) = rest.split_last_chunk::<VERSION_BYTES>()?;
-    let escaped = escaped.strip_suffix(&TERMINATOR)?;
-    Some((u64::from_be_bytes(*layer), unescape(escaped)?, !u64::from_be_bytes(*index)))
+/// A user key as a field, which only a version may follow.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UserKey(pub Bytes);
+
+impl Key for UserKey {
+    fn write(&self, bytes: &mut Vec<u8>) {
+        escape(&self.0, bytes);
+        bytes.extend_from_slice(&TERMINATOR);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Option<UserKey> {
+        let escaped = bytes.split_off(..bytes.len().checked_sub(VERSION_BYTES)?)?;
+        unescape(escaped.strip_suffix(&TERMINATOR)?).map(UserKey)
+    }
+}
+
+fn escape(key: &[u8], bytes: &mut Vec<u8>) {
+    let mut copied = 0;
+    for zero in memchr::memchr_iter(0, key) {
+        bytes.extend_from_slice(&key[copied..zero]);
+        bytes.extend_from_slice(&ESCAPED_ZERO);
+        copied = zero + 1;
+    }
+    bytes.extend_from_slice(&key[copied..]);
 }
 
 /// Reverses the escaping of a user key. None if it contains a 00 that is not escaped.
@@ -84,6 +100,11 @@ fn unescape(escaped: &[u8]) -> Option<Bytes> {
         }
     }
     Some(key.into())
+}
+
+/// The key of a row of the change log.
+pub fn change_row(layer: LayerId, index: Index, key: &[u8]) -> Vec<u8> {
+    [&layer.to_be_bytes()[..], &index.to_be_bytes(), key].concat()
 }
 
 /// The layer, the version and the user key of a row of the change log.

@@ -12,16 +12,16 @@ use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, LayerId, Name, Scope, SettingsChange,
 };
 
+use super::expires_unix_ms;
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use super::read_view::ReadView;
-use super::{expires_unix_ms, time};
-use crate::features::watches::slots;
 use crate::store::catalog::{self, current_name, is_tagged};
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::{Expiring, Key};
-use crate::store::rows::{self, Table};
 use crate::store::sizes::collection_bytes;
-use crate::store::stored::{Applied, Counts, Layer, Origin, OwnedRow, Settings, Tag};
+use crate::store::stored::{Applied, Counts, Origin, Settings, Tag};
+use crate::store::table::Scan;
+use crate::store::tables::{APPLIED, COLLECTIONS, LAYERS, TAGS};
 
 /// The budget of `recount`: about 100 ms of reading.
 const RECOUNT_BUDGET: ScanBudget = ScanBudget { rows: 250_000, bytes: SCAN_PAGE_READ_BYTES_MAX };
@@ -41,7 +41,7 @@ pub fn list_collections(
     namespace.map(|name| catalog::require_namespace(view, name)).transpose()?;
     let mut page = v1::ListCollectionsResponse::default();
     let mut last = Bytes::new();
-    for row in after(rows::collections(namespace), cursor)?.rows(view) {
+    for row in after(COLLECTIONS.in_namespace(namespace), cursor)?.rows(view) {
         if page.collections.len() >= COLLECTIONS_PAGE_MAX {
             page.cursor = last;
             break;
@@ -52,26 +52,18 @@ pub fn list_collections(
         }
         let listed = collection(view, &name, entry.collection_id)?;
         page.collections.push(with_charge(view, listed)?);
-        last = Key::Collection(name).encode().into();
+        last = COLLECTIONS.encode_key(&name).into();
     }
     Ok(page)
 }
 
-/// The rows after the last one of a page. The cursor of a page is the key of that row.
-pub fn after<K, V: OwnedRow>(
-    mut table: Table<K, V>,
-    cursor: &Bytes,
-) -> Result<Table<K, V>, RequestError> {
-    if !cursor.is_empty() {
-        let range = table.range.start.as_slice()..table.range.end.as_slice();
-        if !range.contains(&&cursor[..]) || Key::decode(table.range.family, cursor).is_err() {
-            return Err(
-                Failure::new(Code::CursorInvalid, "the cursor belongs to another list").into()
-            );
-        }
-        table.range.start = [cursor, &[0][..]].concat();
+/// The rows after the last one of a page. The cursor of a page is the encoded key of that row.
+pub fn after<K: Key, V>(scan: Scan<K, V>, cursor: &Bytes) -> Result<Scan<K, V>, Failure> {
+    if cursor.is_empty() {
+        return Ok(scan);
     }
-    Ok(table)
+    scan.after_encoded(cursor)
+        .ok_or_else(|| Failure::new(Code::CursorInvalid, "the cursor belongs to another list"))
 }
 
 pub fn describe(view: &dyn View, name: &CollectionName) -> Result<v1::Collection, RequestError> {
@@ -86,7 +78,7 @@ pub fn recount<'a>(
     collections: impl IntoIterator<Item = &'a mut v1::Collection>,
 ) -> Result<(), StateError> {
     let mut budget = RECOUNT_BUDGET;
-    let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
+    let Applied { index, time, .. } = APPLIED.read(view)?;
     for collection in collections {
         let id = catalog::newest_descriptor(view, collection.collection_id)?.layer;
         let own = catalog::layer(view, id)?;
@@ -142,7 +134,7 @@ pub fn recount<'a>(
     Ok(())
 }
 
-/// One collection with its lineage and what retains its history.
+/// One collection with its lineage and what retains its history. The caller adds its watches.
 pub fn details(
     view: &dyn View,
     name: &CollectionName,
@@ -164,8 +156,8 @@ pub fn details(
         index: 0,
         now_unix_ms: 0,
         lineage,
-        tags: rows::tags(id).rows(view).try_fold(0, |count, row| row.map(|_| count + 1))?,
-        watches: slots::list_slots_of(view, &name.namespace, id, time(view)?)?,
+        tags: TAGS.of(&id).rows(view).try_fold(0, |count, row| row.map(|_| count + 1))?,
+        watches: Vec::new(),
         clones: catalog::clones_of(view, id)?.keys().map(Into::into).collect(),
     })
 }
@@ -192,7 +184,7 @@ pub fn list_tags_up_to(
     let mut tags = BTreeMap::new();
 
     for (_, entry) in catalog::collections_in(view, &scope)? {
-        for row in rows::tags(entry.collection_id).rows(view) {
+        for row in TAGS.of(&entry.collection_id).rows(view) {
             let (name, Tag { at, namespace_index, client, author, message, .. }) = row?;
             let index = if scope.name.is_some() { Some(at.index) } else { namespace_index };
             let Some(index) = index else { continue };
@@ -229,7 +221,7 @@ pub fn collection_of(
     view: &dyn View,
     layer: LayerId,
 ) -> Result<Option<CollectionName>, StateError> {
-    match rows::find::<Layer>(view, &Key::Layer(layer))? {
+    match LAYERS.get(view, &layer)? {
         Some(row) if row.closed_at.is_none() => current_name(view, row.collection_id),
         Some(_) | None => Ok(None),
     }

@@ -10,6 +10,7 @@
 //! loses its oldest versions first, so a later page knows where versions are missing, and the read
 //! fails when it gets there.
 
+use std::cmp::Reverse;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -24,12 +25,13 @@ use super::page_cursor::{PageCursor, invalid};
 use super::range_deletions::RangeDeletion;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use super::sources;
+use crate::store::catalog;
 use crate::store::commits::{oldest_timed_index, time_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Key, split_version, version_row, versions_of};
-use crate::store::stored::{LayerRef, Record as Row};
+use crate::store::key::{split_version, version_row, versions_of};
+use crate::store::stored::{self, LayerRef, Record as Row};
+use crate::store::tables::DESCRIPTORS;
 use crate::store::visibility::{Publications, oldest_readable};
-use crate::store::{catalog, rows};
 
 /// What an entry did to the key.
 enum Change {
@@ -164,9 +166,9 @@ pub(super) fn layer_spans(
     let mut layer = layers.first().map(|own| own.layer);
     let mut spans = vec![LayerSpan { layers, truncated_at: None }];
     let mut began = index;
-    let newest = Key::Descriptor { collection_id, index };
-    for row in rows::descriptors(collection_id).starting_at(&newest).rows(view) {
-        let (since, descriptor) = row?;
+    let newest = Reverse(index);
+    for row in DESCRIPTORS.of(&collection_id).starting_at(&newest).rows(view) {
+        let (Reverse(since), descriptor) = row?;
         if layer != Some(descriptor.layer) {
             let row = catalog::layer(view, descriptor.layer)?;
             if row.gc_horizon.index >= began {
@@ -324,7 +326,7 @@ impl HistoryReader<'_> {
                 Some(index) => (index, Change::RangeDeleted),
                 None => {
                     let Some((version, value)) = next else { break };
-                    let (record, stamp) = rows::decode_stamped(value)?;
+                    let (record, stamp) = stored::decode_stamped(value)?;
                     let published = publications.of_row([], layer.layer, version, stamp)?;
                     let index = adoption.unwrap_or(published).index;
                     let mut change = self.change(layer, index, record);

@@ -12,7 +12,7 @@ use super::range_deletions::RangeDeletionMap;
 use super::read_view::ReadView;
 use crate::store::error::StateError;
 use crate::store::key::{split_version, version_row, versions_of};
-use crate::store::rows::decode_stamped;
+use crate::store::stored::decode_stamped;
 use crate::store::stored::{LayerRef, Record as Row};
 use crate::store::visibility::{Publications, Published};
 

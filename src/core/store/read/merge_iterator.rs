@@ -20,8 +20,7 @@ use crate::store::error::StateError;
 use crate::store::key::{
     after_prefix, keys_with_prefix, record_key, split_version, version_row, versions_of,
 };
-use crate::store::rows;
-use crate::store::stored::{LayerRef, Record as Row};
+use crate::store::stored::{self, LayerRef, Record as Row};
 use crate::store::visibility::{Publications, Published};
 
 /// Length of the layer id at the beginning of a row's key.
@@ -199,7 +198,7 @@ impl<'a> MergeIterator<'a> {
         let current = &self.layers[depth];
         let (row, value) = current.entry()?;
         let (key, version) = record_key(row)?;
-        let (Row::Value { expires, content_type, value }, stamp) = rows::decode_stamped(value)?
+        let (Row::Value { expires, content_type, value }, stamp) = stored::decode_stamped(value)?
         else {
             return Err(StateError::corrupt("a value became a tombstone"));
         };
@@ -246,7 +245,7 @@ impl<'a> MergeIterator<'a> {
     fn is_visible(&mut self, depth: usize) -> Result<bool, StateError> {
         let layer = &self.layers[depth];
         let (row, value) = layer.entry()?;
-        let Row::Value { expires, .. } = rows::decode_record(value)? else {
+        let Row::Value { expires, .. } = stored::decode_record(value)? else {
             return Ok(false);
         };
         let expires = layer.layer.shifted(expires);

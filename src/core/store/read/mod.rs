@@ -3,6 +3,7 @@
 //! A view shows the state at one applied index.
 
 pub mod describe;
+mod freshness;
 mod history;
 pub(crate) mod lookup;
 pub(crate) mod merge_iterator;
@@ -20,21 +21,23 @@ use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use ratoon_model::codec::keys::decode_keyring;
 use ratoon_model::kv::{Family, View};
-use ratoon_model::limits::{GRANTS_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
+use ratoon_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Grants, Index, Keyring, Name,
-    Node, NodeId, Pin, Record, RegisteredClient, Revision, TokenId, validate_key,
+    ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Index, Keyring, Name, Node,
+    NodeId, Pin, Record, RegisteredClient, Revision, TokenId, validate_key,
 };
 use read_view::{ReadView, resolve};
 
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
-use super::key::{Expiring, Key};
-use super::stored::{self, Applied};
+use super::key::Expiring;
 use super::tokens::usable_tokens;
-use super::{catalog, rows};
-use crate::features::access::guests;
+use super::{catalog, stored};
+use crate::store::tables::{
+    APPLIED, CLIENTS, CLUSTER, COLLECTIONS, CONF_STATE, COUNTERS, NAMESPACES, NODES, PINS,
+    PRIORITIES, REMOVED_NODES,
+};
 
 pub use super::catalog::{require_namespace, scope_id};
 pub use super::tokens::check_token;
@@ -50,29 +53,29 @@ pub use scan::scan;
 pub use sources::view_for;
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
-    Ok(rows::required::<Applied>(view, &Key::Applied)?.index)
+    Ok(APPLIED.read(view)?.index)
 }
 
 pub fn feature_level(view: &dyn View) -> Result<FeatureLevel, StateError> {
-    Ok(rows::required::<stored::Counters>(view, &Key::Counters)?.feature_level)
+    Ok(COUNTERS.read(view)?.feature_level)
 }
 
 /// Commit time of the last applied entry.
 pub fn time(view: &dyn View) -> Result<CommitTime, StateError> {
-    Ok(rows::required::<Applied>(view, &Key::Applied)?.time)
+    Ok(APPLIED.read(view)?.time)
 }
 
 /// How far the time of day has stepped forward without a confirmation.
 pub fn clock_unconfirmed_ms(view: &dyn View) -> Result<u64, StateError> {
-    Ok(rows::required::<Applied>(view, &Key::Applied)?.clock.unconfirmed_ms())
+    Ok(APPLIED.read(view)?.clock.unconfirmed_ms())
 }
 
 pub fn conf_state(view: &dyn View) -> Result<ConfState, StateError> {
-    Ok(rows::required::<stored::ConfState>(view, &Key::ConfState)?.into())
+    Ok(CONF_STATE.read(view)?.into())
 }
 
 pub fn cluster(view: &dyn View) -> Result<(ClusterId, Keyring), StateError> {
-    let row: stored::Cluster = rows::required(view, &Key::Cluster)?;
+    let row = CLUSTER.read(view)?;
     let keyring = decode_keyring(&row.keyring).map_err(|it| StateError::row(Family::Meta, it))?;
     Ok((ClusterId(row.id), keyring))
 }
@@ -80,9 +83,9 @@ pub fn cluster(view: &dyn View) -> Result<(ClusterId, Keyring), StateError> {
 /// Enrolled nodes, by id.
 pub fn nodes(view: &dyn View) -> Result<Vec<Node>, StateError> {
     let mut nodes = Vec::new();
-    for row in rows::nodes().rows(view) {
+    for row in NODES.scan().rows(view) {
         let (id, node) = row?;
-        let priority = rows::find(view, &Key::Priority(id))?.map_or(0, |stored::Priority(it)| it);
+        let priority = PRIORITIES.get(view, &id)?.map_or(0, |stored::Priority(it)| it);
         nodes.push(Node { priority, ..node.into_node(id) });
     }
     Ok(nodes)
@@ -90,12 +93,12 @@ pub fn nodes(view: &dyn View) -> Result<Vec<Node>, StateError> {
 
 /// The index at which a node was removed, if it was.
 pub fn removed_at(view: &dyn View, node: NodeId) -> Result<Option<Index>, StateError> {
-    Ok(rows::find::<stored::AtIndex>(view, &Key::RemovedNode(node))?.map(|row| row.index))
+    Ok(REMOVED_NODES.get(view, &node)?.map(|row| row.index))
 }
 
 /// Removed nodes by id, each with the index of its removal.
 pub fn removed_nodes(view: &dyn View) -> Result<Vec<(NodeId, Index)>, StateError> {
-    rows::removed_nodes().rows(view).map(|row| row.map(|(id, at)| (id, at.index))).collect()
+    REMOVED_NODES.scan().rows(view).map(|row| row.map(|(id, at)| (id, at.index))).collect()
 }
 
 /// The join tokens that can still be used, by expiry.
@@ -112,29 +115,13 @@ pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
 
 /// The registered clients, by name.
 pub fn clients(view: &dyn View) -> Result<Vec<RegisteredClient>, StateError> {
-    rows::clients().rows(view).map(|row| row.and_then(|(name, row)| client_of(name, row))).collect()
+    CLIENTS.scan().rows(view).map(|row| row.and_then(|(name, row)| client_of(name, row))).collect()
 }
 
 /// The client with a name.
 pub fn client(view: &dyn View, name: &Name) -> Result<Option<RegisteredClient>, StateError> {
-    let row: Option<stored::Client> = rows::find(view, &Key::Client(name.clone()))?;
+    let row = CLIENTS.get(view, &name)?;
     row.map(|row| client_of(name.clone(), row)).transpose()
-}
-
-/// Describes a client for a listing. Other clients decide how many invitations it has, so only its
-/// first invitations are shown.
-pub fn describe_client(
-    view: &dyn View,
-    client: &RegisteredClient,
-) -> Result<v1::Client, StateError> {
-    let namespaces =
-        guests::invitations_of(view, &client.name).take(GRANTS_MAX).collect::<Result<_, _>>()?;
-    Ok(v1::Client {
-        name: client.name.to_string(),
-        grants: client.grants.to_texts(),
-        disabled: client.disabled,
-        guest_grants: Grants { namespaces, ..Grants::default() }.to_texts(),
-    })
 }
 
 fn client_of(name: Name, row: stored::Client) -> Result<RegisteredClient, StateError> {
@@ -143,18 +130,18 @@ fn client_of(name: Name, row: stored::Client) -> Result<RegisteredClient, StateE
 
 /// Pins, by receiver.
 pub fn pins(view: &dyn View) -> Result<Vec<Pin>, StateError> {
-    rows::pins().rows(view).map(|row| row.map(|(id, pin)| pin.into_pin(id))).collect()
+    PINS.scan().rows(view).map(|row| row.map(|(id, pin)| pin.into_pin(id))).collect()
 }
 
 /// When the cluster was created, by the clock of the first node.
 pub fn created_unix_ms(view: &dyn View) -> Result<u64, StateError> {
-    Ok(rows::required::<stored::Cluster>(view, &Key::Cluster)?.created_unix_ms)
+    Ok(CLUSTER.read(view)?.created_unix_ms)
 }
 
 /// All namespaces, sorted by name. Without their quotas, because counting a quota reads all
 /// collections of its namespace.
 pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError> {
-    let described = rows::namespaces().rows(view).map(|row| {
+    let described = NAMESPACES.scan().rows(view).map(|row| {
         let (name, row) = row?;
         Ok(v1::Namespace {
             name: name.to_string(),
@@ -179,7 +166,7 @@ pub fn collection_names(
     namespace: &Name,
 ) -> Result<Vec<CollectionName>, RequestError> {
     require_namespace(view, namespace)?;
-    rows::collections(Some(namespace)).rows(view).map(|row| Ok(row?.0)).collect()
+    COLLECTIONS.with_prefix(namespace).rows(view).map(|row| Ok(row?.0)).collect()
 }
 
 /// Fails as every read of the collection at this revision would.

@@ -17,8 +17,9 @@ use ratoon_model::types::{Index, LayerId};
 
 use super::read_view::ReadView;
 use crate::store::error::StateError;
-use crate::store::rows;
+use crate::store::key::UserKey;
 use crate::store::stored::LayerRef;
+use crate::store::tables::RANGES;
 
 /// The cost of reading a row, beyond its size: it takes about as long as reading this many bytes.
 pub const ROW_COST_BYTES: usize = 256;
@@ -37,8 +38,8 @@ impl RangeDeletion {
         view: &dyn View,
         layer: LayerId,
     ) -> impl Iterator<Item = Result<RangeDeletion, StateError>> {
-        rows::ranges(layer).rows(view).map(|row| {
-            let ((start, index), end) = row?;
+        RANGES.of(&layer).rows(view).map(|row| {
+            let ((UserKey(start), Reverse(index)), end) = row?;
             Ok(RangeDeletion { start, end: end.key.map(Bytes::from), index })
         })
     }

@@ -14,15 +14,15 @@ use ratoon_model::types::{
     RunningTime, Scope, ShownTime,
 };
 
+use super::freshness::require_fresh;
 use super::sources;
-use crate::features::mirrors;
 use crate::store::catalog::{self, below_gc_horizon, descriptor_at, oldest_descriptor};
 use crate::store::commits::{index_at, oldest_commit, time_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
+use crate::store::gaps;
 use crate::store::stored::{Applied, CollectionEntry, Commit, Layer, LayerRef, Tag};
+use crate::store::tables::{APPLIED, RETENTIONS, TAGS};
 use crate::store::visibility::{self, window_at};
-use crate::store::{gaps, rows};
 
 /// A commit time at which nothing has expired. A read at this time sees records until garbage
 /// collection removes them.
@@ -108,18 +108,18 @@ pub fn resolve(
 
     let index = match revision {
         Revision::Now => {
-            let Applied { index, time, .. } = rows::required(view, &Key::Applied)?;
+            let Applied { index, time, .. } = APPLIED.read(view)?;
             let Commit { index, time } = watermark.unwrap_or(Commit { index, time });
             let layers = [&[own_layer(layer, ranges, index, staged)][..], &below].concat();
             return Ok((collection_id, ReadView { index, time, layers }));
         }
         Revision::SourceIndex(_) | Revision::Within(_) => {
-            mirrors::require_fresh(view, name, revision)?;
+            require_fresh(view, name, revision)?;
             return resolve(view, name, &Revision::Now);
         }
         Revision::Index(index) => *index,
         Revision::Ago(ms) => {
-            let now = rows::required::<Applied>(view, &Key::Applied)?.time;
+            let now = APPLIED.read(view)?.time;
             let then = Revision::Time(now.unix_ms.saturating_sub(*ms));
             return resolve(view, name, &then);
         }
@@ -188,7 +188,7 @@ pub fn index_of(
     scope: &Scope,
     revision: &Revision,
 ) -> Result<Index, RequestError> {
-    let applied: Applied = rows::required(view, &Key::Applied)?;
+    let applied = APPLIED.read(view)?;
 
     match (revision, scope.collection()) {
         (Revision::Now, _) => Ok(applied.index),
@@ -236,8 +236,8 @@ pub fn namespace_tags(
 ) -> Result<Vec<(CollectionName, Tag)>, RequestError> {
     let mut found = Vec::new();
     for (name, entry) in catalog::collections_in(view, &namespace.into())? {
-        let key = Key::Tag { collection_id: entry.collection_id, name: tag.clone() };
-        let row = rows::find::<Tag>(view, &key)?.filter(|row| row.namespace_index.is_some());
+        let key = (entry.collection_id, tag.clone());
+        let row = TAGS.get(view, &key)?.filter(|row| row.namespace_index.is_some());
         found.extend(row.map(|row| (name, row)));
     }
     Ok(found)
@@ -320,7 +320,7 @@ pub fn revision_collected(
 
 /// Fails if this replica has not reached an index.
 pub fn require_applied(view: &dyn View, index: Index) -> Result<Applied, RequestError> {
-    let applied: Applied = rows::required(view, &Key::Applied)?;
+    let applied = APPLIED.read(view)?;
     if index > applied.index {
         return Err(RequestError::NotReached { index, applied: applied.index });
     }
@@ -343,7 +343,7 @@ pub fn readable_at(
     let index = watermark.map_or(index, |watermark| watermark.index);
     let time = match watermark {
         _ if index < visibility::oldest_readable(view, id, layer)?.index => {
-            rows::retentions_at(id, index).first(view)?.map(|(_, retention)| retention.time)
+            RETENTIONS.with_prefix(&(id, index)).first(view)?.map(|(_, retention)| retention.time)
         }
         Some(watermark) => Some(watermark.time),
         None => Some(time_of(view, index)?),
@@ -358,7 +358,7 @@ pub fn tag_row(
     collection_id: CollectionId,
     tag: &Name,
 ) -> Result<Tag, RequestError> {
-    rows::find(view, &Key::Tag { collection_id, name: tag.clone() })?.ok_or_else(|| {
+    TAGS.get(view, &(collection_id, tag.clone()))?.ok_or_else(|| {
         Failure::new(Code::TagNotFound, format!("{collection} has no tag {tag}")).into()
     })
 }

@@ -4,6 +4,7 @@
 //! ([`View::reader`]), so the rule holds for every read and command. Only two functions look
 //! further back than the first content: `read_view_at` and `history`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +17,8 @@ use super::lookup::Lookup;
 use super::read_view::ReadView;
 use crate::store::error::StateError;
 use crate::store::stored::LayerRef;
-use crate::store::{catalog, namesakes, rows};
+use crate::store::tables::DESCRIPTORS;
+use crate::store::{catalog, namesakes};
 
 struct ClientView {
     view: Arc<dyn View>,
@@ -32,7 +34,9 @@ pub fn view_for(client: Arc<RegisteredClient>, view: Arc<dyn View>) -> Arc<dyn V
 /// so the last namespace of the source decides.
 pub(super) fn may_read(view: &dyn View, source: CollectionId) -> Result<bool, StateError> {
     let Some(client) = view.reader().filter(|client| !client.grants.admin) else { return Ok(true) };
-    let Some((index, newest)) = rows::descriptors(source).first(view)? else { return Ok(false) };
+    let Some((Reverse(index), newest)) = DESCRIPTORS.of(&source).first(view)? else {
+        return Ok(false);
+    };
     let namespace = catalog::name_in(&newest)?.namespace;
     Ok(client.has(&namespace, Permission::Read) && namesakes::existed_at(view, &namespace, index)?)
 }

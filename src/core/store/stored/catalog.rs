@@ -105,15 +105,33 @@ pub struct Tag {
     pub message: String,
 }
 
-/// What a clone and its source had in common after their last merge or update; the clone's id is the key.
+/// The name under which a replication began to receive a collection that is not published yet. The
+/// id of the collection is the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Incoming {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// The relation of a collection or a namespace to the cluster that it was copied from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct MergeBase {
-    /// The collection that the clone is merged into.
-    pub source_id: u64,
-    /// The layer of the side whose changes were merged: a layer of the clone after a merge, and a
-    /// layer of the source after an update.
-    pub layer: u64,
-    pub at: Commit,
-    /// The clone contains the base from this index on.
-    pub since: u64,
+pub struct Upstream {
+    /// Whether clients may not write to the scope.
+    pub is_read_only: bool,
+    /// Whether new versions of existing collections are arriving.
+    pub is_updating: bool,
+    /// Whether the source is fenced, so that another cluster may accept the writes now.
+    pub source_has_ended: bool,
+    /// None: the scope has no content of the cluster that accepts the writes.
+    pub content: Option<Freshness>,
+}
+
+/// How recent the content of a copy is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Freshness {
+    pub source_index: u64,
+    /// When it was published here, by the assumed clock.
+    pub at_ms: u64,
+    /// An upper bound of its age at that time.
+    pub age_ms: u64,
 }

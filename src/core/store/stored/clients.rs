@@ -4,8 +4,6 @@ use bincode::{BorrowDecode, Encode};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
 
-use super::CommitTime;
-
 /// A client that may use the cluster; its name is the key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Client {
@@ -29,20 +27,6 @@ impl Client {
         let client = types::RegisteredClient::new(name, key, types::Grants::parse(&grants)?);
         Ok(types::RegisteredClient { disabled, ..client })
     }
-}
-
-/// An access token; its client and its id are the key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct AccessToken {
-    pub hash: [u8; 32],
-    pub expires: CommitTime,
-}
-
-/// The permission of a guest in a clone; client and namespace are the key.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct Invitation {
-    /// The permission, spelled as in a grant.
-    pub permission: String,
 }
 
 /// An administrative change; its index is the key.
@@ -108,21 +92,3 @@ pub enum Outcome {
         hint: String,
     },
 }
-
-/// The last holder of a lock; its name is the key. The lock expires at its deadline.
-#[derive(Default, Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct Lock {
-    /// The fencing token; 0: nobody can renew the lock.
-    pub fence: u64,
-    /// The time from a renewal to the deadline.
-    pub reserved_ms: u64,
-    /// The client that has acquired it; empty: a node.
-    pub client: String,
-    /// What the holder has said about itself.
-    pub holder: String,
-    pub acquired_unix_ms: u64,
-}
-
-/// The number of a client's locks; the name of the client is the key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
-pub struct LockCount(pub u64);

@@ -1,11 +1,11 @@
 //! The fuzz target of the rows of the state.
 #![allow(clippy::unwrap_used)]
 
-use ratoon_model::types;
 use std::fmt::Debug;
 
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::codec::DecodeError;
+use ratoon_model::types;
 
 use super::*;
 
@@ -223,8 +223,9 @@ fn rows_of_the_state() {
             round_trips(input, change, Vec::clone),
         ];
         // A decoded record borrows from the input, so the test compares its encoding instead.
-        let record =
-            |bytes: &[u8]| decode_record(bytes).map(|(record, stamp)| encode_record(record, stamp));
+        let record = |bytes: &[u8]| {
+            decode_stamped(bytes).map(|(record, stamp)| encode_record(record, stamp))
+        };
         if let Ok(Session { outcome: Some(answer), .. }) = decode(input)
             && let Ok(result) = bounded(input, || answer.outcome.into_result())
         {

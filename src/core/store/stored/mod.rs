@@ -1,4 +1,4 @@
-//! Values of the rows of the state database, one struct per kind of row. `store/key` has the
+//! Values of the rows of the state database, one struct per kind of row. `tables.rs` has the
 //! keys.
 //!
 //! They are separate from the domain types, because a change of a stored type requires a new format
@@ -6,13 +6,13 @@
 
 mod catalog;
 mod changes;
+mod charge;
 mod clients;
 mod cluster;
 #[cfg(test)]
 mod fuzz;
 mod layers;
 mod outcome;
-mod quotas;
 #[cfg(test)]
 mod tests;
 mod visibility;
@@ -27,10 +27,10 @@ pub use ratoon_model::types::{CommitTime, RunningTime};
 
 pub use catalog::*;
 pub use changes::*;
+pub use charge::*;
 pub use clients::*;
 pub use cluster::*;
 pub use layers::*;
-pub use quotas::*;
 pub use visibility::*;
 
 ratoon_model::formats! {
@@ -38,28 +38,21 @@ ratoon_model::formats! {
     Cluster = "cluster row", 3;
     Counters = "counters row", 19;
     Namespace = "namespace row", 3;
-    Account = "account row", 1;
-    PrefixLengths = "prefix lengths row", 1;
     Incoming = "incoming row", 1;
-    Upload = "upload row", 1;
+    Upstream = "upstream row", 1;
     CollectionEntry = "collection row", 5;
     Descriptor = "descriptor row", 3;
     Layer = "layer row", 9;
     Retention = "retention row", 2;
     Tag = "tag row", 3;
-    MergeBase = "merge base row", 1;
-    Lock = "lock row", 2;
-    LockCount = "lock count row", 1;
     AtIndex = "index row", 1;
     Priority = "priority", 1;
     TimeRow = "time row", 1;
     Pin = "pin row", 1;
     Token = "token row", 4;
     Client = "client row", 1;
-    AccessToken = "access token row", 1;
     AuditEntry = "audit row", 1;
     AuditShare = "audit share row", 1;
-    Invitation = "invitation row", 1;
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
     StampedRecord<'_> = "record row", 3;
@@ -70,7 +63,6 @@ ratoon_model::formats! {
     Watermark = "watermark row", 1;
     CollectionEvent = "event row", 2;
     Deadline = "deadline row", 1;
-    Slot = "slot row", 3;
     Encoded = "message row", 1;
 }
 

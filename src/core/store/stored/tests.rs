@@ -3,10 +3,16 @@
 
 use std::fmt::Debug;
 
+use crate::features::files::tables::Upload;
 use data_encoding::HEXLOWER;
 use ratoon_model::types::{Code, EncodedResponse, Failure};
 
 use super::*;
+use crate::features::access::tables::Invitation;
+use crate::features::branches::tables::MergeBase;
+use crate::features::locks::tables::{Lock, LockCount};
+use crate::features::quotas::tables::{Account, PrefixLengths};
+use crate::features::watches::tables::{MirrorReport, Slot};
 
 fn golden<'a, T>(row: &T, hex: &str, bytes: &'a mut Vec<u8>)
 where

@@ -1,8 +1,11 @@
 //! Rows that say when records became visible. See `store/visibility`.
 
 use bincode::{BorrowDecode, Encode};
+use ratoon_api::files::{ChunkRef, chunks_of};
+use ratoon_model::kv::Family;
 
-use super::{DecodeError, Record, decode, encode};
+use super::{Record, decode, encode};
+use crate::store::error::StateError;
 
 /// A version of a record with its stamp, which says when it became visible. The stamp comes first,
 /// so that a row ends with its value.
@@ -54,7 +57,20 @@ pub fn encode_record(record: Record<'_>, stamp: Stamp) -> Vec<u8> {
     encode(&StampedRecord { stamp, record })
 }
 
-pub fn decode_record(bytes: &[u8]) -> Result<(Record<'_>, Stamp), DecodeError> {
-    let StampedRecord { stamp, record } = decode(bytes)?;
+pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, StateError> {
+    Ok(decode_stamped(bytes)?.0)
+}
+
+pub fn decode_stamped(bytes: &[u8]) -> Result<(Record<'_>, Stamp), StateError> {
+    let StampedRecord { stamp, record } =
+        decode(bytes).map_err(|error| StateError::row(Family::Records, error))?;
     Ok((record, stamp))
+}
+
+impl Record<'_> {
+    /// The chunks that this version references.
+    pub fn references(&self) -> Result<Vec<ChunkRef>, StateError> {
+        let Record::Value { content_type, value, .. } = self else { return Ok(Vec::new()) };
+        chunks_of(content_type, value).map_err(|failure| StateError::corrupt(failure.message))
+    }
 }

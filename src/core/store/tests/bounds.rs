@@ -10,8 +10,9 @@ use ratoon_model::limits::{
 use ratoon_model::proto::internal::v1::{FeedCursor, ReceivePage, Upload};
 use ratoon_model::proto::v1;
 
-use crate::features::branches::merge::messages::Merge;
+use crate::FEATURES;
 use crate::features::branches::merge::messages::merge::Phase;
+use crate::features::branches::tables::MERGES;
 use crate::features::branches::{self, Against, DiffOptions, log};
 use crate::features::mirrors::UploadPages;
 use crate::features::mirrors::messages::Page;
@@ -20,12 +21,9 @@ use crate::features::quotas::tests::accounting::{
 };
 use crate::features::watches;
 use crate::store::collections::RANGE_BOUNDS_BYTES_MAX;
-use crate::store::commands::stores_data;
-use crate::store::key::Key;
 use crate::store::read::lookup::Lookup;
 use crate::store::read::read_view::resolve;
 use crate::store::read::{self, ScanBudget};
-use crate::store::rows;
 use crate::store::testing::*;
 
 const LONG_RANGES_MAX: usize = RANGE_BOUNDS_BYTES_MAX / (2 * KEY_BYTES_MAX);
@@ -153,9 +151,7 @@ fn a_merge_restarts_if_its_last_entry_would_read_too_many_range_deletions() {
         replica.edit(&name, "k-");
     }
     let mut phases = Vec::new();
-    while let Some(merge) =
-        rows::message::<Merge>(&replica.view(), &Key::Merge(began_index)).unwrap()
-    {
+    while let Some(merge) = MERGES.get(&replica.view(), &began_index).unwrap() {
         phases.push(merge.phase());
         replica.advance_merge(began_index, 1);
     }
@@ -195,7 +191,7 @@ fn the_tag_of_a_namespace_is_metered() {
     let mut replica = with_collections(100, 0);
     let client = replica.create_client("app", &["default=own"]);
     let tag = long_tag("t", replica.state.applied());
-    assert!(stores_data(&tag.clone().into()));
+    assert!(FEATURES.stores_data(&tag.clone().into()));
     let refusal = (0..400).find_map(|_| replica.run_as(&client, tag.clone()).err());
     assert_eq!(refusal.map(|failure| failure.code), Some(Code::Overloaded));
 }

@@ -4,11 +4,12 @@ use ratoon_model::kv::Family;
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::proto::v1;
 
+use crate::features::branches::tables::MERGES;
 use crate::features::watches;
 use crate::features::watches::slots::SLOT_IDLE_MS_MAX;
 use crate::store::change_log::changes_from;
-use crate::store::key::{MERGE, RETENTION, WATERMARK};
 use crate::store::read::ScanBudget;
+use crate::store::tables::{RETENTIONS, WATERMARKS};
 use crate::store::testing::*;
 
 fn scope() -> Scope {
@@ -207,6 +208,5 @@ fn a_merge_survives_the_drop_of_its_clone_and_leaves_no_garbage() {
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.run_steps_after(60_000);
     assert_eq!(replica.count(Family::Records) + replica.count(Family::Changes), 0);
-    let kinds = [WATERMARK, MERGE, RETENTION];
-    assert!(replica.rows(Family::Meta).keys().all(|key| !kinds.contains(&key[0])));
+    assert_eq!(replica.count_in(&[&WATERMARKS, &MERGES, &RETENTIONS]), 0);
 }

@@ -4,6 +4,7 @@ use ratoon_model::kv::Family;
 use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, COLLECTIONS_MAX, NAMESPACES_MAX};
 use ratoon_model::proto::{internal, v1};
 
+use crate::FEATURES;
 use crate::store::State;
 use crate::store::read::{self, describe};
 use crate::store::testing::*;
@@ -106,7 +107,7 @@ fn the_number_of_collections_is_limited() {
     );
     replica.run(Command::drop_collection(collection("last"))).unwrap();
     replica.run(Command::create_collection(collection("one-more"))).unwrap();
-    let loaded = State::load(&replica.view()).unwrap();
+    let loaded = State::load(&replica.view(), FEATURES).unwrap();
     assert_eq!(loaded, replica.state);
 }
 

@@ -6,9 +6,10 @@ use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 
 use crate::features::watches;
-use crate::store::key::{self, AuditPart};
+use crate::store::audit::AuditPart;
+use crate::store::read;
+use crate::store::tables::{CLONE_AUDIT, EVENTS};
 use crate::store::testing::*;
-use crate::store::{read, rows};
 
 fn clone_default(target: &str, ttl_ms: u64, grants: &[&str]) -> v1::CreateCloneRequest {
     let source = "default".into();
@@ -28,9 +29,8 @@ fn namespaces(replica: &Replica) -> Vec<String> {
 
 /// The number of rows, without those that record past events.
 fn content_rows(replica: &Replica) -> usize {
-    let meta = replica.rows(Family::Meta);
-    let meta = meta.keys().filter(|key| ![key::EVENT, key::CLONE_AUDIT].contains(&key[0]));
-    meta.count() + replica.count(Family::Records) + replica.count(Family::Changes)
+    let meta = replica.count(Family::Meta) - replica.count_in(&[&EVENTS, &CLONE_AUDIT]);
+    meta + replica.count(Family::Records) + replica.count(Family::Changes)
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn disposable_clones_have_their_own_part_of_the_audit() {
     run(&mut replica, Command::purge_namespace(name("test")));
     replica.clock_ms += 24 * 3_600_000;
     run(&mut replica, Command::purge_namespace(name("old")));
-    let data = rows::audit(AuditPart::Data).all(&replica.view()).unwrap();
+    let data = AuditPart::Data.table().scan().all(&replica.view()).unwrap();
     assert_eq!(data.iter().map(|(_, entry)| &*entry.object).collect::<Vec<_>>(), ["old"]);
     let all = audit_log(&replica);
     assert_eq!((all.len(), all.iter().filter(|entry| !entry.of_clone).count()), (5, data.len()));

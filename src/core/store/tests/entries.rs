@@ -7,7 +7,7 @@ use ratoon_model::limits::REQUEST_BYTES_MAX;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 
-use crate::store::commands::plan_request;
+use crate::FEATURES;
 use crate::store::error::StateError;
 use crate::store::stored::{self, Applied};
 use crate::store::testing::*;
@@ -32,7 +32,7 @@ fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
 
 #[test]
 fn an_empty_store_has_no_state() {
-    let error = State::load(&MemoryState::new().latest()).unwrap_err();
+    let error = State::load(&MemoryState::new().latest(), FEATURES).unwrap_err();
     assert_eq!(error, StateError::Missing);
 }
 
@@ -55,7 +55,7 @@ fn every_kind_of_entry_moves_the_applied_index() {
     let conf_state = members(&[1], &[]);
     replica.apply(Payload::ConfChange { context: Bytes::new(), conf_state }).unwrap();
     assert_eq!(read::applied(&replica.view()).unwrap(), 4);
-    assert_eq!(State::load(&replica.view()).unwrap().applied_term(), 2);
+    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().applied_term(), 2);
 }
 
 #[test]
@@ -116,19 +116,19 @@ fn a_command_of_a_newer_release_halts_the_node() {
 fn an_invalid_request_is_refused_by_the_decoder_and_by_apply() {
     // CreateNamespace with the name NO.
     let bytes = Bytes::from_static(b"\x12\x04\x0a\x02NO");
-    assert_refused(plan_request(bytes.clone()), Code::InvalidName);
+    assert_refused(FEATURES.plan_request(bytes.clone()), Code::InvalidName);
     let mut replica = Replica::new();
     let outcome = replica.apply(Payload::Command(encode_entry(FOUNDED_MS, &bytes))).unwrap();
     assert_refused(outcome.reply, Code::InvalidName);
     let long = Bytes::from(vec![0; REQUEST_BYTES_MAX + 1]);
-    assert_refused(plan_request(long), Code::BatchTooLarge);
+    assert_refused(FEATURES.plan_request(long), Code::BatchTooLarge);
 }
 
 #[test]
 fn compute_digest_changes_nothing_but_the_index() {
     let mut replica = Replica::new();
     assert_eq!(replica.run(Command::COMPUTE_DIGEST), Ok(EncodedResponse::default()));
-    let loaded = State::load(&replica.view()).unwrap();
+    let loaded = State::load(&replica.view(), FEATURES).unwrap();
     assert_eq!(replica.state.nodes(), loaded.nodes());
     assert_eq!(replica.batch.len(), 2, "the applied row and the time");
 }

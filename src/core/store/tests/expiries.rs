@@ -8,14 +8,14 @@ use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 
 use crate::features::watches::tests::feeds::Watch;
+use crate::store::read;
+use crate::store::tables::{COLLECTED_EXPIRIES, STORED_EXPIRIES};
 use crate::store::testing::*;
-use crate::store::{key, read};
 
 const HOUR_MS: u64 = 3_600_000;
 
 fn index_rows(replica: &Replica) -> usize {
-    let tags = [key::STORED_EXPIRY, key::COLLECTED_EXPIRY];
-    replica.rows(Family::Meta).keys().filter(|row| tags.contains(&row[0])).count()
+    replica.count_in(&[&STORED_EXPIRIES, &COLLECTED_EXPIRIES])
 }
 
 fn applied(replica: &Replica) -> Index {

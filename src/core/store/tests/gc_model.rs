@@ -13,12 +13,12 @@ use ratoon_model::kv::Family;
 use crate::store::catalog;
 use crate::store::gc::Planner;
 use crate::store::gc::rules::{Version, versions};
-use crate::store::key::{self, RetainedBy};
+use crate::store::key::RetainedBy;
 use crate::store::read::lookup::Lookup;
 use crate::store::read::range_deletions::RangeDeletion;
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
-use crate::store::rows::{self, KeyRange};
-use crate::store::stored::{self, Commit, Layer, Tag};
+use crate::store::stored::{Commit, Layer};
+use crate::store::tables::{self, LAYERS, RETENTIONS, TAGS};
 use crate::store::testing::*;
 
 /// Collections, keys and tags are numbered.
@@ -159,7 +159,7 @@ impl Pair {
 }
 
 fn layers(replica: &Replica) -> BTreeMap<LayerId, Layer> {
-    rows::layers().rows(&replica.view()).map(Result::unwrap).collect()
+    LAYERS.scan().rows(&replica.view()).map(Result::unwrap).collect()
 }
 
 /// The layers that are readable after all history has ended, each with the retained commits.
@@ -174,7 +174,7 @@ fn readable(reference: &Replica) -> BTreeMap<LayerId, BTreeSet<Commit>> {
     };
     let mut references = Vec::new();
     for id in layers.keys() {
-        for ((index, owner), retention) in rows::retentions(*id).all(view).unwrap() {
+        for ((index, owner), retention) in RETENTIONS.of(id).all(view).unwrap() {
             let commit = Commit { index, time: retention.time };
             references.push((*id, owner, commit));
         }
@@ -214,7 +214,7 @@ type Versions = BTreeMap<(Bytes, Index), Version>;
 
 fn versions_in(replica: &Replica, layer: LayerId) -> Versions {
     let view = replica.view();
-    let rows = versions(&view, &rows::records(layer)).map(Result::unwrap);
+    let rows = versions(&view, &tables::records(layer)).map(Result::unwrap);
     rows.map(|row| ((row.key, row.version.index), row.version)).collect()
 }
 
@@ -298,13 +298,12 @@ fn check_leftovers(pair: &Pair, is_complete: bool) {
         assert!(spare.len() <= spare_max, "layer {id} keeps {spare:?} of {}", left.len());
         assert_eq!(layer.stored.versions, left.len() as u64);
         assert!(layer.pass.is_none());
-        let references = rows::retentions(*id).all(&collected.view()).unwrap();
+        let references = RETENTIONS.of(id).all(&collected.view()).unwrap();
         assert_eq!(layer.retentions, references.len() as u64, "references counted in layer {id}");
         let indexes: BTreeSet<Index> = references.iter().map(|((index, _), _)| *index).collect();
         assert!(indexes.into_iter().eq(retained.iter().map(|commit| commit.index)));
     }
-    for row in KeyRange::of_prefix(Family::Meta, vec![key::TAG]).rows(&collected.view()) {
-        let tag: Tag = stored::decode(&row.unwrap().1).unwrap();
+    for (_, tag) in TAGS.scan().all(&collected.view()).unwrap() {
         assert!(left_layers.contains_key(&tag.layer), "a tag refers to layer {}", tag.layer);
     }
 }

@@ -4,8 +4,8 @@ use ratoon_model::kv::Family;
 
 use crate::store::Outcome;
 use crate::store::idempotency::IDEMPOTENCY_KEYS_MAX;
-use crate::store::key::{KEY_ORDER, KEYED_ANSWER, Key};
 use crate::store::stored::{self, UsedKey};
+use crate::store::tables::{KEYED_ANSWERS, USED_KEYS};
 use crate::store::testing::*;
 
 fn with_clients() -> Replica {
@@ -60,7 +60,7 @@ fn a_key_is_forgotten_only_through_newer_keys_of_its_own_client() {
     run(&mut replica, "app", "first", count_in("c"));
     run(&mut replica, "other", "first", count_in("c"));
     // As if the client had used all but one of its keys.
-    let recent = Key::AnswerOrder(name("app"), IDEMPOTENCY_KEYS_MAX - 2).encode();
+    let recent = USED_KEYS.encode_key(&(name("app"), IDEMPOTENCY_KEYS_MAX - 2));
     replica.put_row(Family::Meta, recent, stored::encode(&UsedKey(7)));
     for (next, count) in [("last", "n=3"), ("one too many", "n=5")] {
         run(&mut replica, "app", next, count_in("c"));
@@ -75,6 +75,5 @@ fn a_dropped_client_leaves_no_keys() {
     let mut replica = with_clients();
     run(&mut replica, "app", "one", count_in("c"));
     run(&mut replica, "app", "two", Command::drop_client(name("app"))).reply.unwrap();
-    let rows = replica.rows(Family::Meta);
-    assert!(!rows.keys().any(|key| matches!(key[0], KEYED_ANSWER | KEY_ORDER)));
+    assert_eq!(replica.count_in(&[&KEYED_ANSWERS, &USED_KEYS]), 0);
 }

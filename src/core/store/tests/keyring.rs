@@ -2,6 +2,7 @@
 
 use ratoon_model::types::{JoinKeys, Keyring};
 
+use crate::FEATURES;
 use crate::store::testing::*;
 use crate::store::{State, read};
 
@@ -26,7 +27,7 @@ fn a_rotation_is_refused_if_another_one_or_a_new_node_came_first() {
     replica.run(current.clone()).unwrap();
     assert_refused(replica.run(current), Code::MembershipBusy);
     replica.write_batch();
-    assert_eq!(State::load(&replica.view()).unwrap().register().keyring.rotations, 1);
+    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().register().keyring.rotations, 1);
 }
 
 #[test]

@@ -7,8 +7,9 @@ use ratoon_model::proto::v1::log_entry::Kind;
 use crate::features::branches::log::{self, LOG_PAGE_ENTRIES};
 use crate::store::collections::UNDO_MS_DEFAULT;
 use crate::store::collections::log::LOG_ENTRIES_MAX;
+use crate::store::read;
+use crate::store::tables::{DEADLINES, DUE, LAYERS, LOG, RETENTIONS};
 use crate::store::testing::*;
-use crate::store::{key, read};
 
 fn tag_namespace(tag: &str, revision: Revision) -> v1::CreateTagRequest {
     let namespace = "default".into();
@@ -62,8 +63,7 @@ fn a_log_does_not_keep_a_dropped_collection() {
     replica.run_steps_after(10_000);
     // The outcome of the import is kept for a day.
     replica.run_steps_after(UNDO_MS_DEFAULT / 10);
-    let kinds = [key::LAYER, key::LOG, key::RETENTION, key::DEADLINE, key::DUE];
-    assert!(replica.rows(Family::Meta).keys().all(|key| !kinds.contains(&key[0])));
+    assert_eq!(replica.count_in(&[&LAYERS, &LOG, &RETENTIONS, &DEADLINES, &DUE]), 0);
 }
 
 #[test]

@@ -6,10 +6,9 @@ use ratoon_model::proto::v1;
 
 use crate::features::integrity::content_digest;
 use crate::store::gc::Planner;
-use crate::store::key::Key;
 use crate::store::read::{self, describe};
-use crate::store::rows;
 use crate::store::stored::Layer;
+use crate::store::tables::{self, LAYERS};
 use crate::store::testing::*;
 
 fn materialize(name: &str, wanted: bool) -> Command {
@@ -17,7 +16,7 @@ fn materialize(name: &str, wanted: bool) -> Command {
 }
 
 fn layer(replica: &Replica, name: &str) -> Layer {
-    rows::find(&replica.view(), &Key::Layer(replica.layer_of(name))).unwrap().unwrap()
+    LAYERS.get(&replica.view(), &replica.layer_of(name)).unwrap().unwrap()
 }
 
 /// `default/c` with the keys 00 to 19, all 1, and its clone `d`, which has changed some.
@@ -52,7 +51,7 @@ fn a_materialized_clone_is_unchanged_and_independent_of_its_source() {
     assert!(info.origin.is_some(), "the origin is kept");
     replica.run(Command::drop_collection(collection("c"))).unwrap();
     replica.run_steps_after(2 * 3_600_000);
-    let layers = rows::layers().all(&replica.view()).unwrap();
+    let layers = LAYERS.scan().all(&replica.view()).unwrap();
     assert_eq!(layers.len(), 1, "nothing is left of the source");
     replica.assert_shows("d", &expected);
     assert_eq!(replica.rows(Family::Records).len(), expected.split(' ').count());
@@ -173,7 +172,7 @@ fn truncating_or_dropping_a_clone_interrupts_its_materialization() {
         let end = if truncates { truncate("d") } else { drop_with("d", Dependants::Refuse) };
         replica.run(end).unwrap();
         replica.run_steps();
-        let old: Layer = rows::find(&replica.view(), &Key::Layer(id)).unwrap().unwrap();
+        let old: Layer = LAYERS.get(&replica.view(), &id).unwrap().unwrap();
         assert!(!old.below.is_empty() && !old.copies.complete);
         if truncates {
             replica.assert_shows("d", "");
@@ -277,7 +276,7 @@ fn a_source_dropped_with_materialize_is_removed_once_its_clones_have_copies() {
     for (name, expected) in ["d", "e", "f"].iter().zip(&expected) {
         replica.assert_shows(name, expected);
     }
-    assert_eq!(rows::layers().all(&replica.view()).unwrap().len(), 3);
+    assert_eq!(LAYERS.scan().all(&replica.view()).unwrap().len(), 3);
 }
 
 #[test]
@@ -350,7 +349,7 @@ fn a_materialization_is_cancelled_if_a_copy_differs_from_its_original() {
     replica.run(materialize("d", true)).unwrap();
     replica.one_step().unwrap();
     let id = replica.layer_of("d");
-    let (copy, _) = rows::records(id).rows(&replica.view()).next().unwrap().unwrap();
+    let (copy, _) = tables::records(id).rows(&replica.view()).next().unwrap().unwrap();
     replica.delete_row(Family::Records, copy);
     replica.one_step().unwrap();
     assert!(!layer(&replica, "d").copies.wanted);

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use ratoon_model::codec::encode_entry;
 
+use crate::FEATURES;
+use crate::store::tables::PRIORITIES;
 use crate::store::testing::*;
-use crate::store::{State, read, rows};
+use crate::store::{State, read};
 
 const TWO: NodeId = NodeId(2);
 
@@ -30,7 +32,7 @@ fn adding_a_learner_pins_the_log_from_the_entry_that_adds_it() {
     let pin =
         Pin { receiver: TWO, index: outcome.index, snapshot: None, renewed_ms: FOUNDED_MS + 8 };
     assert_eq!(replica.state.pins(), std::slice::from_ref(&pin));
-    let loaded = State::load(&replica.view()).unwrap();
+    let loaded = State::load(&replica.view(), FEATURES).unwrap();
     assert_eq!(loaded.pins(), [pin]);
     assert_eq!(loaded.conf_state(), &members(&[1], &[2]));
     assert_eq!(read::conf_state(&replica.view()).unwrap(), members(&[1], &[2]));
@@ -86,7 +88,7 @@ fn a_conf_change_without_a_command_is_stored_sorted() {
         learners_next: vec![5, 8],
         auto_leave: true,
     };
-    assert_eq!(State::load(&replica.view()).unwrap().conf_state(), &sorted);
+    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().conf_state(), &sorted);
 }
 
 #[test]
@@ -144,7 +146,7 @@ fn a_pin_moves_back_only_for_another_snapshot() {
         assert_eq!((pin.index, pin.snapshot), expected);
         assert_eq!(pin.renewed_ms, replica.clock_ms);
     }
-    assert_eq!(State::load(&replica.view()).unwrap().pins(), replica.state.pins());
+    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().pins(), replica.state.pins());
 }
 
 #[test]
@@ -162,7 +164,7 @@ fn releasing_a_pin_twice_is_harmless() {
     let mut replica = with_learner();
     assert_eq!(replica.run(Command::release_pin(TWO)), Ok(EncodedResponse::default()));
     assert_eq!(replica.run(Command::release_pin(TWO)), Ok(EncodedResponse::default()));
-    assert!(State::load(&replica.view()).unwrap().pins().is_empty());
+    assert!(State::load(&replica.view(), FEATURES).unwrap().pins().is_empty());
     // A member that falls behind later is pinned again.
     replica.run(set_pin(1, None)).unwrap();
     assert_eq!(replica.state.pins()[0].index, 1);
@@ -179,5 +181,5 @@ fn a_priority_is_stored_until_its_node_is_removed() {
     assert_refused(replica.run(set(2, 101)), Code::InvalidArgument);
     assert_refused(replica.run(set(3, 1)), Code::NodeNotFound);
     replica.conf_change(Command::remove_node(TWO), members(&[1], &[]));
-    assert!(rows::priorities().all(&replica.view()).unwrap().is_empty());
+    assert!(PRIORITIES.scan().all(&replica.view()).unwrap().is_empty());
 }

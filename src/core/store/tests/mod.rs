@@ -18,6 +18,7 @@ mod gc_model;
 mod history;
 mod idempotency;
 mod keyring;
+pub mod keys;
 mod log;
 mod materialize;
 mod membership;

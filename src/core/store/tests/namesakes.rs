@@ -8,7 +8,7 @@ use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 
 use crate::features::branches::{self, log};
-use crate::features::quotas::{self, UsageOptions};
+use crate::features::usage::{UsageOptions, usage};
 use crate::features::{files, watches};
 use crate::store::read::{self, ScanBudget};
 use crate::store::testing::*;
@@ -94,7 +94,7 @@ impl Past {
         let as_client =
             read::view_for(client.clone().into(), std::sync::Arc::new(self.replica.view()));
         let log = log::log(&*as_client, &pr(), Index::MAX).unwrap_or_default();
-        let usage = quotas::usage(view, &UsageOptions { client, namespace: None }).unwrap();
+        let usage = usage(view, &UsageOptions { client, namespace: None }).unwrap();
         let slots = watches::list_slots(view, self.replica.state.time(), |_| true).unwrap();
         let ways = [
             ("restore", runs(restore_dropped("pr/dropped"))),

@@ -8,11 +8,11 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 
+use crate::FEATURES;
 use crate::features::branches::{self, Against, DiffOptions, Direction, log};
-use crate::features::mirrors;
 use crate::features::mirrors::messages::{PageRequest, WantedRange};
 use crate::features::watches::{self, feed};
-use crate::features::{files, locks};
+use crate::features::{files, locks, mirrors};
 use crate::store::error::RequestError;
 use crate::store::read::page_cursor::PageCursor;
 use crate::store::read::{self, ScanBudget, describe};
@@ -255,6 +255,8 @@ impl Walk<'_> {
     fn pages(&mut self, request: PageRequest) {
         let view = self.view;
         self.check("slot of a mirror", &request, || mirrors::prepare(view, &request, 0));
-        self.check("pages of a mirror", &request, || mirrors::state::read_pages(view, &request, 0));
+        self.check("pages of a mirror", &request, || {
+            mirrors::state::read_pages(view, FEATURES, &request, 0)
+        });
     }
 }

@@ -4,8 +4,9 @@ use ratoon_model::kv::Family;
 
 use crate::store::gc::{HORIZONS_MOVED_MAX, Planner, Step, StepSizes};
 use crate::store::read::{self, describe};
+use crate::store::tables::{EVENTS, LAYERS};
 use crate::store::testing::*;
-use crate::store::{catalog, key, rows, stored};
+use crate::store::{catalog, stored};
 
 fn purges(done: &[Done]) -> Vec<&Purge> {
     done.iter()
@@ -47,7 +48,7 @@ fn a_large_layer_waits_longer_for_its_next_pass_but_not_without_limit() {
         let mut layer = catalog::layer(&replica.view(), id).unwrap();
         layer.stored.versions = versions;
         layer.stored.superseded = versions / 2;
-        replica.put_row(Family::Meta, key::Key::Layer(id).encode(), stored::encode(&layer));
+        replica.put_row(Family::Meta, LAYERS.encode_key(&id), stored::encode(&layer));
         assert!(purges(&replica.run_steps_after(due_ms - 1)).is_empty(), "{versions}");
         assert_eq!(purges(&replica.run_steps_after(1)).len(), 1, "{versions}");
     }
@@ -193,7 +194,7 @@ fn an_idle_leader_proposes_time_only_for_expired_records() {
     }
     assert!(steps > 10, "{steps}");
     assert_eq!(replica.count(Family::Records), 1);
-    let layers = rows::layers().all(&replica.view()).unwrap();
+    let layers = LAYERS.scan().all(&replica.view()).unwrap();
     assert_eq!(layers[0].1.stored.next_expiry, None);
     for _ in 0..40 {
         replica.run_steps_after(60_000);
@@ -302,7 +303,7 @@ fn a_dropped_collection_is_removed_completely_after_its_history() {
     }
     // Watches still learn that the collection was created and dropped.
     let (events, others): (Vec<_>, Vec<_>) =
-        replica.rows(Family::Meta).into_keys().partition(|it| it[0] == key::EVENT);
+        replica.rows(Family::Meta).into_keys().partition(|it| EVENTS.decode_key(it).is_some());
     assert_eq!(events.len(), 2);
     assert!(others.iter().eq(meta.keys()));
     assert_refused(replica.run(restore_dropped("c")), Code::CollectionNotFound);

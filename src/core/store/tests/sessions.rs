@@ -2,6 +2,7 @@
 
 use ratoon_model::limits::SESSIONS_MAX;
 
+use crate::FEATURES;
 use crate::store::testing::*;
 use crate::store::{State, read};
 
@@ -23,7 +24,7 @@ fn a_repeated_command_returns_the_first_outcome_and_is_not_executed_again() {
         replica.put("k", "2");
         if writes_between {
             replica.write_batch();
-            replica.state = State::load(&replica.view()).unwrap();
+            replica.state = State::load(&replica.view(), FEATURES).unwrap();
         }
         let retried = replica.run_in(session, 1, command);
         assert_eq!(retried, first, "the version is that of the first execution");

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 
+use crate::FEATURES;
 use crate::features::branches::{self, Against, DiffOptions};
-use crate::features::mirrors;
 use crate::features::mirrors::messages::{PageRequest, WantedRange};
-use crate::features::watches;
+use crate::features::{mirrors, watches};
 use crate::store::read::page_cursor::PageCursor;
 use crate::store::read::{self, ScanBudget};
 use crate::store::testing::*;
@@ -131,7 +131,7 @@ impl Clones {
             total_bytes: 1 << 20,
             ..Default::default()
         };
-        format!("{:?}", mirrors::state::read_pages(view, &request, self.replica.clock_ms))
+        format!("{:?}", mirrors::state::read_pages(view, FEATURES, &request, self.replica.clock_ms))
     }
 }
 

@@ -4,8 +4,8 @@ use ratoon_model::kv::Family;
 use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX};
 use ratoon_model::types::JoinKeys;
 
-use crate::store::key::Key;
 use crate::store::stored::{self, Token};
+use crate::store::tables::JOIN_TOKENS;
 use crate::store::testing::*;
 use crate::store::tokens::TOKENS_REMEMBERED_MAX;
 
@@ -125,7 +125,7 @@ fn the_total_number_of_tokens_is_limited() {
             host: String::new(),
             client: String::new(),
         };
-        let key = Key::Token(numbered(number)).encode();
+        let key = JOIN_TOKENS.encode_key(&numbered(number));
         replica.batch.put(Family::Meta, key, stored::encode(&row));
     }
     for number in 0..3 {

@@ -4,13 +4,14 @@ use prost::Message;
 use ratoon_api::files::File;
 use ratoon_model::proto::{loaded_to, v1};
 
-use crate::features::mirrors;
+use crate::FEATURES;
+use crate::features::branches::tables::MERGES;
 use crate::features::mirrors::messages::PageRequest;
 use crate::features::mirrors::state::tests::{fetch, start};
-use crate::features::watches;
+use crate::features::{mirrors, watches};
 use crate::store::gc::Planner;
 use crate::store::read::{self, ScanBudget};
-use crate::store::rows;
+use crate::store::tables::PUBLICATIONS;
 use crate::store::testing::*;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -80,7 +81,7 @@ fn run_slowly(replica: &mut Replica, command: Command) {
     replica.clock_ms += 1_000;
     replica.run(command).unwrap();
     let began = replica.state.applied();
-    while rows::merges().first(&replica.view()).unwrap().is_some() {
+    while MERGES.scan().first(&replica.view()).unwrap().is_some() {
         replica.clock_ms += 1_000;
         replica.advance_merge(began, 1);
     }
@@ -132,7 +133,8 @@ fn receive_one_row(replica: &mut Replica) {
     for preparation in mirrors::prepare(&replica.view(), &request, replica.clock_ms).unwrap() {
         replica.run(preparation.command).unwrap();
     }
-    let pages = mirrors::state::read_pages(&replica.view(), &request, replica.clock_ms).unwrap();
+    let pages =
+        mirrors::state::read_pages(&replica.view(), FEATURES, &request, replica.clock_ms).unwrap();
     replica.receive("m", &pages[0].encode_to_vec()).unwrap();
 }
 
@@ -289,7 +291,7 @@ fn a_mirror_shows_no_value_that_it_has_replaced_before_publishing() {
 fn a_mirror_keeps_no_publication_for_a_page_that_is_published_at_once() {
     let mut replica = prepared();
     replication(&mut replica, start("m", "c", 0));
-    let publications = |replica: &Replica| rows::publications().all(&replica.view()).unwrap();
+    let publications = |replica: &Replica| PUBLICATIONS.scan().all(&replica.view()).unwrap();
     let before = publications(&replica);
     replica.edit("c", "a=2");
     replica.follow("m").unwrap();

@@ -40,9 +40,9 @@ use windows::next_window;
 
 use super::change_log::first_version;
 use super::error::StateError;
-use super::key::Key;
 use super::stored::Layer;
 use super::transaction::Transaction;
+use crate::store::tables::{ARRIVALS, PUBLICATIONS, WATERMARKS, WINDOWS};
 
 pub use publications::{DeletedRows, Publications, Published, adoption};
 pub use times::arrival_unix_ms;
@@ -127,15 +127,16 @@ pub fn remove_visibility(
     layer: &Layer,
 ) -> Result<(), StateError> {
     for window in windows(tx, id, layer)? {
-        tx.delete(&Key::Window { layer: id, end: window.end });
+        WINDOWS.delete(tx, &(id, window.end));
     }
     if layer.changes.first_watermark > 0 {
-        tx.delete(&Key::Watermark { layer: id, index: layer.changes.first_watermark });
+        WATERMARKS.delete(tx, &(id, layer.changes.first_watermark));
     }
-    for key in [publications::adoption_key(id), Key::Arrival(id)] {
-        if tx.get(key.family(), &key.encode())?.is_some() {
-            tx.delete(&key);
-        }
+    if PUBLICATIONS.get(tx, &publications::adoption_key(id))?.is_some() {
+        PUBLICATIONS.delete(tx, &publications::adoption_key(id));
+    }
+    if ARRIVALS.get(tx, &id)?.is_some() {
+        ARRIVALS.delete(tx, &id);
     }
     Ok(())
 }

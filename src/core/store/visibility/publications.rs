@@ -18,9 +18,8 @@ use ratoon_model::kv::View;
 use ratoon_model::types::{Index, LayerId};
 
 use crate::store::error::StateError;
-use crate::store::key::Key;
-use crate::store::rows;
 use crate::store::stored::{Layer, Publication, Stamp, Visible};
+use crate::store::tables::PUBLICATIONS;
 use crate::store::transaction::Transaction;
 
 /// The id of the publication for everything below an adopted layer. No staging begins at this index.
@@ -112,7 +111,7 @@ impl<'a> Publications<'a> {
         if let Some(known) = self.known.get(&(layer, id)) {
             return Ok(*known);
         }
-        let found = rows::find(self.view, &Key::Publication { layer, id })?;
+        let found = PUBLICATIONS.get(self.view, &(layer, id))?;
         self.known.insert((layer, id), found);
         Ok(found)
     }
@@ -131,8 +130,8 @@ pub fn adoption(view: &dyn View, layer: LayerId) -> Result<Option<Published>, St
     Publications::new(view).adoption_among([layer])
 }
 
-pub(super) fn adoption_key(layer: LayerId) -> Key {
-    Key::Publication { layer, id: ADOPTION }
+pub(super) fn adoption_key(layer: LayerId) -> (LayerId, Index) {
+    (layer, ADOPTION)
 }
 
 /// The id of the publication for the rows that a layer stages now: the start of its window, or its
@@ -152,11 +151,11 @@ pub fn join_publication(
 ) -> Result<Visible, StateError> {
     let Some(id) = open_id(layer) else { return Ok(Visible::AtOnce) };
     if rows > 0 {
-        let key = Key::Publication { layer: layer_id, id };
+        let key = (layer_id, id);
         let empty = Publication { first_version: version, ..Publication::default() };
-        let mut publication = tx.find(&key)?.unwrap_or(empty);
+        let mut publication = PUBLICATIONS.get(tx, &key)?.unwrap_or(empty);
         publication.rows += rows as u64;
-        tx.put(&key, &publication);
+        PUBLICATIONS.put(tx, &key, &publication);
     }
     Ok(Visible::With(id))
 }
@@ -169,17 +168,17 @@ pub(super) fn complete_publication(
     layer: &Layer,
 ) -> Result<(), StateError> {
     let Some(id) = open_id(layer) else { return Ok(()) };
-    let key = Key::Publication { layer: layer_id, id };
-    let Some(mut publication) = tx.find::<Publication>(&key)? else { return Ok(()) };
+    let key = (layer_id, id);
+    let Some(mut publication) = PUBLICATIONS.get(tx, &key)? else { return Ok(()) };
     if publication.first_version == tx.index() {
         // The rows already have this index and time. A mirror would otherwise keep a row for
         // each small page.
-        tx.delete(&key);
+        PUBLICATIONS.delete(tx, &key);
         return Ok(());
     }
     publication.index = Some(tx.index());
     publication.unix_ms = tx.time().unix_ms;
-    tx.put(&key, &publication);
+    PUBLICATIONS.put(tx, &key, &publication);
     Ok(())
 }
 
@@ -189,12 +188,12 @@ pub fn leave_publications(
     deleted: &DeletedRows,
 ) -> Result<(), StateError> {
     for (&(id, version), &count) in &deleted.0 {
-        let key = Key::Publication { layer, id };
-        let found = tx.find::<Publication>(&key)?.filter(|found| found.includes(version));
+        let key = (layer, id);
+        let found = PUBLICATIONS.get(tx, &key)?.filter(|found| found.includes(version));
         let Some(publication) = found else { continue };
         match publication.rows.checked_sub(count) {
-            Some(0) => tx.delete(&key),
-            Some(rows) => tx.put(&key, &Publication { rows, ..publication }),
+            Some(0) => PUBLICATIONS.delete(tx, &key),
+            Some(rows) => PUBLICATIONS.put(tx, &key, &Publication { rows, ..publication }),
             None => return Err(StateError::corrupt("a publication has uncounted rows")),
         }
     }
@@ -208,14 +207,14 @@ pub fn put_adoption(
     Published { index, unix_ms }: Published,
 ) {
     let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
-    tx.put(&adoption_key(layer), &adoption);
+    PUBLICATIONS.put(tx, &adoption_key(layer), &adoption);
 }
 
 /// Moves the publications above the index `committed` to this entry. After a takeover, the old
 /// cluster may have reused such an index for other values.
 pub fn renew_publications(tx: &mut Transaction<'_>, committed: Index) -> Result<(), StateError> {
     let mut uncertain = Vec::new();
-    for row in rows::publications().rows(tx) {
+    for row in PUBLICATIONS.scan().rows(tx) {
         let (key, publication) = row?;
         if publication.index.is_some_and(|index| index > committed) {
             uncertain.push((key, publication));
@@ -223,7 +222,7 @@ pub fn renew_publications(tx: &mut Transaction<'_>, committed: Index) -> Result<
     }
     let index = Some(tx.index());
     for (key, publication) in uncertain {
-        tx.put(&key, &Publication { index, ..publication });
+        PUBLICATIONS.put(tx, &key, &Publication { index, ..publication });
     }
     Ok(())
 }

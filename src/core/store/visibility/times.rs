@@ -17,9 +17,8 @@ use ratoon_model::types::{Index, LayerId};
 use super::Published;
 use crate::store::commits::last_commit;
 use crate::store::error::StateError;
-use crate::store::key::Key;
-use crate::store::rows;
 use crate::store::stored::{Arrival, Stamp, Visible};
+use crate::store::tables::ARRIVALS;
 use crate::store::transaction::Transaction;
 
 /// The resolution of dates in HTTP.
@@ -31,7 +30,7 @@ const SLEW_PERIOD_MS: u64 = 2 * SECOND_MS;
 /// When a record with this published version arrived under its current name. 0: it was written
 /// there.
 pub fn arrival_unix_ms(view: &dyn View, layer: LayerId, version: Index) -> Result<u64, StateError> {
-    match rows::find::<Arrival>(view, &Key::Arrival(layer))? {
+    match ARRIVALS.get(view, &layer)? {
         Some(arrival) if version <= arrival.index => Ok(arrival.unix_ms),
         _ => Ok(0),
     }
@@ -70,9 +69,8 @@ fn time_after(
 
 /// Records that the records of a layer appear under another name in this entry.
 pub fn put_arrival(tx: &mut Transaction<'_>, layer: LayerId) -> Result<(), StateError> {
-    let key = Key::Arrival(layer);
-    let last_ms = tx.find::<Arrival>(&key)?.map_or(0, |last| last.unix_ms);
+    let last_ms = ARRIVALS.get(tx, &layer)?.map_or(0, |last| last.unix_ms);
     let arrival = Arrival { index: tx.index(), unix_ms: tx.time().unix_ms.max(last_ms) };
-    tx.put(&key, &arrival);
+    ARRIVALS.put(tx, &layer, &arrival);
     Ok(())
 }

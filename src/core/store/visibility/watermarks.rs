@@ -18,7 +18,6 @@
 //! Every watermark and thaw is stored as a `Watermark` row, so that a later read of index 12 still
 //! sees only the versions up to 10. The row of a thaw has no time.
 
-use crate::store::hooks::{self};
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::GARBAGE_STEP_BYTES_MAX;
@@ -30,12 +29,13 @@ use super::publications::{complete_publication, leave_publications};
 use crate::store::change_log::{self, Changed, changes_from};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::{ahead, set_back, upkeep};
-use crate::store::key::Key;
+use crate::store::key::record_row;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::sizes::type_charge;
-use crate::store::stored::{Commit, FreezeReason, Frozen, Layer, Watermark};
+use crate::store::stored::{self, Commit, FreezeReason, Frozen, Layer, Watermark};
+use crate::store::tables::{LAYERS, WATERMARKS};
 use crate::store::transaction::Transaction;
-use crate::store::{collections, rows};
+use crate::store::{collections, hooks};
 
 /// The last watermark or thaw of a layer at or before an index. `first_watermark` is 0 if there has
 /// been none.
@@ -48,7 +48,7 @@ fn last_watermark(
     if layer.changes.first_watermark == 0 || index < layer.changes.first_watermark {
         return Ok(None);
     }
-    rows::watermarks(id).up_to(&Key::Watermark { layer: id, index }).last(view)
+    WATERMARKS.of(&id).up_to(&index).last(view)
 }
 
 /// The index of the first watermark or thaw after an index.
@@ -57,7 +57,7 @@ pub fn next_watermark(
     id: LayerId,
     index: Index,
 ) -> Result<Option<Index>, StateError> {
-    let later = rows::watermarks(id).starting_at(&Key::Watermark { layer: id, index: index + 1 });
+    let later = WATERMARKS.of(&id).starting_at(&(index + 1));
     Ok(later.first(view)?.map(|(index, _)| index))
 }
 
@@ -198,7 +198,7 @@ fn put_watermark(
     time: Option<CommitTime>,
 ) {
     let index = tx.index();
-    tx.put(&Key::Watermark { layer: id, index }, &Watermark { time });
+    WATERMARKS.put(tx, &(id, index), &Watermark { time });
     if layer.changes.first_watermark == 0 {
         layer.changes.first_watermark = index;
     }
@@ -207,7 +207,7 @@ fn put_watermark(
 /// Applies one step of the rollback for which a layer is frozen. Does nothing if the rollback
 /// has finished.
 pub fn advance_layer(tx: &mut Transaction<'_>, step: &AdvanceLayer) -> Result<(), RequestError> {
-    let Some(mut layer) = tx.find::<Layer>(&Key::Layer(step.layer))? else { return Ok(()) };
+    let Some(mut layer) = LAYERS.get(tx, &step.layer)? else { return Ok(()) };
     if let Some(Frozen { reason: FreezeReason::Rollback(from), .. }) = layer.frozen {
         roll_back(tx, step.layer, &mut layer, from, ScanBudget::of_step(step.rows))?;
         collections::put_layer(tx, step.layer, &layer)?;
@@ -257,14 +257,14 @@ pub fn delete_staged(
     key: Bytes,
     index: Index,
 ) -> Result<u64, StateError> {
-    let row = Key::Record { layer: id, key: key.clone(), index }.encode();
+    let row = record_row(id, &key, index);
     let stored = tx.get(Family::Records, &row)?;
     let stored = stored.ok_or_else(|| StateError::corrupt("a staged row is missing"))?;
-    let (record, stamp) = rows::decode_stamped(&stored)?;
+    let (record, stamp) = stored::decode_stamped(&stored)?;
     let mut deleted = DeletedRows::default();
     deleted.add(index, stamp);
     leave_publications(tx, id, &deleted)?;
-    let chunks = rows::references(&record)?;
+    let chunks = record.references()?;
     let file_bytes = hooks::count_references(tx, layer.collection_id, &chunks, -1)?;
     layer.stored.file_bytes = layer.stored.file_bytes.saturating_sub(file_bytes);
     let bytes = (key.len() + record.value_bytes()) as u64;
@@ -289,12 +289,11 @@ pub fn trim_watermarks(
     if layer.changes.first_watermark == 0 {
         return Ok(());
     }
-    let key = |index| Key::Watermark { layer: id, index };
-    let watermarks =
-        rows::watermarks(id).starting_at(&key(layer.changes.first_watermark)).up_to(&key(to));
+
+    let watermarks = WATERMARKS.of(&id).starting_at(&layer.changes.first_watermark).up_to(&to);
     let watermarks: Vec<_> = watermarks.rows(tx).take(rows_max).collect::<Result<_, _>>()?;
     if let Some(((kept, _), obsolete)) = watermarks.split_last() {
-        obsolete.iter().for_each(|(index, _)| tx.delete(&key(*index)));
+        obsolete.iter().for_each(|(index, _)| WATERMARKS.delete(tx, &(id, *index)));
         layer.changes.first_watermark = *kept;
     }
     Ok(())

@@ -25,12 +25,12 @@ use super::publications::complete_publication;
 use super::watermarks::delete_staged;
 use crate::store::change_log::{Changed, changes_from, first_version, version_floor};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Key, RetainedBy, record_row};
+use crate::store::key::{RetainedBy, record_row};
 use crate::store::read::lookup::Lookup;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
-use crate::store::rows;
-use crate::store::stored::{AtIndex, Layer, Record, Staging};
+use crate::store::stored::{self, AtIndex, Layer, Record, Staging};
+use crate::store::tables::{RETENTIONS, WINDOWS};
 use crate::store::transaction::Transaction;
 use crate::store::write::{self, SortedRecords};
 
@@ -63,7 +63,7 @@ pub fn next_window(
     if layer.changes.last_window_end < from {
         return Ok(None);
     }
-    let later = rows::windows(id).starting_at(&Key::Window { layer: id, end: from });
+    let later = WINDOWS.of(&id).starting_at(&from);
     Ok(later.first(view)?.map(|(end, start)| start.index..end))
 }
 
@@ -84,7 +84,7 @@ pub fn windows(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Vec<Window
     if layer.changes.last_window_end == 0 {
         return Ok(Vec::new());
     }
-    rows::windows(id).rows(view).map(|row| row.map(|(end, start)| start.index..end)).collect()
+    WINDOWS.of(&id).rows(view).map(|row| row.map(|(end, start)| start.index..end)).collect()
 }
 
 fn staging_of(layer: &mut Layer) -> Result<&mut Staging, StateError> {
@@ -173,9 +173,9 @@ pub fn staged_row(
     key: &Bytes,
 ) -> Result<Option<StagedRow>, StateError> {
     let Some(Staging { version, .. }) = layer.staging else { return Ok(None) };
-    let row = Key::Record { layer: id, key: key.clone(), index: version }.encode();
+    let row = record_row(id, &key, version);
     let Some(stored) = tx.get(Family::Records, &row)? else { return Ok(None) };
-    let value_bytes = match rows::decode_record(&stored)? {
+    let value_bytes = match stored::decode_record(&stored)? {
         Record::Tombstone => None,
         Record::Value { value, .. } => Some(value.len()),
     };
@@ -243,7 +243,7 @@ pub fn publish_staged(
     layer.counts.bytes = layer.counts.bytes.saturating_add_signed(bytes);
     if first_version(tx, id, version)? == Some(version) {
         layer.changes.last_window_end = tx.index();
-        tx.put(&Key::Window { layer: id, end: tx.index() }, &AtIndex { index: version });
+        WINDOWS.put(tx, &(id, tx.index()), &AtIndex { index: version });
     }
     Ok(())
 }
@@ -262,10 +262,10 @@ pub fn trim_windows(
     let first_change = first_version(tx, id, version_floor(layer))?;
     let passed = first_change.unwrap_or(Index::MAX).min(layer.gc_horizon.index);
     for Range { start, end } in all.into_iter().take_while(|window| window.end <= passed) {
-        let from = Key::Retention { layer: id, index: start, owner: RetainedBy::Layer(0) };
-        let retained = rows::retentions(id).starting_at(&from).first(tx)?;
+        let from = (start, RetainedBy::Layer(0));
+        let retained = RETENTIONS.of(&id).starting_at(&from).first(tx)?;
         if retained.is_none_or(|((index, _), _)| index >= end) {
-            tx.delete(&Key::Window { layer: id, end });
+            WINDOWS.delete(tx, &(id, end));
         }
     }
     Ok(())

@@ -7,7 +7,6 @@
 mod increment;
 mod patch;
 
-use crate::store::hooks::{self, Event, Proposal};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
@@ -26,18 +25,20 @@ use ratoon_model::types::{
 use super::change_log;
 use super::error::{RequestError, StateError};
 use super::expiries::upkeep;
-use super::key::{Key, after_prefix, record_row, versions_of};
+use super::key::{after_prefix, record_row, versions_of};
 use super::overlay::ChainedPut;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
-use super::rows::{self, KeyRange};
 use super::sizes::{VERSION_OVERHEAD_BYTES, type_charge};
 use super::stored::{self, Change, CollectionEntry, Counts, Layer, Record, Settings, Visible};
 use super::transaction::{self, Transaction};
 use super::visibility::{self, publications, times};
 use super::work::WorkBytes;
+use crate::store::hooks::{self, Event, Proposal};
+use crate::store::table::KeyRange;
+use crate::store::tables::LAYERS;
 
 /// Content type of a record that a patch or an increment creates, unless the collection has a default.
 const JSON: &str = "application/json";
@@ -199,7 +200,7 @@ fn store_batch<'b>(
     }
     for mut target in targets.into_values() {
         change_log::log_all_changes(tx, target.layer, &mut target.row, target.changes);
-        tx.put(&Key::Layer(target.layer), &target.row);
+        LAYERS.put(tx, &target.layer, &target.row);
     }
     Ok(())
 }
@@ -525,7 +526,7 @@ fn prepare(
     }
     upkeep::index_expiry(tx, layer, key, index, &record);
 
-    let chunks = rows::references(&record)?;
+    let chunks = record.references()?;
     let file_bytes = hooks::count_references(tx, row.collection_id, &chunks, 1)?;
     stored.file_bytes = stored.file_bytes.saturating_add(file_bytes);
     if !chunks.is_empty() {

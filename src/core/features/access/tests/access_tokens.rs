@@ -2,6 +2,7 @@
 
 use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 
+use crate::FEATURES;
 use crate::memory::Machine;
 use crate::store::State;
 use crate::store::testing::*;
@@ -26,7 +27,10 @@ fn with_token() -> Replica {
 
 /// Also checks that a restart changes nothing.
 fn bearer(replica: &Replica, token: &BearerToken) -> Result<RegisteredClient, Failure> {
-    assert_eq!(State::load(&replica.view()).unwrap().register(), replica.state.register());
+    assert_eq!(
+        State::load(&replica.view(), FEATURES).unwrap().register(),
+        replica.state.register()
+    );
     replica.state.register().bearer(token, replica.state.time())
 }
 
@@ -69,5 +73,5 @@ fn a_restored_cluster_accepts_no_token_of_the_original() {
     let mut replica = with_token();
     replica.write_batch();
     Machine::refound(&replica.store, 3).unwrap();
-    assert!(State::load(&replica.view()).unwrap().register().access_tokens.is_empty());
+    assert!(State::load(&replica.view(), FEATURES).unwrap().register().access_tokens.is_empty());
 }

@@ -7,6 +7,7 @@ use ratoon_model::types::{
     Principal, Request, Revision, SessionSequence,
 };
 
+use crate::FEATURES;
 use crate::features::branches;
 use crate::store::audit::AUDIT_ENTRIES_MAX;
 use crate::store::testing::*;
@@ -50,7 +51,7 @@ fn nothing_that_a_client_sent_is_applied_after_it_was_disabled() {
     replica.run(update("app", None, Some(true))).unwrap();
     assert_refused(run_as(&mut replica, "app", put_to("c", "k", "2")), Code::Unauthenticated);
     replica.write_batch();
-    replica.state = State::load(&replica.view()).unwrap();
+    replica.state = State::load(&replica.view(), FEATURES).unwrap();
     assert_refused(run_as(&mut replica, "app", put_to("c", "k", "2")), Code::Unauthenticated);
     replica.assert_shows("c", "k=1");
     replica.run(update("app", None, Some(false))).unwrap();
@@ -244,7 +245,7 @@ fn a_client_whose_refused_patches_cause_much_work_must_wait_and_others_need_not(
     for code in [Code::ConditionFailed, Code::ConditionFailed, Code::Overloaded] {
         assert_refused(run_as(&mut replica, "app", attack()), code);
         replica.write_batch();
-        replica.state = State::load(&replica.view()).unwrap();
+        replica.state = State::load(&replica.view(), FEATURES).unwrap();
     }
     // A retry gets its outcome: a refusal would claim that it was not executed.
     run_in(&mut replica, "app", session, put_to("c", "early", "1")).reply.unwrap();

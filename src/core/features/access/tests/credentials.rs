@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use Kind::{Key, S3, Token};
+use ratoon_model::kv::Family;
 use ratoon_model::limits::GRANTS_MAX;
 use ratoon_model::proto::internal::v1::S3Key;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::memory::MemoryState;
 
+use crate::FEATURES;
 use crate::features::access::s3_keys;
+use crate::features::access::tables::INVITATIONS;
 use crate::replica::Live;
+use crate::store::State;
 use crate::store::testing::*;
-use crate::store::{State, key, read};
 
 const TTL_MS: u64 = 60_000;
 const ALL: [Kind; 3] = [Key, Token, S3];
@@ -64,7 +67,7 @@ fn with_app() -> Replica {
 /// Begins a request. Also checks that a restart changes nothing.
 fn authenticate(replica: &Replica, kind: Kind) -> Option<RegisteredClient> {
     let register = replica.state.register();
-    assert_eq!(State::load(&replica.view()).unwrap().register(), register);
+    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().register(), register);
     match kind {
         Key => register.client(&name("app"), &[0; 32]).ok().map(Arc::unwrap_or_clone),
         Token => register.bearer(&token(0), replica.state.time()).ok(),
@@ -176,7 +179,7 @@ fn an_invitation_begins_after_the_rows_of_its_clone_and_ends_before_them() {
     for target in ["dropped", "kept"] {
         replica.run(clone_for(target, &["app=read"])).unwrap();
     }
-    let live = Live::<MemoryState>::new(None, replica.state.register().clone());
+    let live = Live::<MemoryState>::new(None, replica.state.register().clone(), FEATURES);
     replica.run(Command::purge_namespace(name("dropped"))).unwrap();
     replica.run(clone_for("new", &["app=read"])).unwrap();
     let readable = || {
@@ -204,7 +207,10 @@ fn invitations_are_independent_of_the_grants_and_end_with_the_guest() {
         ["old", "pr-0", "refused"].map(|namespace| app.has(&name(namespace), Permission::Read))
     };
     assert_eq!(readable(&replica), [true, true, false]);
-    let listed = read::describe_client(&replica.view(), &authenticate(&replica, Key).unwrap());
+    let listed = crate::features::access::describe_client(
+        &replica.view(),
+        &authenticate(&replica, Key).unwrap(),
+    );
     assert_eq!(listed.unwrap().guest_grants[..2], ["old=write", "pr-0=read"]);
 
     replica.run(Command::drop_client(name("app"))).unwrap();
@@ -220,7 +226,7 @@ fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() 
     replica.run(create).unwrap();
     replica.run(clone_for("pr", &["app=own"])).unwrap();
 
-    let restarted = State::load(&replica.view()).unwrap();
+    let restarted = State::load(&replica.view(), FEATURES).unwrap();
     let request = restarted.register().bearer(&token(1), restarted.time()).unwrap();
     assert!(request.has(&name("default"), Permission::Read));
     assert!(request.has(&name("pr"), Permission::Read));
@@ -237,8 +243,8 @@ fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() 
 fn an_s3_request_reads_no_invitations_from_the_disk() {
     let mut replica = with_app();
     replica.run(clone_for("pr", &["app=read"])).unwrap();
-    let row = key::Key::Invitation { guest: name("app"), namespace: name("pr") };
-    replica.put_row(row.family(), row.encode(), "unreadable");
+    let row = (name("app"), name("pr"));
+    replica.put_row(Family::Meta, INVITATIONS.encode_key(&row), "unreadable");
     let found = s3_keys::s3_client(&replica.view(), replica.state.register(), &name("app"));
     let (request, _) = found.unwrap().unwrap();
     assert!(request.has(&name("pr"), Permission::Read));

@@ -5,10 +5,16 @@ use ratoon_model::limits::RANGES_PER_LAYER_MAX;
 use ratoon_model::proto::internal::v1::CreateAccessToken;
 use ratoon_model::proto::v1;
 
-use crate::features::branches::merge::messages::Merge;
+use crate::FEATURES;
+use crate::features::access::tables::ACCESS_TOKENS;
 use crate::features::branches::merge::messages::merge::Phase;
+use crate::features::branches::tables::MERGES;
+use crate::features::locks::tables::LOCKS;
+use crate::features::watches::tables::SLOTS;
+use crate::store::key::Expiring;
+use crate::store::tables::{DEADLINES, DUE, SESSIONS};
 use crate::store::testing::*;
-use crate::store::{Planner, Step, read, rows};
+use crate::store::{Planner, Step, read};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// More than any limit of a client, except those of sessions and locks.
@@ -32,7 +38,7 @@ const MEANS: &[Means] = &[
         command: |client, round| {
             expiring_tag("c", &format!("tmp-{}-{round}", client.name), Revision::Now, DAY_MS)
         },
-        count: |view| rows::tag_deadlines().rows(view).count(),
+        count: |view| DEADLINES.with_prefix(&[Expiring::TAG]).rows(view).count(),
     },
     Means {
         what: "named watches",
@@ -41,13 +47,13 @@ const MEANS: &[Means] = &[
             let watch = name(&format!("{}-{round}", client.name));
             Command::set_slot(SetSlot::new((&collection("c")).into(), watch, 0))
         },
-        count: |view| rows::slots().rows(view).count(),
+        count: |view| SLOTS.scan().rows(view).count(),
     },
     Means {
         what: "sessions",
         grant: "default=read",
         command: |_, _| Command::OPEN_SESSION,
-        count: |view| rows::sessions().rows(view).count(),
+        count: |view| SESSIONS.scan().rows(view).count(),
     },
     Means {
         what: "access tokens",
@@ -57,7 +63,7 @@ const MEANS: &[Means] = &[
             let client = client.name.to_string();
             CreateAccessToken { client, secret_hash, ttl_ms: DAY_MS, grants: Vec::new() }.into()
         },
-        count: |view| rows::access_tokens().rows(view).count(),
+        count: |view| ACCESS_TOKENS.scan().rows(view).count(),
     },
     Means {
         what: "locks",
@@ -66,7 +72,7 @@ const MEANS: &[Means] = &[
             let lock = lock_name("c", &format!("{}-{round}", client.name));
             lock.acquire_request(LockTtl::from_ms(DAY_MS).unwrap()).into()
         },
-        count: |view| rows::locks().rows(view).count(),
+        count: |view| LOCKS.scan().rows(view).count(),
     },
     Means {
         what: "loads",
@@ -76,8 +82,8 @@ const MEANS: &[Means] = &[
             v1::BeginLoadRequest { collection, idle_ms: 600_000, ..Default::default() }.into()
         },
         count: |view| {
-            let merges = rows::merges().rows(view);
-            let merges = merges.map(|row| rows::decode_message::<Merge>(row.unwrap().1).unwrap());
+            let merges = MERGES.scan().rows(view);
+            let merges = merges.map(|row| row.unwrap().1);
             merges.filter(|merge| merge.phase() == Phase::Receiving).count()
         },
     },
@@ -173,7 +179,7 @@ fn a_temporary_tag_stays_while_the_quota_and_the_disks_have_room() {
 
     let mut planner = Planner::default();
     planner.note_full_disk();
-    let step = planner.next(&replica.view(), 0).unwrap();
+    let step = planner.next(&replica.view(), FEATURES, 0).unwrap();
     let Some(Step::Collect(expire)) = step else { panic!("{step:?}") };
     replica.run(expire).unwrap();
     assert_eq!(replica.value_at("prices", Revision::Tag(name("tmp-a"))), Err(Code::TagNotFound));
@@ -199,5 +205,5 @@ fn a_temporary_tag_neither_protects_its_collection_nor_outlives_it() {
 
     replica.run(Command::purge_collection(collection("c"))).unwrap();
     replica.run_steps_after(60_000);
-    assert_eq!(rows::deadlines().all(&replica.view()).unwrap(), []);
+    assert_eq!(DUE.scan().all(&replica.view()).unwrap(), []);
 }

@@ -28,9 +28,7 @@ use super::branch::Member;
 use super::diff::Choice;
 use crate::store::catalog::is_tagged;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
-use crate::store::stored::{CollectionEntry, Namespace};
+use crate::store::tables::{COLLECTIONS, NAMESPACES};
 
 /// One collection on the three sides of a merge. None: that side does not have it.
 pub struct Sides {
@@ -108,7 +106,7 @@ pub fn decide(
     rules: &MergeRules,
     tags_since: Index,
 ) -> Result<Vec<Decision>, RequestError> {
-    let namespace = rows::find::<Namespace>(view, &Key::Namespace(target.clone()))?;
+    let namespace = NAMESPACES.get(view, &target)?;
     let of_collections = Choice::of_resolutions(rules).filter(|(rule, _)| rule.key.is_empty());
     let theirs = collections.iter().filter_map(|sides| sides.theirs.as_ref());
     let arranger = Arranger {
@@ -240,7 +238,7 @@ impl Arranger<'_> {
     /// The collection of the target that has a name now.
     fn holder_of(&self, name: &Name) -> Result<Option<CollectionId>, StateError> {
         let name = CollectionName { namespace: self.target.clone(), name: name.clone() };
-        let entry = rows::find::<CollectionEntry>(self.view, &Key::Collection(name))?;
+        let entry = COLLECTIONS.get(self.view, &name)?;
         Ok(entry.map(|entry| entry.collection_id))
     }
 

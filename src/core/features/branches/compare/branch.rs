@@ -10,12 +10,13 @@ use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, Index, Revision, RunningTime, Scope,
 };
 
+use crate::features::branches::tables::{MERGE_BASES, MergeBase};
 use crate::features::files::UPLOADS_COLLECTION;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::read::read_view::{ReadView, read_view_at};
-use crate::store::stored::{Descriptor, Layer, MergeBase, Namespace};
-use crate::store::{catalog, namesakes, rows, visibility};
+use crate::store::stored::{Descriptor, Namespace};
+use crate::store::tables::{DROPPED, LAYERS};
+use crate::store::{catalog, namesakes, visibility};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
@@ -150,7 +151,7 @@ pub(super) fn require_same_collections(
 }
 
 fn stored_base(view: &dyn View, clone: CollectionId) -> Result<Option<MergeBase>, StateError> {
-    rows::find(view, &Key::MergeBase(clone))
+    MERGE_BASES.get(view, &clone)
 }
 
 pub(super) fn source_id(
@@ -189,7 +190,7 @@ pub fn members(
 /// `namesakes.rs`. Fails only if there are none, and the scope does not exist.
 pub fn known_members(view: &dyn View, scope: &Scope) -> Result<Vec<Known>, RequestError> {
     let mut dropped = Vec::new();
-    for row in rows::dropped_in(scope).rows(view) {
+    for row in DROPPED.in_scope(scope).rows(view) {
         let ((name, id), at) = row?;
         let is_content = scope.name.is_some() || !is_internal(&name);
         if is_content && namesakes::reaches(view, view.reader(), &scope.namespace, at.index)? {
@@ -267,7 +268,7 @@ fn first_content(view: &dyn View, Member { name, id }: &Member) -> Result<ReadVi
     let Descriptor { created, origin, .. } = catalog::newest_descriptor(view, *id)?;
     // The first layer of a clone has the id of the collection. Until the clone is materialized or
     // truncated, that layer retains the source's layers, so the first content is still readable.
-    let first = rows::find::<Layer>(view, &Key::Layer(*id))?;
+    let first = LAYERS.get(view, id)?;
     if let Some(layer) = first.filter(|layer| !layer.copies.complete && !layer.is_being_removed()) {
         return Ok(ReadView::of_layer(*id, &layer, created.index, created.time));
     }

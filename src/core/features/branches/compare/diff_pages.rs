@@ -3,6 +3,7 @@
 //! The first page fixes an index for each side. The cursor consists of one page cursor for each
 //! side. The page cursor for ours comes first. It has no key, and therefore a fixed length.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -20,13 +21,14 @@ use super::pairing::Arrangement;
 use super::restore::Restore;
 use super::reversal::{Contents, Reversal, reversals};
 use crate::store::error::RequestError;
+use crate::store::read;
 use crate::store::read::lookup::Value;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::page_cursor::{PageCursor, invalid};
 use crate::store::read::read_view::{
     BEFORE_EXPIRY, ReadView, index_of, read_view_at, require_applied, resolve,
 };
-use crate::store::{read, rows};
+use crate::store::tables::DESCRIPTORS;
 
 /// What `DiffOptions::to` is compared with.
 #[derive(Clone, Debug)]
@@ -148,9 +150,14 @@ impl Compared {
     ) -> Result<Comparison, RequestError> {
         let last_content = |side: &Option<Member>| match side {
             Some(Member { name, id }) if !self.omits_records => {
-                let newest = rows::descriptors(*id).first(view)?;
+                let newest = DESCRIPTORS.of(id).first(view)?;
                 let drop = newest.filter(|(_, descriptor)| descriptor.dropped);
-                read_view_at(view, name, *id, drop.map_or(index, |(dropped, _)| dropped - 1))
+                read_view_at(
+                    view,
+                    name,
+                    *id,
+                    drop.map_or(index, |(Reverse(dropped), _)| dropped - 1),
+                )
             }
             _ => Ok(empty()),
         };

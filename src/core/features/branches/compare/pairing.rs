@@ -19,9 +19,9 @@ use super::branch::{
     source_of,
 };
 use crate::features::branches::merge::messages::{BranchBase, Pairing, Partner};
+use crate::features::branches::tables::BRANCH_BASES;
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::{catalog, rows};
 
 /// What a merge or an update does to the collections of a namespace.
 pub struct Arrangement {
@@ -51,7 +51,8 @@ impl Arrangement {
         }
         let clones = members_by_id(view, clone)?;
         let sources = members_by_id(view, &source)?;
-        let mut base: BranchBase = rows::message(view, &Key::BranchBase(clone.namespace.clone()))?
+        let mut base: BranchBase = BRANCH_BASES
+            .get(view, &clone.namespace)?
             .ok_or_else(|| StateError::corrupt(format!("the clone {clone} has no merge base")))?;
         pair_fresh_clones(view, &mut base, &clones, &sources)?;
 

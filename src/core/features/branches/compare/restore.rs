@@ -26,12 +26,11 @@ use super::arrangement::Decision;
 use super::branch::{Known, Member, is_changed_since, known_members, members};
 use super::reversal::{Contents, Reversal};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::read::read_view::{
     ReadView, index_of, read_view_at, readable_at, require_applied, resolve,
 };
-use crate::store::stored::Tag;
-use crate::store::{catalog, gaps, read, rows};
+use crate::store::tables::{COLLECTIONS, TAGS};
+use crate::store::{catalog, gaps, read};
 
 /// A valid request for a restore. `RestoreRequest` explains its fields.
 #[derive(Clone, Debug)]
@@ -179,8 +178,8 @@ impl Restore {
         // The holder comes first, and then the one that was dropped last.
         namesakes.sort_by_key(|known| known.dropped_index.map(std::cmp::Reverse));
         for known in namesakes {
-            let key = Key::Tag { collection_id: known.member.id, name: tag.clone() };
-            let Some(row) = rows::find::<Tag>(view, &key)? else { continue };
+            let key = (known.member.id, tag.clone());
+            let Some(row) = TAGS.get(view, &key)? else { continue };
             if known.dropped_index.is_none() {
                 // This fails if the tag is ambiguous.
                 resolve(view, &known.member.name, &self.revision)?;
@@ -247,7 +246,7 @@ fn name_was_reused(Member { name, id }: &Member) -> RequestError {
 
 /// Whether the collection that had the holder's name at an index is in another namespace now.
 fn has_left_namespace(view: &dyn View, holder: &Member, index: Index) -> Result<bool, StateError> {
-    for row in rows::collections(None).rows(view) {
+    for row in COLLECTIONS.scan().rows(view) {
         let (name, entry) = row?;
         let known = Known { member: Member { name, id: entry.collection_id }, dropped_index: None };
         if known.member.id != holder.id
@@ -265,7 +264,7 @@ fn decision(ours: Option<Member>, theirs: Option<Member>, name: Option<Name>) ->
 
 /// The tags of a collection, except the temporary ones of its readers.
 fn tags(view: &dyn View, of: &Member) -> Result<BTreeSet<Name>, StateError> {
-    let all: Vec<_> = rows::tags(of.id).rows(view).collect::<Result<_, _>>()?;
+    let all: Vec<_> = TAGS.of(&of.id).rows(view).collect::<Result<_, _>>()?;
     Ok(all.into_iter().map(|(name, _)| name).filter(|name| !name.is_temporary_tag()).collect())
 }
 

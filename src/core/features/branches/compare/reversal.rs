@@ -5,6 +5,8 @@
 //! conflicts. Entries belong to collections and not to their names, so a revert never touches a
 //! collection that has taken over a name since.
 
+use std::cmp::Reverse;
+
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::LogRow;
 use ratoon_model::proto::v1::LogEntry;
@@ -13,10 +15,10 @@ use ratoon_model::types::{Code, CollectionName, Failure, Index, MergeRules, OnCo
 
 use super::arrangement::{Decision, Side, Sides, decide};
 use super::branch::{Known, Member, is_changed_since, known_members};
+use crate::store::catalog;
 use crate::store::error::RequestError;
-use crate::store::key::Key;
 use crate::store::read::read_view::{ReadView, read_view_at};
-use crate::store::{catalog, rows};
+use crate::store::tables::LOG;
 
 /// What a revert or a restore does to one collection.
 pub struct Reversal {
@@ -81,8 +83,8 @@ fn entries_at(view: &dyn View, scope: &Scope, index: Index) -> Result<Vec<Logged
     let name = scope.collection();
     let mut found = Vec::new();
     for known in known_members(view, &(&scope.namespace).into())? {
-        let key = Key::Log { collection_id: known.member.id, index };
-        let Some(row) = rows::message::<LogRow>(view, &key)? else { continue };
+        let key = (known.member.id, Reverse(index));
+        let Some(row) = LOG.get(view, &key)? else { continue };
         let is_in_scope = name.as_ref().is_none_or(|name| *name == known.member.name)
             || known.name_at(view, index)? == name;
         if is_in_scope {

@@ -3,6 +3,7 @@
 //! The Raft log orders a cancellation before or after the entry that publishes. So it either rolls
 //! back everything or comes too late, and its reply says which.
 
+use prost::Message;
 use ratoon_model::proto::v1::cancel_merge_request::Which;
 use ratoon_model::types::{Code, CollectionName, Failure, LayerId, Name, Permission, Scope};
 
@@ -10,9 +11,8 @@ use super::ROW_COST_BYTES;
 use super::load::stop_receiving;
 use super::messages::Merge;
 use super::messages::merge::Phase;
+use crate::features::branches::tables::MERGES;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
 use crate::store::transaction::Transaction;
 
 /// Cancels a merge, a restore or a load. Returns false if none is running.
@@ -40,7 +40,7 @@ pub fn cancel_merge(
         }
         Phase::Staging | Phase::Restarting => {
             merge.fail(&failure);
-            tx.put_message(&Key::Merge(merge.began_index()), &merge);
+            MERGES.put(tx, &merge.began_index(), &merge);
         }
     }
     tx.starts_work = true;
@@ -54,7 +54,7 @@ fn find_merge(
 ) -> Result<Option<Merge>, RequestError> {
     match which {
         Which::BeganIndex(index) => {
-            let merge = rows::message::<Merge>(tx, &Key::Merge(*index))?;
+            let merge = MERGES.get(tx, index)?;
             let merge = merge.filter(|merge| merge.namespace == namespace.as_str());
             Ok(merge.filter(|merge| merge.phase() != Phase::Clearing))
         }
@@ -67,10 +67,10 @@ fn find_merge(
 }
 
 fn merge_into(tx: &Transaction<'_>, layer: LayerId) -> Result<Option<Merge>, StateError> {
-    for row in rows::merges().rows(tx) {
+    for row in MERGES.scan().rows(tx) {
         let (_, row) = row?;
-        tx.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
-        let merge: Merge = rows::decode_message(row)?;
+        tx.count_metadata((ROW_COST_BYTES + row.encoded_len()) as u64);
+        let merge: Merge = row;
         if merge.parts.iter().any(|part| part.target_layer == layer) {
             return Ok(Some(merge));
         }

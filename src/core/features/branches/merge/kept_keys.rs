@@ -13,15 +13,15 @@
 //! ```
 
 use bytes::Bytes;
+use prost::Message;
 use ratoon_model::kv::View;
 use ratoon_model::limits::KIB;
 use ratoon_model::proto::v1::PackedBytes;
 use ratoon_model::types::Index;
 
+use crate::features::branches::tables::KEPT_KEYS;
 use crate::store::error::StateError;
-use crate::store::key::Key;
 use crate::store::read::merge_iterator::ScanBudget;
-use crate::store::rows;
 use crate::store::transaction::Transaction;
 
 /// The size limit of a group. It is small, because a run of scattered keys rewrites a group for
@@ -35,11 +35,11 @@ struct Group {
 
 /// The only group that can have a key.
 fn group_for(view: &dyn View, load: Index, key: &[u8]) -> Result<Option<Group>, StateError> {
-    let from = Key::KeptKeys(load, Bytes::copy_from_slice(key));
-    let Some((last, row)) = rows::kept_keys(load).starting_at(&from).first(view)? else {
+    let from = Bytes::copy_from_slice(key);
+    let Some((last, row)) = KEPT_KEYS.of(&load).starting_at(&from).first(view)? else {
         return Ok(None);
     };
-    Ok(Some(Group { last, keys: rows::decode_message(row)? }))
+    Ok(Some(Group { last, keys: row }))
 }
 
 /// Returns the `keys` that the load does not keep. The keys must ascend.
@@ -99,8 +99,8 @@ fn store_kept_keys(tx: &mut Transaction<'_>, load: Index, keys: &[&[u8]]) {
         store_kept_keys(tx, load, upper);
         return;
     }
-    let row = Key::KeptKeys(load, Bytes::copy_from_slice(last));
-    tx.put_message(&row, &PackedBytes::from_iter(keys.iter().copied()));
+    let row = (load, Bytes::copy_from_slice(last));
+    KEPT_KEYS.put(tx, &row, &PackedBytes::from_iter(keys.iter().copied()));
 }
 
 /// Deletes the groups from a key on, as far as the budget reaches. Returns the key at which to continue.
@@ -112,17 +112,17 @@ pub(super) fn clear_kept_keys(
 ) -> Result<Option<Bytes>, StateError> {
     let mut cleared = Vec::new();
     let mut next = None;
-    for group in rows::kept_keys(load).starting_at(&Key::KeptKeys(load, from)).rows(tx) {
+    for group in KEPT_KEYS.of(&load).starting_at(&from).rows(tx) {
         let (last, row) = group?;
         if budget.is_spent() {
             next = Some(last);
             break;
         }
-        budget = budget.minus(ScanBudget { rows: 1, bytes: row.0.len() as u64 });
+        budget = budget.minus(ScanBudget { rows: 1, bytes: row.encoded_len() as u64 });
         cleared.push(last);
     }
     for last in cleared {
-        tx.delete(&Key::KeptKeys(load, last));
+        KEPT_KEYS.delete(tx, &(load, last));
     }
     Ok(next)
 }

@@ -8,7 +8,7 @@
 //! A load gives its client no privileges beyond `write`, except that the collection is busy
 //! meanwhile. Each run counts for the quota, and a load without runs times out.
 
-use crate::store::hooks::{self, Proposal};
+use prost::Message;
 use ratoon_model::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::proto::v1::Replacement;
@@ -24,13 +24,14 @@ use super::messages::merge::Phase;
 use super::messages::{Merge, MergePart, Replacing};
 use super::steps::{advance_merge, begin_attempt};
 use super::{ROW_COST_BYTES, describe_merge, merge_after, new_merge, writable_layer};
+use crate::features::branches::tables::MERGES;
 use crate::store::collections::{self, log};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Expiring, Key};
+use crate::store::hooks::{self, Proposal};
 use crate::store::stored::Record;
 use crate::store::transaction::Transaction;
 use crate::store::visibility::windows;
-use crate::store::{deadlines, rows, write};
+use crate::store::{deadlines, write};
 
 impl Merge {
     fn receives_from(&self, client: &str) -> bool {
@@ -150,7 +151,8 @@ pub fn cancel_loads_of(tx: &mut Transaction<'_>, client: &Name) -> Result<(), St
 }
 
 pub fn expire_load(tx: &mut Transaction<'_>, began_index: Index) -> Result<(), StateError> {
-    let load = rows::message::<Merge>(tx, &Key::Merge(began_index))?
+    let load = MERGES
+        .get(tx, &began_index)?
         .ok_or_else(|| StateError::corrupt("a load that has ended has a deadline"))?;
     let reason = format!("the load has received nothing for {}", ShownDuration(load.idle_ms));
     fail_load(tx, load, &reason)
@@ -209,28 +211,28 @@ pub(super) fn refuse_reserved_key(
 /// Deletes kept keys of a load that has ended. The load's row exists for as long as kept keys
 /// are left.
 pub(super) fn clear_step(tx: &mut Transaction<'_>, mut load: Merge) -> Result<(), StateError> {
-    let row = Key::Merge(load.began_index());
+    let row = load.began_index();
     match clear_kept_keys(tx, load.began_index(), load.start_key.clone(), load.budget())? {
         Some(next_key) => {
             load.set_phase(Phase::Clearing);
             load.start_key = next_key;
-            tx.put_message(&row, &load);
+            MERGES.put(tx, &row, &load);
         }
-        None => tx.delete(&row),
+        None => MERGES.delete(tx, &row),
     }
     Ok(())
 }
 
 /// Stores a load, and sets the deadline for its next run.
 fn await_run(tx: &mut Transaction<'_>, load: &Merge) -> Result<(), StateError> {
-    tx.put_message(&Key::Merge(load.began_index()), load);
-    deadlines::set_deadline(tx, Expiring::Load(load.began_index()), Some(load.idle_ms))
+    MERGES.put(tx, &load.began_index(), load);
+    deadlines::set_deadline(tx, MERGES.expiring(&load.began_index()), Some(load.idle_ms))
 }
 
 /// Stores a load, and removes its deadline.
 pub(super) fn stop_receiving(tx: &mut Transaction<'_>, load: &Merge) -> Result<(), StateError> {
-    tx.put_message(&Key::Merge(load.began_index()), load);
-    deadlines::set_deadline(tx, Expiring::Load(load.began_index()), None)
+    MERGES.put(tx, &load.began_index(), load);
+    deadlines::set_deadline(tx, MERGES.expiring(&load.began_index()), None)
 }
 
 /// Returns a load of this client that still accepts runs. If the load has timed out or was
@@ -240,7 +242,7 @@ fn receiving_load(
     namespace: &Name,
     began_index: Index,
 ) -> Result<Merge, RequestError> {
-    if let Some(load) = rows::message::<Merge>(tx, &Key::Merge(began_index))?
+    if let Some(load) = MERGES.get(tx, &began_index)?
         && load.namespace == namespace.as_str()
         && load.receives_from(tx.client_name())
     {
@@ -262,10 +264,10 @@ fn receiving_load(
 
 fn require_load_capacity(tx: &Transaction<'_>) -> Result<(), RequestError> {
     let mut open = 0;
-    for row in rows::merges().rows(tx) {
+    for row in MERGES.scan().rows(tx) {
         let (_, row) = row?;
-        tx.work_bytes.add(ROW_COST_BYTES + row.0.len());
-        if rows::decode_message::<Merge>(row)?.receives_from(tx.client_name()) {
+        tx.work_bytes.add(ROW_COST_BYTES + row.encoded_len());
+        if row.receives_from(tx.client_name()) {
             open += 1;
         }
     }

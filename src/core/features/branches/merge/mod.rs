@@ -58,11 +58,13 @@ use super::compare::branch::{
     Branch, Direction, Member, Pair, is_changed_since, members, source_of,
 };
 use super::compare::diff::{Choice, Comparison, Difference, Resolver};
+use super::tables::MERGE_OUTCOMES;
+use crate::features::branches::tables::MERGES;
 use crate::store::collections::estimate::{self, ROW_COST_BYTES};
 use crate::store::collections::{clones, log, retention};
 use crate::store::error::{RequestError, StateError};
 use crate::store::hooks::{self, Proposal};
-use crate::store::key::{Key, RetainedBy};
+use crate::store::key::RetainedBy;
 use crate::store::read::lookup::Value;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::read_view::{ReadView, require_applied};
@@ -71,7 +73,7 @@ use crate::store::stored::{Commit, Layer};
 use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 use crate::store::visibility::require_idle;
 use crate::store::write::{self, Values, shown_key};
-use crate::store::{gaps, namesakes, rows};
+use crate::store::{gaps, namesakes};
 
 /// The stored state of the running merges and restores of one client, with their rules.
 const MERGES_OF_CLIENT_BYTES_MAX: usize = 2 * MIB;
@@ -83,8 +85,8 @@ pub fn describe_merge(
     began_index: Index,
 ) -> Result<v1::MergeResponse, RequestError> {
     require_applied(view, began_index)?;
-    for key in [Key::Merge(began_index), Key::MergeOutcome(began_index)] {
-        let merge = rows::message::<Merge>(view, &key)?;
+    for table in [MERGES, MERGE_OUTCOMES] {
+        let merge = table.get(view, &began_index)?;
         if let Some(merge) = merge.filter(|merge| merge.namespace == namespace.as_str()) {
             return Ok(merge.status.unwrap_or_default());
         }
@@ -117,9 +119,9 @@ fn unknown_merge(namespace: &Name, began_index: Index) -> RequestError {
 /// The first merge from an index on that the leader must advance. A load that receives runs is advanced by
 /// its client.
 pub fn first_to_advance(view: &dyn View, from: Index) -> Result<Option<Index>, StateError> {
-    for row in rows::merges().starting_at(&Key::Merge(from)).rows(view) {
+    for row in MERGES.scan().starting_at(&from).rows(view) {
         let (began_index, row) = row?;
-        if rows::decode_message::<Merge>(row)?.phase() != Phase::Receiving {
+        if row.phase() != Phase::Receiving {
             return Ok(Some(began_index));
         }
     }
@@ -129,9 +131,9 @@ pub fn first_to_advance(view: &dyn View, from: Index) -> Result<Option<Index>, S
 /// The first running merge after an index. Use it in loops that write, and that must not hold all
 /// merges in memory.
 fn merge_after(view: &dyn View, index: Index) -> Result<Option<(Index, Merge)>, StateError> {
-    let later = rows::merges().starting_at(&Key::Merge(index + 1));
+    let later = MERGES.scan().starting_at(&(index + 1));
     let Some((began_index, row)) = later.first(view)? else { return Ok(None) };
-    Ok(Some((began_index, rows::decode_message(row)?)))
+    Ok(Some((began_index, row)))
 }
 
 impl Merge {
@@ -441,10 +443,10 @@ fn refuse_opposite_merge(
     if layer.staging.is_none() {
         return Ok(());
     }
-    for row in rows::merges().rows(tx) {
+    for row in MERGES.scan().rows(tx) {
         let (_, row) = row?;
-        tx.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
-        let parts = rows::decode_message::<Merge>(row)?.parts;
+        tx.count_metadata((ROW_COST_BYTES + row.encoded_len()) as u64);
+        let parts = row.parts;
         if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
             && let Some(theirs) = part.theirs
             && tx.layer(theirs.layer)?.collection_id == target.id
@@ -505,18 +507,18 @@ fn begin_merge(
     begin_attempt(tx, &mut merge, false)?;
     require_merge_capacity(tx, &merge)?;
     merge.enlarge_steps();
-    tx.put_message(&Key::Merge(tx.index()), &merge);
+    MERGES.put(tx, &tx.index(), &merge);
     tx.starts_work = true;
     Ok(merge.status_mut().clone())
 }
 
 fn require_merge_capacity(tx: &Transaction<'_>, new: &Merge) -> Result<(), RequestError> {
     let mut own_bytes = ROW_COST_BYTES + new.encoded_len();
-    for row in rows::merges().rows(tx) {
+    for row in MERGES.scan().rows(tx) {
         let (_, row) = row?;
-        let bytes = ROW_COST_BYTES + row.0.len();
+        let bytes = ROW_COST_BYTES + row.encoded_len();
         tx.count_metadata(bytes as u64);
-        if rows::decode_message::<Merge>(row)?.is_of(tx.client_name()) {
+        if row.is_of(tx.client_name()) {
             own_bytes += bytes;
         }
     }

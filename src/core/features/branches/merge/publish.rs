@@ -9,13 +9,14 @@ use ratoon_model::types::{CollectionId, CollectionName, Scope};
 
 use super::messages::{Merge, MergeAddition, MergePart};
 use super::rearrange::{rearrange, recheck_rearrangements, record_arrangement, share_unwritten};
+use crate::features::branches::tables::{MERGE_BASES, MergeBase};
 use crate::features::files::prefixes::{self, ROOT_COLLECTION};
 use crate::store::collections::{self, clones, log, retention};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Key, RetainedBy};
+use crate::store::key::RetainedBy;
 use crate::store::read::read_view::ReadView;
-use crate::store::rows;
-use crate::store::stored::{Applied, Commit, MergeBase, Retention};
+use crate::store::stored::{Commit, Retention};
+use crate::store::tables::{APPLIED, RETENTIONS};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::windows;
 use crate::store::write::{self, Values};
@@ -91,7 +92,7 @@ fn publish_part(
         merge.is_load() && !layer.counts.inexact && added == Some(part.changed.cast_signed());
     let was_readable = layer.closed_at.is_none();
     // This entry has not replaced that row yet.
-    let previous: Applied = rows::required(tx, &Key::Applied)?;
+    let previous = APPLIED.read(tx)?;
     let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
 
     windows::publish_staged(tx, id, &mut layer)?;
@@ -141,8 +142,8 @@ fn commit_of(
     merge: &Merge,
     LayerAt { layer, index }: LayerAt,
 ) -> Result<Commit, StateError> {
-    let key = Key::Retention { layer, index, owner: RetainedBy::Merge(merge.began_index()) };
-    rows::required(tx, &key).map(|Retention { time }| Commit { index, time })
+    let key = (layer, index, RetainedBy::Merge(merge.began_index()));
+    RETENTIONS.require(tx, &key).map(|Retention { time }| Commit { index, time })
 }
 
 /// Makes the content that the target has received the base of the next merge or update.
@@ -168,14 +169,13 @@ pub fn set_merge_base(
     clone: CollectionId,
     new: Option<MergeBase>,
 ) -> Result<(), StateError> {
-    let key = Key::MergeBase(clone);
     let owner = RetainedBy::MergeBase(clone);
-    if let Some(old) = tx.find::<MergeBase>(&key)? {
+    if let Some(old) = MERGE_BASES.get(tx, &clone)? {
         retention::release(tx, old.layer, old.at.index, owner.clone())?;
-        tx.delete(&key);
+        MERGE_BASES.delete(tx, &clone);
     }
     let Some(new) = new else { return Ok(()) };
-    tx.put(&key, &new);
+    MERGE_BASES.put(tx, &clone, &new);
     retention::retain_readable(tx, new.layer, new.at, owner)
 }
 

@@ -8,9 +8,10 @@
 //! The commit history records every such change, so that it can be reverted. A dropped collection
 //! therefore stays restorable for its `undo_ms`, and not only for its history.
 
-use crate::store::hooks::{self, Event, Proposal};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use prost::Message;
 use ratoon_model::proto::collection_from;
 use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
@@ -25,15 +26,18 @@ use crate::features::branches::compare::branch::{
     Branch, Direction, Member, Pair, is_changed_since, is_internal,
 };
 use crate::features::branches::compare::pairing::Arrangement;
+use crate::features::branches::tables::{BRANCH_BASES, MERGES};
+use crate::features::mirrors;
 use crate::store::catalog::{self, is_tagged};
 use crate::store::collections::{self, clones, count_all, log};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Expiring, Key};
+use crate::store::hooks::{self, Event, Proposal};
+use crate::store::key::Expiring;
 use crate::store::read::read_view::ReadView;
-use crate::store::stored::{Applied, Encoded};
+use crate::store::tables::{APPLIED, COLLECTIONS, DESCRIPTORS, DROPPED};
 use crate::store::transaction::Transaction;
 use crate::store::visibility::require_idle;
-use crate::store::{deadlines, namesakes, protection, rows};
+use crate::store::{deadlines, namesakes, protection};
 
 impl Decision {
     pub(super) fn require_resolved(&self) -> Result<(), Failure> {
@@ -89,7 +93,7 @@ pub fn begin_branch(
     source_index: Index,
 ) -> Result<(), StateError> {
     let mut base = BranchBase::default();
-    for row in rows::collections(Some(clone)).rows(tx) {
+    for row in COLLECTIONS.with_prefix(clone).rows(tx) {
         let (name, entry) = row?;
         let origin = catalog::newest_descriptor(tx, entry.collection_id)?.origin;
         if let Some(origin) = origin
@@ -101,15 +105,15 @@ pub fn begin_branch(
             base.pairings.push(Pairing::new(name.name.as_str(), in_clone, in_source));
         }
     }
-    tx.put_message(&Key::BranchBase(clone.clone()), &base);
+    BRANCH_BASES.put(tx, &clone, &base);
     Ok(())
 }
 
 /// Deletes the merge base of a namespace that is being dropped, and releases its dropped
 /// collections. Its merges can no longer be reverted.
 pub fn forget_merges_of(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), StateError> {
-    tx.delete(&Key::BranchBase(namespace.clone()));
-    for ((_, id), dropped) in rows::dropped(Some(namespace)).all(tx)? {
+    BRANCH_BASES.delete(tx, &namespace);
+    for ((_, id), dropped) in DROPPED.with_prefix(namespace).all(tx)? {
         log::end_undo(tx, id, dropped.index)?;
     }
     Ok(())
@@ -158,8 +162,8 @@ pub(super) fn require_same_names(
     let changed_index = match target.name {
         None => catalog::require_namespace(view, &target.namespace)?.rearranged_index,
         Some(_) => {
-            let newest = rows::descriptors(catalog::scope_id(view, target)?).first(view)?;
-            newest.map_or(0, |(index, _)| index)
+            let newest = DESCRIPTORS.of(&catalog::scope_id(view, target)?).first(view)?;
+            newest.map_or(0, |(Reverse(index), _)| index)
         }
     };
     if changed_index > since {
@@ -287,7 +291,7 @@ pub(super) fn record_arrangement(
     if let Some(base) = &merge.next_base
         && namesakes::existed_at(tx, &clone, merge.began_index())?
     {
-        tx.put_message(&Key::BranchBase(clone), base);
+        BRANCH_BASES.put(tx, &clone, base);
     }
     Ok(())
 }
@@ -295,10 +299,10 @@ pub(super) fn record_arrangement(
 /// Fails if a merge or an update of this clone is running. Of two concurrent merges of one
 /// clone, the later would overwrite the base that the earlier has left.
 fn require_base_at_rest(tx: &Transaction<'_>, clone: &Name) -> Result<(), RequestError> {
-    for row in rows::merges().rows(tx) {
+    for row in MERGES.scan().rows(tx) {
         let (_, row) = row?;
-        tx.count_metadata((ROW_COST_BYTES + row.0.len()) as u64);
-        let running: Merge = rows::decode_message(row)?;
+        tx.count_metadata((ROW_COST_BYTES + row.encoded_len()) as u64);
+        let running: Merge = row;
         if running.namespace == clone.as_str()
             && matches!(running.kind(), Kind::Merge | Kind::Update)
         {
@@ -319,7 +323,7 @@ fn drop_by_merge(
     let layer = tx.layer(id)?;
     let changed = layer.published_counts().records;
     // This entry has not replaced that row yet.
-    let previous: Applied = rows::required(tx, &Key::Applied)?;
+    let previous = APPLIED.read(tx)?;
     let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
     let mut entry = LogEntry { dropped: true, ..merge.common_entry() };
     count_all(&mut entry, &layer);
@@ -339,9 +343,9 @@ fn rename_by_merge(
         let entry = tx.collection(from)?;
         require_idle(from, &tx.layer(entry.layer)?)?;
         hooks::check(tx, Proposal::GiveUpName(from, entry.collection_id))?;
-        let replication: Option<Encoded> = tx.find(&Key::Replication(from.into()))?;
+        let replication = mirrors::find_replication(tx, &from.into())?;
         hooks::announce(tx, Event::CollectionMoved { from, to: None })?;
-        tx.delete(&Key::Collection(from.clone()));
+        COLLECTIONS.delete(tx, &from);
         unnamed.push((entry, replication));
     }
 
@@ -351,7 +355,7 @@ fn rename_by_merge(
         collections::put_name(tx, to, &entry)?;
         deadlines::set_deadline(tx, Expiring::Collection(id), None)?;
         if let Some(replication) = replication {
-            tx.put(&Key::Replication(to.into()), &replication);
+            mirrors::store_replication(tx, &to.into(), &replication);
         }
 
         if log::log_row(tx, id)?.is_none() {

@@ -22,7 +22,6 @@
 //! | failing | no staged row is left | the merge has failed |
 //! | clearing (a load that has ended) | no kept key is left | its row is deleted |
 
-use crate::store::hooks::{self, Proposal};
 use bytes::Bytes;
 use ratoon_model::limits::BATCH_READ_BYTES_MAX;
 use ratoon_model::proto::failure_to_proto;
@@ -37,16 +36,17 @@ use super::publish::{publish_merge, release_sides};
 use super::replace::removal_page;
 use super::{compare_page, merge_after, require_unchanged, target_has_changed};
 use crate::features::branches::compare::diff::Choice;
+use crate::features::branches::tables::{MERGE_OUTCOMES, MERGES};
 use crate::store::change_log::{Changed, changes_from};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::{Expiring, Key};
+use crate::store::hooks::{self, Proposal};
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::stored::Layer;
 use crate::store::transaction::Transaction;
 use crate::store::visibility::windows;
 use crate::store::work::WorkBytes;
 use crate::store::write::{Values, records_of};
-use crate::store::{collections, deadlines, rows};
+use crate::store::{collections, deadlines};
 
 /// The number of catch-up steps after which writers must wait. Without a limit, a client that
 /// writes faster than the merge reads would starve the merge.
@@ -110,8 +110,7 @@ pub(super) fn begin_attempt(
 
 /// Applies one step of a merge. Does nothing if the merge has finished.
 pub fn advance_merge(tx: &mut Transaction<'_>, step: &AdvanceMerge) -> Result<(), StateError> {
-    let key = Key::Merge(step.began_index);
-    let Some(mut merge) = rows::message::<Merge>(tx, &key)? else {
+    let Some(mut merge) = MERGES.get(tx, &step.began_index)? else {
         return Ok(());
     };
     let progress = match merge.phase() {
@@ -121,17 +120,17 @@ pub fn advance_merge(tx: &mut Transaction<'_>, step: &AdvanceMerge) -> Result<()
         Phase::Restarting | Phase::Failing => discard_step(tx, &mut merge)?,
     };
     if progress == Progress::Continues {
-        tx.put_message(&key, &merge);
+        MERGES.put(tx, &step.began_index, &merge);
         return Ok(());
     }
     merge.status_mut().index = tx.index();
     let outcome = Merge { namespace: merge.namespace, status: merge.status, ..Merge::default() };
-    tx.delete(&key);
-    tx.put_message(&Key::MergeOutcome(step.began_index), &outcome);
+    MERGES.delete(tx, &step.began_index);
+    MERGE_OUTCOMES.put(tx, &step.began_index, &outcome);
     if merge.kept_bytes > 0 {
         clear_step(tx, Merge { step_rows: merge.step_rows, ..outcome })?;
     }
-    deadlines::set_deadline(tx, Expiring::MergeOutcome(step.began_index), Some(OUTCOME_KEPT_MS))
+    deadlines::set_deadline(tx, MERGE_OUTCOMES.expiring(&step.began_index), Some(OUTCOME_KEPT_MS))
 }
 
 /// Runs one staging step. If the step is refused, its writes are rolled back, and the merge
@@ -400,7 +399,7 @@ pub fn restart_merges_after(tx: &mut Transaction<'_>, committed: Index) -> Resul
         };
         if tx.layer(part.target_layer)?.staging.is_some_and(|staging| staging.version > committed) {
             merge.begin_discarding(Phase::Restarting);
-            tx.put_message(&Key::Merge(began_index), &merge);
+            MERGES.put(tx, &began_index, &merge);
         }
     }
     Ok(())

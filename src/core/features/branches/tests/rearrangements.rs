@@ -7,7 +7,7 @@ use ratoon_model::proto::{failure_from_proto, v1};
 use crate::features::branches::compare::branch::Direction;
 use crate::features::branches::compare::diff_pages::{self, Against, DiffOptions};
 use crate::features::branches::merge;
-use crate::store::key::BRANCH_BASE;
+use crate::features::branches::tables::BRANCH_BASES;
 use crate::store::testing::*;
 
 pub const DAY_MS: u64 = 86_400_000;
@@ -337,5 +337,5 @@ fn purged_namespaces_leave_nothing_of_their_merges() {
         replica.run_steps_after(DAY_MS);
     }
     assert_eq!(replica.count(Family::Records), 0);
-    assert!(replica.rows(Family::Meta).keys().all(|key| key[0] != BRANCH_BASE));
+    assert_eq!(replica.count_in(&[&BRANCH_BASES]), 0);
 }

@@ -7,7 +7,7 @@ use ratoon_model::proto::v1::replacement::RemovedMax;
 use ratoon_model::proto::v1::{self, Replacement};
 
 use crate::features::branches::merge;
-use crate::store::rows;
+use crate::features::branches::tables::{KEPT_KEYS, MERGES};
 use crate::store::testing::*;
 
 const BEFORE: &str = "o=1 pa=1 pb=1 pc=1 pd=1 q=1";
@@ -90,8 +90,8 @@ impl Load {
 fn finish(replica: &mut Replica, began_index: Index) -> Result<u64, Failure> {
     replica.advance_merge(began_index, 100);
     let view = replica.view();
-    assert!(rows::merges().first(&view).unwrap().is_none());
-    assert!(rows::kept_keys(began_index).first(&view).unwrap().is_none());
+    assert!(MERGES.scan().first(&view).unwrap().is_none());
+    assert!(KEPT_KEYS.of(&began_index).first(&view).unwrap().is_none());
     replica.finish_merge(began_index)?;
     Ok(merge::describe_merge(&view, &name("default"), began_index)?.removed)
 }
@@ -191,7 +191,7 @@ fn kept_keys_of_interleaved_runs_are_all_found_and_then_deleted_in_steps() {
         let keys = Vec::from_iter((first..40).step_by(4).map(key));
         load.send(&mut replica, &keys.join(" ")).unwrap();
     }
-    assert!(rows::kept_keys(load.began_index).all(&replica.view()).unwrap().len() > 3);
+    assert!(KEPT_KEYS.of(&load.began_index).all(&replica.view()).unwrap().len() > 3);
     assert_eq!(load.publish(&mut replica), Ok(10));
 }
 

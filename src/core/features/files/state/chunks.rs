@@ -26,10 +26,9 @@ use super::uploads::{charge_upload, discard_uploads, refund_upload};
 use super::{
     chunk, expired_chunks, expired_uploads, just_deleted, list, miscounted, require_chunks,
 };
+use crate::features::files::tables::{CHUNK_LISTS, CHUNKS, UNREFERENCED};
 use crate::features::quotas::{overdraft_for_packs, require_swept};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
 use crate::store::stored::Encoded;
 use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 
@@ -78,9 +77,9 @@ pub(super) fn take_chunk(
     tx: &mut Transaction<'_>,
     digest: &Bytes,
 ) -> Result<Option<ChunkRow>, StateError> {
-    let row: Option<ChunkRow> = rows::message(tx, &Key::Chunk(digest.clone()))?;
+    let row = CHUNKS.get(tx, &digest)?;
     for key in row.iter().flat_map(|row| row.queued(digest)) {
-        tx.delete(&key);
+        UNREFERENCED.delete(tx, &key);
     }
     Ok(row)
 }
@@ -100,9 +99,9 @@ pub(super) fn take_known_chunk(
 /// Stores the row of a chunk, and queues it if it has no references.
 pub(super) fn put_chunk(tx: &mut Transaction<'_>, digest: &Bytes, row: &ChunkRow) {
     for key in row.queued(digest) {
-        tx.put_message(&key, &());
+        UNREFERENCED.put(tx, &key, &());
     }
-    tx.put_message(&Key::Chunk(digest.clone()), row);
+    CHUNKS.put(tx, &digest, row);
 }
 
 /// Stores the row of a chunk that an upload has sent or relies on. This restarts the time until
@@ -174,7 +173,7 @@ fn add_list(tx: &mut Transaction<'_>, bytes: &Bytes, namespace: &str) -> Result<
     let known = take_chunk(tx, &digest)?;
     if known.is_none() {
         count_references(tx, None, &children, 1)?;
-        tx.put(&Key::ChunkList(digest.clone()), &Encoded(bytes.to_vec()));
+        CHUNK_LISTS.put(tx, &digest, &Encoded(bytes.to_vec()));
     }
     let mut row = match known {
         Some(row) => row,
@@ -257,8 +256,8 @@ fn delete_chunk(
         leave_pack(tx, row)?;
     } else {
         count_references(tx, None, children, -1)?;
-        tx.delete(&Key::ChunkList(digest.clone()));
+        CHUNK_LISTS.delete(tx, &digest);
     }
-    tx.delete(&Key::Chunk(digest));
+    CHUNKS.delete(tx, &digest);
     Ok(())
 }

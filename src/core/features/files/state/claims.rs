@@ -26,10 +26,9 @@ use ratoon_model::types::{CollectionId, CommitTime, Name};
 use super::chunks::{put_chunk, take_chunk};
 use super::messages::{ChunkClaim, ChunkRow, ChunkUse};
 use super::miscounted;
-use crate::features::quotas;
+use crate::features::files::tables::{CHUNK_USES, ChunkDigest, Queued};
+use crate::store::catalog;
 use crate::store::error::StateError;
-use crate::store::key::Key;
-use crate::store::rows;
 use crate::store::transaction::Transaction;
 
 /// The maximum number of collections that a claim remembers: the first ones that hold it, and the
@@ -111,12 +110,12 @@ impl ChunkRow {
 
     /// The keys of the chunk in the two queues of the sweep. In each queue, the key belongs to the
     /// wait that expires first.
-    pub(super) fn queued(&self, digest: &Bytes) -> impl Iterator<Item = Key> {
+    pub(super) fn queued(&self, digest: &Bytes) -> impl Iterator<Item = Queued> {
         [false, true].into_iter().filter_map(move |is_uploaded| {
             let all = self.claims.values().filter_map(ChunkClaim::wait).chain(self.final_wait());
             let in_queue = all.filter(|wait| wait.is_uploaded == is_uploaded);
             let since_ms = in_queue.map(|wait| wait.since_ms).min()?;
-            Some(Key::Unreferenced { is_uploaded, since_ms, digest: digest.clone() })
+            Some((is_uploaded, since_ms, digest.clone()))
         })
     }
 
@@ -171,21 +170,21 @@ pub(super) fn count_use(
     id: CollectionId,
     by: i64,
 ) -> Result<(), StateError> {
-    let key = Key::ChunkUse(digest.clone(), id);
+    let key = (ChunkDigest(digest.clone()), id);
     let unused = ChunkUse { versions: 0, since_index: tx.index() };
-    let mut used = rows::message(tx, &key)?.unwrap_or(unused);
+    let mut used = CHUNK_USES.get(tx, &key)?.unwrap_or(unused);
     used.versions = used.versions.saturating_add_signed(by);
     if used.versions == 0 {
-        tx.delete(&key);
+        CHUNK_USES.delete(tx, &key);
         for claim in row.claims.values_mut().filter(|claim| claim.collections.contains(&id)) {
             claim.collections.retain(|other| *other != id);
             claim.restart_grace_time(tx.time());
         }
         return Ok(());
     }
-    tx.put_message(&key, &used);
+    CHUNK_USES.put(tx, &key, &used);
     if by > 0
-        && let Some(owner) = quotas::owner(tx, id)?
+        && let Some(owner) = catalog::owner(tx, id)?
     {
         claim_of(tx, row, owner.namespace.as_str())?.hold_by(id);
     }

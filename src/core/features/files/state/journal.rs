@@ -14,9 +14,8 @@ use ratoon_model::proto::v1::FileStorage;
 
 use super::messages::PackRow;
 use super::storage;
+use crate::features::files::tables::{PACK_CHANGES, PACKS};
 use crate::store::error::StateError;
-use crate::store::key::Key;
-use crate::store::rows;
 use crate::store::stored::Encoded;
 use crate::store::transaction::Transaction;
 
@@ -27,9 +26,9 @@ const PACK_JOURNAL_ROWS: u64 = 100_000;
 /// Appends a pack to the journal. The caller stores `totals`.
 pub(super) fn note_pack_change(tx: &mut Transaction<'_>, id: PackId, totals: &mut FileStorage) {
     let number = totals.pack_changes;
-    tx.put(&Key::PackChange(number), &Encoded(id.to_bytes().into()));
+    PACK_CHANGES.put(tx, &number, &Encoded(id.to_bytes().into()));
     if let Some(displaced) = number.checked_sub(PACK_JOURNAL_ROWS) {
-        tx.delete(&Key::PackChange(displaced));
+        PACK_CHANGES.delete(tx, &displaced);
     }
     totals.pack_changes += 1;
 }
@@ -40,7 +39,7 @@ pub fn changed_packs(view: &dyn View, seen: u64) -> Result<Option<BTreeSet<PackI
     match storage(view)?.pack_changes.checked_sub(seen) {
         Some(0) => Ok(Some(BTreeSet::new())),
         Some(1..=PACK_JOURNAL_ROWS) => {
-            let changes = rows::pack_changes().starting_at(&Key::PackChange(seen));
+            let changes = PACK_CHANGES.scan().starting_at(&seen);
             let ids = changes.rows(view).map(|row| {
                 let (_, Encoded(id)) = row?;
                 PackId::from_bytes(&id)
@@ -71,11 +70,11 @@ impl PackWalk {
         count: usize,
     ) -> Result<Vec<(PackId, PackRow)>, StateError> {
         let left = match *self {
-            PackWalk::AtStart => rows::packs(),
-            PackWalk::Before(id) => rows::packs().before(&Key::Pack(id)),
+            PackWalk::AtStart => PACKS.scan(),
+            PackWalk::Before(id) => PACKS.scan().before(&id),
             PackWalk::Ended => return Ok(Vec::new()),
         };
-        let decode = |(id, row)| Ok((id, rows::decode_message(row)?));
+        let decode = |(id, row)| Ok((id, row));
         let page = left.last_rows(view, count)?.into_iter().map(decode);
         let page = page.collect::<Result<Vec<(PackId, PackRow)>, StateError>>()?;
         *self = match page.last() {
@@ -128,7 +127,7 @@ mod tests {
             cluster.run(Command::from(FileCommand::Hold(hold))).unwrap();
         }
         let view = cluster.view();
-        assert_eq!(rows::pack_changes().rows(&*view).count() as u64, PACK_JOURNAL_ROWS);
+        assert_eq!(PACK_CHANGES.scan().rows(&*view).count() as u64, PACK_JOURNAL_ROWS);
         assert_eq!(changed_packs(&*view, 1).unwrap(), None);
         assert_eq!(changed_packs(&*view, 2).unwrap(), Some([ids[1]].into()));
     }

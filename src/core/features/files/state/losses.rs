@@ -13,13 +13,13 @@ use ratoon_model::pack::{Extent, PackId};
 use ratoon_model::proto::v1::{CorruptFile, ListLossesResponse};
 use ratoon_model::types::{Code, CollectionName, Failure, ScanOptions};
 
-use super::messages::{ChunkRow, PackRow};
+use super::messages::PackRow;
 use super::{chunk, list, pack_of, storage};
+use crate::features::files::tables::CHUNKS;
 use crate::store::error::RequestError;
-use crate::store::key::Key;
 use crate::store::read;
-use crate::store::rows::{self, references};
 use crate::store::stored::{self, Record};
+use crate::store::tables::{self, COLLECTIONS, LAYERS};
 
 /// The approximate number of rows that one page reads.
 const PAGE_ROWS: usize = if cfg!(test) { 5 } else { 10_000 };
@@ -57,9 +57,9 @@ impl Search<'_> {
     /// collection with an empty key.
     fn page(mut self, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
         let last = CorruptFile::decode(cursor).map_err(|_| invalid_cursor())?;
-        let mut collections = rows::collections(None);
+        let mut collections = COLLECTIONS.scan();
         if !last.collection.is_empty() {
-            collections = collections.starting_at(&Key::Collection(last.collection.parse()?));
+            collections = collections.starting_at(&last.collection.parse()?);
         }
         let mut files = Vec::new();
         for row in collections.rows(self.view) {
@@ -138,13 +138,12 @@ pub fn lost_chunks(view: &dyn View, cursor: Bytes) -> Result<ListLossesResponse,
     if storage(view)?.corrupt_packs == 0 {
         return Ok(page);
     }
-    for (position, row) in rows::chunks().starting_at(&Key::Chunk(cursor)).rows(view).enumerate() {
+    for (position, row) in CHUNKS.scan().starting_at(&cursor).rows(view).enumerate() {
         let (digest, row) = row?;
         if position == PAGE_ROWS {
             page.cursor = digest;
             break;
         }
-        let row: ChunkRow = rows::decode_message(row)?;
         if row.level == 0 && pack_of(view, &row)?.1.is_corrupt {
             page.chunks.push(ChunkRef { digest, size: row.size, level: 0 });
         }
@@ -183,12 +182,12 @@ pub fn hide_incomplete_files(
 ) -> Result<Batch, RequestError> {
     let mut batch = Batch::default();
     let mut search = Search { view, is_lost: &|id, _| lost.contains(&id), read_rows: 0 };
-    for (layer, _) in rows::layers().all(view)? {
+    for (layer, _) in LAYERS.scan().all(view)? {
         let with_chunks = |key: &[u8], row: &[u8]| {
-            let (record, stamp) = rows::decode_stamped(row)?;
-            Ok((key.to_vec(), references(&record)?, stamp))
+            let (record, stamp) = stored::decode_stamped(row)?;
+            Ok((key.to_vec(), record.references()?, stamp))
         };
-        for version in rows::records(layer).map(view, with_chunks) {
+        for version in tables::records(layer).map(view, with_chunks) {
             let (key, chunks, stamp) = version?;
             if search.lacks_content(chunks)? {
                 batch.put(Family::Records, key, stored::encode_record(Record::Tombstone, stamp));
@@ -206,12 +205,11 @@ pub fn find_extents(
     extents: &mut Vec<Extent>,
 ) -> Result<Option<Bytes>, RequestError> {
     let pack = id.to_bytes();
-    for (position, row) in rows::chunks().starting_at(&Key::Chunk(start)).rows(view).enumerate() {
+    for (position, row) in CHUNKS.scan().starting_at(&start).rows(view).enumerate() {
         let (digest, row) = row?;
         if position == PAGE_ROWS {
             return Ok(Some(digest));
         }
-        let row: ChunkRow = rows::decode_message(row)?;
         if row.pack == pack {
             let chunk = ChunkRef { digest, size: row.size, level: 0 };
             extents.push(Extent { chunk, offset: row.offset, length: row.stored_bytes() });

@@ -33,11 +33,11 @@ use self::messages::ChunkRow;
 use self::packs::hold_packs;
 use super::prefixes;
 use crate::features::access::s3_keys;
+use crate::features::files::tables::FILE_STORES;
 use crate::features::watches::feed;
 use crate::store::collections::{self, Disposal, clones, limit_reached};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
+use crate::store::tables::COLLECTIONS;
 use crate::store::transaction::Transaction;
 
 pub use claims::Wait;
@@ -48,10 +48,10 @@ pub use losses::{
 };
 pub use read::*;
 pub use sharing::{plan_opening, plan_sharing};
-pub use uploads::{blocking_uploads, expired_uploads};
+pub use uploads::{blocking_uploads, expired_uploads, uploads_by_namespace};
 
-/// The name of the collection, in each namespace, that holds the parts of unfinished S3 uploads.
-pub const UPLOADS_COLLECTION: &str = "s3.uploads";
+/// The least that an uploaded chunk costs. It pays for its rows.
+pub const UPLOAD_BYTES_MIN: u64 = 256;
 const FILE_STORES_MAX: usize = 1_000;
 
 fn miscounted() -> StateError {
@@ -70,6 +70,11 @@ impl ChunkRow {
     /// What a version or an upload pays for this chunk. It never changes while the row exists.
     pub(crate) fn charged_bytes(&self) -> u64 {
         self.size.saturating_add(self.excess_bytes)
+    }
+
+    /// The cost of this chunk while no version pays for it.
+    pub(crate) fn unpaid_bytes(&self) -> u64 {
+        self.charged_bytes().max(UPLOAD_BYTES_MIN)
     }
 }
 
@@ -92,7 +97,7 @@ fn drop_bucket(tx: &mut Transaction<'_>, bucket: &DropBucket) -> Result<(), Requ
     let namespace = Name::parse("namespace", &bucket.namespace)?;
     let is_whole = bucket.collections.is_empty();
     let names: Vec<CollectionName> = if is_whole {
-        let all = rows::collections(Some(&namespace)).rows(tx);
+        let all = COLLECTIONS.with_prefix(&namespace).rows(tx);
         all.take(CLONES_PER_COMMAND_MAX + 1)
             .map(|row| row.map(|(name, _)| name))
             .collect::<Result<_, _>>()?
@@ -145,7 +150,7 @@ pub fn set_file_store(
     if stores.used.len().max(stores.current.len()) > FILE_STORES_MAX {
         return Err(limit_reached("object stores", FILE_STORES_MAX as u64).into());
     }
-    tx.put_message(&Key::FileStores, &stores);
+    FILE_STORES.put(tx, &(), &stores);
     Ok(())
 }
 
@@ -156,7 +161,7 @@ pub(super) fn forget_file_store(
 ) -> Result<(), StateError> {
     let mut stores = stores(tx)?;
     if stores.current.remove(namespace.as_str()).is_some() {
-        tx.put_message(&Key::FileStores, &stores);
+        FILE_STORES.put(tx, &(), &stores);
     }
     Ok(())
 }

@@ -14,6 +14,7 @@
 use ratoon_api::files::ChunkRef;
 use ratoon_model::pack::{Extent, PackId, parse_index};
 use ratoon_model::proto::internal::v1::{AddChunks, HoldPacks, NewPack};
+use ratoon_model::proto::v1::FileStorage;
 use ratoon_model::types::{Code, Digest, Failure, Name, Node, NodeId};
 
 use super::chunks::{put_chunk, put_uploaded, take_chunk};
@@ -22,8 +23,9 @@ use super::journal::note_pack_change;
 use super::messages::{ChunkRow, PackRow};
 use super::uploads::charge_upload;
 use super::{is_quorum, is_reusable, miscounted, pack, pack_of, storage, too_late};
+use crate::features::files::tables::{FILE_STORAGE, FILE_STORES, PACKS};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
+use crate::store::hooks::Epoch;
 use crate::store::membership::node_not_found;
 use crate::store::tokens;
 use crate::store::transaction::Transaction;
@@ -138,7 +140,7 @@ fn put_pack(tx: &mut Transaction<'_>, id: PackId, mut row: PackRow) -> Result<()
         old.count_in(&mut totals, -1);
     }
     if row.live_bytes == 0 {
-        tx.delete(&Key::Pack(id));
+        PACKS.delete(tx, &id);
     } else {
         if row.live_bytes < row.bytes && row.sparse_ms == 0 {
             row.sparse_ms = tx.time().monotonic_ms;
@@ -147,11 +149,11 @@ fn put_pack(tx: &mut Transaction<'_>, id: PackId, mut row: PackRow) -> Result<()
         row.holders.sort_unstable();
         row.holders.dedup();
         row.count_in(&mut totals, 1);
-        tx.put_message(&Key::Pack(id), &row);
+        PACKS.put(tx, &id, &row);
     }
     totals.held_packs.retain(|node, _| tx.state.nodes.contains_key(&NodeId(*node)));
     note_pack_change(tx, id, &mut totals);
-    tx.put_message(&Key::FileStorage, &totals);
+    FILE_STORAGE.put(tx, &(), &totals);
     Ok(())
 }
 
@@ -211,6 +213,28 @@ pub(crate) fn note_lacking_packs(tx: &mut Transaction<'_>, node: NodeId) -> Resu
         && let Some(joining) = tx.state.nodes.get(&node)
     {
         tokens::put_node(tx, Node { lacks_packs: true, ..joining.clone() });
+    }
+    Ok(())
+}
+
+/// Gives all packs that are not lost, and not in an object store, to the only node of a new epoch.
+pub fn reassign_packs(tx: &mut Transaction<'_>, epoch: &Epoch<'_>) -> Result<(), StateError> {
+    let pack_changes = super::storage(tx)?.pack_changes;
+    let mut totals = FileStorage { pack_changes, ..FileStorage::default() };
+    for (id, mut row) in PACKS.scan().all(tx)? {
+        if epoch.leaves_stores {
+            row.store.clear();
+        }
+        row.is_corrupt |= epoch.lost_packs.contains(&id);
+        let is_held = row.store.is_empty() && !row.is_corrupt;
+        row.holders = Vec::from_iter(is_held.then_some(epoch.node.0));
+        row.count_in(&mut totals, 1);
+        PACKS.put(tx, &id, &row);
+    }
+
+    FILE_STORAGE.put(tx, &(), &totals);
+    if epoch.leaves_stores {
+        FILE_STORES.delete(tx, &());
     }
     Ok(())
 }

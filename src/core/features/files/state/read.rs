@@ -13,15 +13,18 @@ use ratoon_model::pack::{Extent, IndexVersion, PackId};
 use ratoon_model::proto::internal::v1::SweepChunks;
 use ratoon_model::proto::v1::FileStorage;
 use ratoon_model::types::{
-    ClusterId, Code, CommitTime, Failure, Index, Name, NodeId, Permission, RegisteredClient,
+    ClusterId, Code, CommitTime, Failure, Index, Name, NodeId, Now, Permission, RegisteredClient,
 };
 
 use super::messages::{ChunkClaim, ChunkRow, FileStores, PackRow};
 use super::miscounted;
+use crate::features::files::tables::{
+    CHUNK_LISTS, CHUNK_USES, CHUNKS, ChunkDigest, FILE_STORAGE, FILE_STORES, PACKS, UNREFERENCED,
+};
+use crate::replica::PackProgress;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows::{self, references};
-use crate::store::stored::Encoded;
+use crate::store::stored::{self, Encoded};
+use crate::store::tables::{self, LAYERS};
 use crate::store::{namesakes, read};
 
 /// A pack, and chunks that are adjacent in it.
@@ -130,7 +133,7 @@ pub fn packs_url(store: &str, cluster: ClusterId) -> String {
 
 /// The cluster's totals of packs and bytes.
 pub fn storage(view: &dyn View) -> Result<FileStorage, StateError> {
-    Ok(rows::message(view, &Key::FileStorage)?.unwrap_or_default())
+    Ok(FILE_STORAGE.get(view, &())?.unwrap_or_default())
 }
 
 /// The totals for operators, with the object store of each namespace and an entry for every node.
@@ -143,11 +146,11 @@ pub fn describe_storage(view: &dyn View) -> Result<FileStorage, StateError> {
 }
 
 pub fn stores(view: &dyn View) -> Result<FileStores, StateError> {
-    Ok(rows::message(view, &Key::FileStores)?.unwrap_or_default())
+    Ok(FILE_STORES.get(view, &())?.unwrap_or_default())
 }
 
 pub fn pack(view: &dyn View, id: PackId) -> Result<Option<PackRow>, StateError> {
-    rows::message(view, &Key::Pack(id))
+    PACKS.get(view, &id)
 }
 
 pub fn pack_of(view: &dyn View, chunk: &ChunkRow) -> Result<(PackId, PackRow), StateError> {
@@ -162,9 +165,9 @@ pub fn packs(
     mut is_wanted: impl FnMut(PackId, &PackRow) -> bool,
 ) -> Result<Vec<(PackId, PackRow)>, StateError> {
     let mut wanted = Vec::new();
-    for row in rows::packs().rows(view) {
+    for row in PACKS.scan().rows(view) {
         let (id, encoded) = row?;
-        let row = rows::decode_message(encoded)?;
+        let row = encoded;
         if is_wanted(id, &row) {
             wanted.push((id, row));
         }
@@ -174,7 +177,7 @@ pub fn packs(
 
 /// The row of a chunk. None if there is none with this digest, size and level.
 pub fn chunk(view: &dyn View, wanted: &ChunkRef) -> Result<Option<ChunkRow>, StateError> {
-    let row: Option<ChunkRow> = rows::message(view, &Key::Chunk(wanted.digest.clone()))?;
+    let row = CHUNKS.get(view, &wanted.digest)?;
     Ok(row.filter(|row| (row.size, row.level) == (wanted.size, wanted.level)))
 }
 
@@ -221,8 +224,7 @@ pub fn require_chunks(
 
 /// Reads and verifies a chunk that is a list.
 pub fn list(view: &dyn View, wanted: &ChunkRef) -> Result<Chunk, RequestError> {
-    let Encoded(bytes) =
-        rows::find(view, &Key::ChunkList(wanted.digest.clone()))?.ok_or_else(chunk_missing)?;
+    let Encoded(bytes) = CHUNK_LISTS.get(view, &wanted.digest)?.ok_or_else(chunk_missing)?;
     Ok(wanted
         .verify(bytes.into())
         .ok_or_else(|| StateError::corrupt("a list of chunks is corrupt"))?)
@@ -254,7 +256,7 @@ pub fn expired_chunks(
 ) -> Result<Vec<Bytes>, StateError> {
     let mut expired = Vec::new();
     for (is_uploaded, kept_ms) in [(false, sweep.grace_ms), (true, sweep.upload_ms)] {
-        for row in rows::unreferenced(is_uploaded).rows(view).take(count_max) {
+        for row in UNREFERENCED.of(&is_uploaded).rows(view).take(count_max) {
             let ((since_ms, digest), _) = row?;
             let is_expired = since_ms.saturating_add(kept_ms) <= now.monotonic_ms;
             if !is_expired {
@@ -310,25 +312,24 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
         }
     };
 
-    for (layer, _) in rows::layers().all(view)? {
+    for (layer, _) in LAYERS.scan().all(view)? {
         for chunks in
-            rows::records(layer).map(view, |_, row| references(&rows::decode_record(row)?))
+            tables::records(layer).map(view, |_, row| stored::decode_record(row)?.references())
         {
             count(chunks?, 1);
         }
     }
 
     let mut is_queue_complete = true;
-    for row in rows::chunks().rows(view) {
+    for row in CHUNKS.scan().rows(view) {
         let (digest, row) = row?;
-        let row: ChunkRow = rows::decode_message(row)?;
         for key in row.queued(&digest) {
-            is_queue_complete &= rows::find::<Encoded>(view, &key)?.is_some();
+            is_queue_complete &= UNREFERENCED.get(view, &key)?.is_some();
         }
         if row.references == 0 {
             // Otherwise the chunk, or the use row, would never be deleted.
             is_queue_complete &= !row.claims.values().any(ChunkClaim::is_held);
-            is_queue_complete &= rows::chunk_uses(&digest).first(view)?.is_none();
+            is_queue_complete &= CHUNK_USES.of(&ChunkDigest(digest.clone())).first(view)?.is_none();
         }
 
         let chunk = ChunkRef { digest, size: row.size, level: row.level };
@@ -344,4 +345,18 @@ pub fn check_references(view: &dyn View) -> Result<(), RequestError> {
         packs(view, |_, _| true)?.into_iter().map(|(id, row)| (id.to_bytes(), row.live_bytes));
     let is_right = is_queue_complete && stored.eq(live) && counts.values().all(|count| *count == 0);
     if is_right { Ok(()) } else { Err(miscounted().into()) }
+}
+
+/// Updates how far a joining node has got with its packs.
+pub fn update_join(
+    progress: &mut PackProgress,
+    view: &dyn View,
+    node: NodeId,
+    now: Now,
+) -> Result<(), StateError> {
+    let held_bytes = || {
+        let held = packs(view, |_, row| row.holders.contains(&node.0))?;
+        Ok(held.iter().map(|(_, row)| row.bytes).sum())
+    };
+    progress.update(view, node, now, &storage(view)?, held_bytes)
 }

@@ -19,11 +19,11 @@ use super::chunks::{put_chunk, take_known_chunk};
 use super::claims::{self, open_list};
 use super::messages::{ChunkRow, ChunkUse};
 use super::{chunk, just_deleted, list};
+use crate::features::files::tables::{CHUNK_USES, ChunkDigest};
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::stored::Layer;
+use crate::store::tables::{COLLECTIONS, LAYERS};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, rows};
 
 /// The collections that a namespace reads through, each with the last index that it sees there.
 type Sources = BTreeMap<CollectionId, Index>;
@@ -97,13 +97,13 @@ fn unheld(
 
 fn sources(view: &dyn View, namespace: &Name) -> Result<Sources, StateError> {
     let mut sources = Sources::new();
-    for row in rows::collections(Some(namespace)).rows(view) {
+    for row in COLLECTIONS.with_prefix(namespace).rows(view) {
         let (_, entry) = row?;
         sources.insert(entry.collection_id, Index::MAX);
         for id in catalog::layers_of(view, entry.collection_id)? {
-            let Some(layer) = rows::find::<Layer>(view, &Key::Layer(id))? else { continue };
+            let Some(layer) = LAYERS.get(view, &id)? else { continue };
             for below in layer.below {
-                if let Some(source) = rows::find::<Layer>(view, &Key::Layer(below.layer))? {
+                if let Some(source) = LAYERS.get(view, &below.layer)? {
                     let last_seen = sources.entry(source.collection_id).or_default();
                     *last_seen = below.max_version.max(*last_seen);
                 }
@@ -122,10 +122,10 @@ fn find_use(
     digest: &Bytes,
 ) -> Result<Option<CollectionId>, StateError> {
     let mut best = None;
-    for row in rows::chunk_uses(digest).rows(view) {
+    for row in CHUNK_USES.of(&ChunkDigest(digest.clone())).rows(view) {
         let (id, encoded) = row?;
         if let Some(last_seen) = sources.get(&id) {
-            let used: ChunkUse = rows::decode_message(encoded)?;
+            let used: ChunkUse = encoded;
             let is_seen = used.since_index <= *last_seen;
             best = best.max(Some((is_seen, id)));
         }
@@ -162,8 +162,8 @@ fn share_chunk(
     let mut row = take_known_chunk(tx, digest)?;
     let claim = claims::claim_of(tx, &mut row, namespace)?;
     if let Some(id) = *collection_id {
-        let key = Key::ChunkUse(digest.clone(), id);
-        if rows::message::<ChunkUse>(tx, &key)?.is_some() {
+        let key = (ChunkDigest(digest.clone()), id);
+        if CHUNK_USES.get(tx, &key)?.is_some() {
             claim.hold_by(id);
         }
     }

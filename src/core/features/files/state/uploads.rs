@@ -9,6 +9,8 @@
 //! must not block other uploads meanwhile: a running upload renews its rows, and a node *discards*
 //! the idle upload rows of a quota before it refuses a pack.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
 use ratoon_model::kv::View;
@@ -18,11 +20,10 @@ use ratoon_model::types::{CollectionId, CommitTime, Name, NamespacePattern};
 
 use super::chunks::{put_chunk, take_chunk};
 use super::messages::ChunkRow;
-use crate::features::quotas;
+use crate::features::files::tables::{ChunkDigest, UPLOAD_ORDER, UPLOADS, Upload};
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
-use crate::store::stored::Upload;
+use crate::store::stored::Charge;
 use crate::store::transaction::Transaction;
 
 /// The namespaces and digests of the oldest uploads that were not renewed in time.
@@ -33,8 +34,8 @@ pub fn expired_uploads(
     count_max: usize,
 ) -> Result<Vec<(Name, Bytes)>, StateError> {
     let mut expired = Vec::new();
-    for row in rows::upload_order().rows(view).take(count_max) {
-        let ((since_ms, namespace, digest), _) = row?;
+    for row in UPLOAD_ORDER.scan().rows(view).take(count_max) {
+        let ((since_ms, ChunkDigest(digest), namespace), _) = row?;
         if since_ms.saturating_add(sweep.upload_ms) > now.monotonic_ms {
             break;
         }
@@ -50,8 +51,8 @@ pub fn blocking_uploads(
     now: CommitTime,
 ) -> Result<Vec<UploadedChunk>, StateError> {
     let mut blocking = Vec::new();
-    for row in rows::upload_order().rows(view) {
-        let ((since_ms, namespace, digest), _) = row?;
+    for row in UPLOAD_ORDER.scan().rows(view) {
+        let ((since_ms, ChunkDigest(digest), namespace), _) = row?;
         if !is_idle(since_ms, now) || blocking.len() == SWEEP_ROWS_MAX {
             break;
         }
@@ -75,11 +76,11 @@ pub(super) fn charge_upload(
 ) -> Result<(), StateError> {
     refund_upload(tx, namespace, digest)?;
     let since_ms = tx.time().monotonic_ms;
-    let bytes = quotas::chunk_bytes(chunk);
+    let bytes = chunk.unpaid_bytes();
     let upload = Upload { bytes, since_ms };
-    tx.put(&Key::Upload(namespace.clone(), digest.clone()), &upload);
-    let order = Key::UploadOrder(since_ms, namespace.clone(), digest.clone());
-    tx.put_message(&order, &());
+    UPLOADS.put(tx, &(ChunkDigest(digest.clone()), namespace.clone()), &upload);
+    let order = (since_ms, ChunkDigest(digest.clone()), namespace.clone());
+    UPLOAD_ORDER.put(tx, &order, &());
     Ok(())
 }
 
@@ -89,10 +90,10 @@ pub(super) fn refund_upload(
     namespace: &Name,
     digest: &Bytes,
 ) -> Result<(), StateError> {
-    let key = Key::Upload(namespace.clone(), digest.clone());
-    if let Some(Upload { since_ms, .. }) = tx.find(&key)? {
-        tx.delete(&key);
-        tx.delete(&Key::UploadOrder(since_ms, namespace.clone(), digest.clone()));
+    let key = (ChunkDigest(digest.clone()), namespace.clone());
+    if let Some(Upload { since_ms, .. }) = UPLOADS.get(tx, &key)? {
+        UPLOADS.delete(tx, &key);
+        UPLOAD_ORDER.delete(tx, &(since_ms, ChunkDigest(digest.clone()), namespace.clone()));
     }
     Ok(())
 }
@@ -103,7 +104,7 @@ pub(super) fn discard_uploads(
 ) -> Result<(), RequestError> {
     for UploadedChunk { namespace, digest } in uploads {
         let namespace = Name::parse("namespace", namespace)?;
-        let upload = tx.find::<Upload>(&Key::Upload(namespace.clone(), digest.clone()))?;
+        let upload = UPLOADS.get(tx, &(ChunkDigest(digest.clone()), namespace.clone()))?;
         if upload.is_some_and(|upload| is_idle(upload.since_ms, tx.time())) {
             refund_upload(tx, &namespace, digest)?;
             abandon_chunk(tx, &namespace, digest)?;
@@ -123,7 +124,7 @@ fn abandon_chunk(
     if let Some(claim) = row.claims.get_mut(namespace.as_str()) {
         claim.is_uploaded = false;
     }
-    if rows::uploads_of(digest).first(tx)?.is_none() {
+    if UPLOADS.of(&ChunkDigest(digest.clone())).first(tx)?.is_none() {
         row.is_uploaded = false;
     }
     put_chunk(tx, digest, &row);
@@ -140,6 +141,15 @@ pub fn complete_uploads(
     if chunks.is_empty() {
         return Ok(());
     }
-    let Some(owner) = quotas::owner(tx, id)? else { return Ok(()) };
+    let Some(owner) = catalog::owner(tx, id)? else { return Ok(()) };
     chunks.iter().try_for_each(|chunk| refund_upload(tx, &owner.namespace, &chunk.digest))
+}
+
+pub fn uploads_by_namespace(view: &dyn View) -> Result<BTreeMap<Name, Charge>, StateError> {
+    let mut charges = BTreeMap::<Name, Charge>::new();
+    for row in UPLOADS.scan().rows(view) {
+        let ((_, namespace), upload) = row?;
+        *charges.entry(namespace).or_default() += Charge::of_upload(upload.bytes);
+    }
+    Ok(charges)
 }

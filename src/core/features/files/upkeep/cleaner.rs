@@ -10,8 +10,8 @@ use ratoon_model::types::{Code, Failure, FileCommand};
 
 use crate::features::files::replica::Packs;
 use crate::features::files::state;
-use crate::features::recovery::{EPOCHS, marked_epochs, record_rivals};
 use crate::host::Place;
+use crate::host::epochs::{EPOCHS, marked_epochs, record_rivals};
 use crate::store::read;
 
 const LOST_PACKS_KEPT_MS: u64 = 7 * 24 * 3_600_000;

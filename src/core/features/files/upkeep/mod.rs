@@ -179,7 +179,7 @@ impl Upkeep {
     fn update_join_progress(&self) -> Result<(), Failure> {
         let host = &self.packs.host;
         let view = host.state()?;
-        Ok(host.jobs().join.lock().update(&*view, host.id(), host.local_time())?)
+        Ok(state::update_join(&mut host.jobs().join.lock(), &*view, host.id(), host.local_time())?)
     }
 
     /// A failure of one task does not stop the others. Returns the first failure.

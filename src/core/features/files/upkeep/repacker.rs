@@ -12,11 +12,12 @@ use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::AddChunks;
 use ratoon_model::types::{CommitTime, Failure, FileCommand};
 
-use crate::features::backups;
 use crate::features::files::replica::Packs;
 use crate::features::files::state::messages::PackRow;
 use crate::features::files::{ChunkRef, state};
 use crate::host::FileOptions;
+use crate::store::Features;
+use crate::store::error::StateError;
 
 /// Rewriting yields to the other work after this time.
 const REPACK_MS_MAX: u64 = 10_000;
@@ -88,13 +89,11 @@ fn is_mergeable(id: PackId, row: &PackRow, before_ms: u64, options: FileOptions)
 
 /// The time up to which all running backups are complete. A backup that lags behind would never
 /// complete a point if packs were merged before it has copied them.
-fn backed_up_ms(view: &dyn View, now: CommitTime) -> Result<u64, Failure> {
-    let current_ms = backups::list(view, now)?.into_iter().filter_map(|backup| {
-        let progress = backup.progress.unwrap_or_default();
-        let is_running = backup.every_ms > 0 || backup.requested > progress.served;
-        is_running.then_some(progress.current_ms)
-    });
-    Ok(current_ms.fold(now.monotonic_ms, u64::min))
+fn backed_up_ms(view: &dyn View, features: &Features, now: CommitTime) -> Result<u64, StateError> {
+    features
+        .all
+        .iter()
+        .try_fold(now.monotonic_ms, |ms, it| Ok(ms.min(it.copied_up_to_ms(view, now)?)))
 }
 
 /// Divides the candidates into groups, and returns the groups that are worth a new pack.
@@ -146,7 +145,7 @@ impl Repacker {
         let host = self.packs.host.clone();
         let view = host.state()?;
         let began_ms = host.elapsed_ms();
-        let merge_before_ms = backed_up_ms(&*view, host.now())?;
+        let merge_before_ms = backed_up_ms(&*view, host.features(), host.now())?;
         let mut candidates = Vec::new();
         for id in std::mem::take(&mut self.candidates) {
             let row =

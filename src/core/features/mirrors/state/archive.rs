@@ -24,8 +24,6 @@
 //! | `below_gc_horizon` | it needs history from before the hold, as after a restore | it begins at the oldest readable index |
 //! | `corrupt` | the content of a file is lost | it omits such files until it has caught up |
 
-use std::collections::BTreeMap;
-
 use prost::Message;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
@@ -38,31 +36,21 @@ use super::source::AnswerBudget;
 use crate::features::watches::feed::{FeedEvent, cursor_after, record_feed};
 use crate::store::commits::{last_commit, time_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::stored::{Commit, Layer};
+use crate::store::hooks::Holds;
+use crate::store::tables::LAYERS;
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, gaps, read, rows};
+use crate::store::{catalog, gaps, read};
 
-/// For each source of an archive, the highest GC horizon that its layers may have.
-pub struct Holds(BTreeMap<CollectionId, Commit>);
-
-impl Holds {
-    pub fn load(view: &dyn View) -> Result<Holds, StateError> {
-        let mut limits = BTreeMap::new();
-        for (_, row) in all_pushes(view)? {
-            let Some(hold) = row.hold else { continue };
-            // Later entries may share the millisecond of the hold.
-            let limit = last_commit(view, hold.monotonic_ms.saturating_sub(1))?.unwrap_or_default();
-            let lowest = limits.entry(row.scope_id).or_insert(limit);
-            *lowest = limit.min(*lowest);
-        }
-        Ok(Holds(limits))
+/// Keeps the GC horizon of each source of an archive below what the archive has yet to receive.
+pub fn hold_sources(view: &dyn View, holds: &mut Holds) -> Result<(), StateError> {
+    for (_, row) in all_pushes(view)? {
+        let Some(hold) = row.hold else { continue };
+        // Later entries may share the millisecond of the hold.
+        let limit = last_commit(view, hold.monotonic_ms.saturating_sub(1))?.unwrap_or_default();
+        let lowest = holds.horizons.entry(row.scope_id).or_insert(limit);
+        *lowest = limit.min(*lowest);
     }
-
-    /// Lowers the horizon that the length of a layer's history would permit.
-    pub fn limit(&self, layer: &Layer, horizon: Commit) -> Commit {
-        self.0.get(&layer.collection_id).map_or(horizon, |limit| horizon.min(*limit))
-    }
+    Ok(())
 }
 
 impl Replication {
@@ -146,7 +134,7 @@ fn history_start(view: &dyn View, id: CollectionId, held: Index) -> Result<Index
     let mut start = held;
     // Each truncation has begun a layer with a horizon of its own.
     while let Some(descriptor) = catalog::descriptor_at(view, id, start.saturating_sub(1))? {
-        let Some(layer) = rows::find::<Layer>(view, &Key::Layer(descriptor.layer))? else { break };
+        let Some(layer) = LAYERS.get(view, &descriptor.layer)? else { break };
         let horizon = layer.gc_horizon.index.max(layer.changes.trimmed_to);
         let is_adjacent = layer.closed_at.is_none_or(|closed| closed >= start);
         if horizon >= start || !is_adjacent || layer.is_being_removed() {

@@ -25,12 +25,10 @@ use super::members::{freeze, release_members};
 use super::messages::Replication;
 use super::messages::wanted_range::Kind;
 use super::phase::{Phase, Readiness, Refusal, Successor};
-use super::{put_replication, refused, require_replication, source, status};
-use crate::features::locks;
+use super::{delete_replication, put_replication, refused, require_replication, source, status};
 use crate::features::watches::slots;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
+use crate::store::hooks::{self, Event};
 use crate::store::transaction::Transaction;
 
 /// Applies an operator's command to a replication.
@@ -92,7 +90,7 @@ fn drop_replication(
     if replication.is_read_only() {
         release_members(tx, &mut replication)?;
     }
-    tx.delete(&Key::Replication(scope.clone()));
+    delete_replication(tx, &scope);
     Ok(())
 }
 
@@ -117,7 +115,7 @@ fn open_epoch(
     replication: &mut Replication,
 ) -> Result<(), RequestError> {
     release_members(tx, replication)?;
-    locks::succeed_locks(tx, rows::locks_in(scope), replication.source_last_fence)?;
+    hooks::announce(tx, Event::Promoted { scope, last_fence: replication.source_last_fence })?;
     if let Some(slot) = replication.slot_of_source(scope) {
         set_failback_slot(tx, scope, slot)?;
     }

@@ -49,20 +49,19 @@ use ratoon_model::types::{Code, CollectionName, Failure, Index, Name, Scope};
 
 use self::failover::fail_replication;
 use self::messages::Replication;
+use crate::features::mirrors::state::messages::Published;
+use crate::features::mirrors::tables::{REMOTES, REPLICATIONS};
 use crate::features::watches::feed::scope_hash;
 use crate::store::collections::limit_reached;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
-use crate::store::stored::{CollectionEntry, FreezeReason};
+use crate::store::stored::Freshness;
+use crate::store::stored::{CollectionEntry, FreezeReason, Upstream};
+use crate::store::tables::{COLLECTIONS, UPSTREAMS};
 use crate::store::transaction::Transaction;
 
-pub(crate) use archive::Holds;
 pub use pushes::{PushTarget, list_pushes, needs_operator, push_row, pushed_mirrors};
-pub(crate) use quota::is_updated_by_replication;
 pub use senders::writers_of;
 pub use source::{Preparation, is_idle, prepare, read_pages, read_pushed_pages, restrict_to_push};
-pub(crate) use status::require_fresh;
 pub use status::{
     active_replications, following_request, is_disconnection, is_same_request, list_remotes,
     list_replications, may_answer_ahead, next_request, remote, request_after, step_of_copy,
@@ -73,14 +72,29 @@ const REMOTES_MAX: usize = 1_000;
 /// Size of the stored state of a replication.
 const REPLICATION_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
-fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replication>, StateError> {
-    rows::message(view, &Key::Replication(scope.clone()))
+pub fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replication>, StateError> {
+    REPLICATIONS.get(view, &scope)
 }
 
-/// Whether the replication of a scope lets clients write. False for a fenced source and for a
-/// mirror.
-pub(crate) fn accepts_writes(view: &dyn View, scope: &Scope) -> Result<bool, StateError> {
-    Ok(find_replication(view, scope)?.is_none_or(|replication| !replication.is_read_only()))
+/// Writes a replication, and what the store must know of it.
+pub fn store_replication(tx: &mut Transaction<'_>, scope: &Scope, replication: &Replication) {
+    let content = replication.published_in_epoch().map(|published| {
+        let Published { source_index, at_ms, age_ms, .. } = published;
+        Freshness { source_index, at_ms, age_ms }
+    });
+    let upstream = Upstream {
+        is_read_only: replication.is_read_only(),
+        is_updating: replication.updates_collections(),
+        source_has_ended: replication.source_has_ended,
+        content,
+    };
+    UPSTREAMS.put(tx, scope, &upstream);
+    REPLICATIONS.put(tx, scope, replication);
+}
+
+fn delete_replication(tx: &mut Transaction<'_>, scope: &Scope) {
+    UPSTREAMS.delete(tx, scope);
+    REPLICATIONS.delete(tx, scope);
 }
 
 fn require_replication(view: &dyn View, scope: &Scope) -> Result<Replication, RequestError> {
@@ -98,9 +112,9 @@ fn select_replications<T>(
     select: impl Fn(Scope, Replication) -> Option<T>,
 ) -> Result<Vec<T>, StateError> {
     let mut selected = Vec::new();
-    for row in rows::replications(namespace).rows(view) {
-        let (scope, encoded) = row?;
-        selected.extend(select(scope, rows::decode_message(encoded)?));
+    for row in REPLICATIONS.in_namespace(namespace).rows(view) {
+        let (scope, replication) = row?;
+        selected.extend(select(scope, replication));
     }
     Ok(selected)
 }
@@ -111,11 +125,11 @@ fn collections_of(
     scope: &Scope,
 ) -> Result<Vec<(CollectionName, CollectionEntry)>, RequestError> {
     if let Some(name) = scope.collection() {
-        let entry = rows::find(view, &Key::Collection(name.clone()))?;
+        let entry = COLLECTIONS.get(view, &name)?;
         return Ok(entry.map(|entry| (name, entry)).into_iter().collect());
     }
     let all =
-        rows::collections(Some(&scope.namespace)).rows(view).take(REPLICATION_COLLECTIONS_MAX + 1);
+        COLLECTIONS.with_prefix(&scope.namespace).rows(view).take(REPLICATION_COLLECTIONS_MAX + 1);
     let all: Vec<_> = all.collect::<Result<_, _>>()?;
     if all.len() > REPLICATION_COLLECTIONS_MAX {
         let message = format!("{scope} has more than {REPLICATION_COLLECTIONS_MAX} collections");
@@ -197,8 +211,7 @@ pub fn set_remote(
     }
 
     let view = &tx.rows;
-    let key = Key::Remote(name.clone());
-    let known = rows::message::<v1::Remote>(view, &key)?;
+    let known = REMOTES.get(view, &name)?;
     // A replacement without a client comes from a node, which stores what the other cluster has
     // announced. It must not undo an operator's change of the key, or a removal.
     let is_announcement = replace && tx.client.is_none();
@@ -212,10 +225,10 @@ pub fn set_remote(
             let failure = Failure::new(Code::AlreadyExists, format!("there is a remote {name}"));
             return Err(failure.hint("--replace changes its endpoints or its key").into());
         }
-        None if rows::remotes().rows(view).count() >= REMOTES_MAX => {
+        None if REMOTES.scan().rows(view).count() >= REMOTES_MAX => {
             return Err(limit_reached("remotes", REMOTES_MAX as u64).into());
         }
-        _ => tx.put_message(&key, new),
+        _ => REMOTES.put(tx, &name, new),
     }
     tx.starts_work = true;
     Ok(())
@@ -234,7 +247,7 @@ fn remove_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestErr
     if let Some((target, _)) = pushed.iter().find(|(target, _)| target.remote == *name) {
         return Err(refused(format!("the mirror {target} needs the remote {name}"), ""));
     }
-    tx.delete(&Key::Remote(name.clone()));
+    REMOTES.delete(tx, &name);
     Ok(())
 }
 
@@ -242,7 +255,7 @@ fn remove_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestErr
 /// remote until an operator resumes that remote.
 pub fn resume_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
     let resumed = v1::Remote { is_suspended: false, ..remote(tx, name.as_str())? };
-    tx.put_message(&Key::Remote(name.clone()), &resumed);
+    REMOTES.put(tx, &name, &resumed);
     tx.starts_work = true;
     Ok(())
 }
@@ -281,7 +294,7 @@ pub fn note_replication_progress(
         let received = replication.received.get_or_insert_default();
         received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
     }
-    tx.put_message(&Key::Replication(scope.clone()), &replication);
+    store_replication(tx, &scope, &replication);
     Ok(())
 }
 
@@ -323,7 +336,7 @@ fn require_space_for_replication(
     tx: &Transaction<'_>,
     replication: &Replication,
 ) -> Result<(), RequestError> {
-    let count = rows::replications(None).range.map(tx, |_, _| Ok(())).count();
+    let count = REPLICATIONS.scan().range.map(tx, |_, _| Ok(())).count();
     // A fence is exempt, so that other replications cannot prevent a promotion.
     if count >= REPLICATIONS_MAX && !replication.phase().is_fenced() {
         let message = format!("a cluster has at most {REPLICATIONS_MAX} replications");
@@ -351,6 +364,6 @@ fn put_replication(
         return Err(Failure::new(Code::BatchTooLarge, message).into());
     }
     let replication = Replication { step: tx.index(), ..replication };
-    tx.put_message(&Key::Replication(scope.clone()), &replication);
+    store_replication(tx, &scope, &replication);
     Ok(())
 }

@@ -26,9 +26,9 @@ use crate::store::catalog;
 use crate::store::collections::{self, updated_settings};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::set_back;
-use crate::store::key::Key;
 use crate::store::read::has_tags;
 use crate::store::stored::Layer;
+use crate::store::tables::COLLECTIONS;
 use crate::store::transaction::Transaction;
 use crate::store::visibility::watermarks;
 
@@ -152,7 +152,7 @@ fn publish_names(
         } else if name != name_of(scope, member)? {
             renamed.push((name_of(scope, member)?, tx.collection(&name)?));
             move_replication(tx, &name, None)?;
-            tx.delete(&Key::Collection(name));
+            COLLECTIONS.delete(tx, &name);
         }
     }
 

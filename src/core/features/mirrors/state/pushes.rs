@@ -23,13 +23,13 @@ use super::archive::{accept_loss, advance_hold, new_hold, rewind_hold};
 use super::messages::PushRow;
 use super::refused;
 use super::status::{SILENCE_MS_MAX, remote};
+use crate::features::mirrors::tables::PUSHES;
 use crate::features::watches::feed::short_hash;
 use crate::features::watches::slots;
 use crate::store::collections::limit_reached;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, read, rows};
+use crate::store::{catalog, read};
 
 /// Where a push goes. It identifies the push at its sender.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -91,15 +91,15 @@ pub fn needs_operator(failure: &Failure) -> bool {
 
 pub(super) fn all_pushes(view: &dyn View) -> Result<Vec<(PushTarget, PushRow)>, StateError> {
     let mut all = Vec::new();
-    for row in rows::pushes().rows(view) {
+    for row in PUSHES.scan().rows(view) {
         let (target, encoded) = row?;
-        all.push((target, rows::decode_message(encoded)?));
+        all.push((target, encoded));
     }
     Ok(all)
 }
 
 fn find_push(view: &dyn View, target: &PushTarget) -> Result<Option<PushRow>, StateError> {
-    rows::message(view, &Key::Push(target.clone()))
+    PUSHES.get(view, &target)
 }
 
 impl PushRow {
@@ -199,14 +199,14 @@ pub fn start_push(
                 rewind_hold(tx, hold, row.scope_id)?;
             }
         }
-        None if rows::pushes().rows(tx).count() >= REPLICATIONS_MAX => {
+        None if PUSHES.scan().rows(tx).count() >= REPLICATIONS_MAX => {
             let hint = "`ratoon mirror drop` dismisses those that have failed";
             return Err(limit_reached("pushes", REPLICATIONS_MAX as u64).hint(hint).into());
         }
         _ => {}
     }
 
-    tx.put_message(&Key::Push(target.clone()), &row);
+    PUSHES.put(tx, &target, &row);
     Ok(())
 }
 
@@ -216,10 +216,9 @@ pub fn report_push(
     report: ReportPush,
 ) -> Result<(), RequestError> {
     let mut row = push_row(tx, target, report.started_index)?;
-    let key = Key::Push(target.clone());
     if let Some(replication) = report.replication {
         if replication.state() == ReplicationState::Copied && !row.is_mirror() {
-            tx.delete(&key);
+            PUSHES.delete(tx, &target);
             return Ok(());
         }
         row.replication = Some(replication);
@@ -230,7 +229,7 @@ pub fn report_push(
     if let Some(hold) = &mut row.hold {
         advance_hold(tx, hold, report.delivered_index)?;
     }
-    tx.put_message(&key, &row);
+    PUSHES.put(tx, &target, &row);
     Ok(())
 }
 
@@ -241,7 +240,7 @@ pub fn drop_push(tx: &mut Transaction<'_>, target: &PushTarget) -> Result<(), Re
     };
     let source: Scope = row.source().parse()?;
     slots::remove_slot(tx, source.with_name(target.slot()));
-    tx.delete(&Key::Push(target.clone()));
+    PUSHES.delete(tx, &target);
     Ok(())
 }
 

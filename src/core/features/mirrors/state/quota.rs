@@ -7,25 +7,16 @@
 //! So a replication that updates existing collections may use twice the quota meanwhile. It
 //! publishes only if the namespace fits without the versions that the publication makes obsolete.
 
-use ratoon_model::kv::View;
-use ratoon_model::types::{CollectionId, CommitTime, Name, Scope};
+use ratoon_model::types::{CollectionId, CommitTime, Scope};
 
 use super::messages::{Member, Replication};
 use super::publish::name_of;
-use super::select_replications;
 use crate::features::quotas;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::sizes::layer_bytes;
 use crate::store::stored::Incoming;
+use crate::store::tables::INCOMING;
 use crate::store::transaction::Transaction;
-
-/// Whether a replication updates collections of a namespace.
-pub fn is_updated_by_replication(view: &dyn View, namespace: &Name) -> Result<bool, StateError> {
-    let updating =
-        |scope, replication: Replication| replication.updates_collections().then_some(scope);
-    Ok(!select_replications(view, Some(namespace), updating)?.is_empty())
-}
 
 impl Replication {
     pub(super) fn updates_collections(&self) -> bool {
@@ -66,15 +57,15 @@ pub(super) fn register_incoming(
 ) -> Result<(), RequestError> {
     let name = name_of(scope, member)?.name.to_string();
     let incoming = Incoming { namespace: scope.namespace.to_string(), name };
-    tx.put(&Key::Incoming(member.layer), &incoming);
+    INCOMING.put(tx, &member.layer, &incoming);
     Ok(())
 }
 
 /// Deletes the incoming row of a collection. Call it once the collection has got its name, or
 /// is gone.
 pub fn unregister_incoming(tx: &mut Transaction<'_>, id: CollectionId) -> Result<(), StateError> {
-    if tx.find::<Incoming>(&Key::Incoming(id))?.is_some() {
-        tx.delete(&Key::Incoming(id));
+    if INCOMING.get(tx, &id)?.is_some() {
+        INCOMING.delete(tx, &id);
     }
     Ok(())
 }

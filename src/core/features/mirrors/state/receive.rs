@@ -43,11 +43,11 @@ use super::publish::{keep_returning_records, note_published, publish};
 use super::ranges::{ClockOffset, LineageTime, page_size, want};
 use super::source::catalog_hash;
 use super::staging::{Layers, compare_sums, stage_rows, want_own_changes};
-use crate::features::locks;
 use crate::features::watches::feed::{cursor_after, has_changed};
 use crate::store::catalog;
 use crate::store::collections::clones;
 use crate::store::error::RequestError;
+use crate::store::hooks::{self, Event};
 use crate::store::read::collection_of;
 use crate::store::transaction::Transaction;
 
@@ -265,7 +265,7 @@ fn note_locks(tx: &mut Transaction<'_>, layers: &Layers, page: &Page) -> Result<
     for held in &page.locks {
         let Some(layer) = layers.get(&held.collection_id) else { continue };
         if let Some(name) = collection_of(tx, *layer)? {
-            locks::await_former_holders(tx, name, held.left_ms)?;
+            hooks::announce(tx, Event::HeldAtSource { collection: &name, left_ms: held.left_ms })?;
         }
     }
     Ok(())

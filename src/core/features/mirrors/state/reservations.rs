@@ -9,9 +9,8 @@ use ratoon_model::types::{Code, CollectionName, Failure, Name, Scope};
 
 use super::messages::Replication;
 use super::phase::Phase;
-use super::{find_replication, select_replications};
+use super::{delete_replication, find_replication, select_replications, store_replication};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::transaction::Transaction;
 
 /// Fails if only a replication may create a collection with this name.
@@ -44,9 +43,9 @@ pub fn move_replication(
     let Some(replication) = find_replication(tx, &from.into())? else {
         return Ok(());
     };
-    tx.delete(&Key::Replication(from.into()));
+    delete_replication(tx, &from.into());
     if let Some(to) = to {
-        tx.put_message(&Key::Replication(to.into()), &replication);
+        store_replication(tx, &to.into(), &replication);
     }
     Ok(())
 }
@@ -64,7 +63,7 @@ pub(super) fn reserved(scope: &Scope, replication: &Replication) -> Failure {
 /// Removes the replications of a namespace that is dropped.
 pub fn unlink_namespace(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), StateError> {
     for scope in select_replications(tx, Some(namespace), |scope, _| Some(scope))? {
-        tx.delete(&Key::Replication(scope));
+        delete_replication(tx, &scope);
     }
     Ok(())
 }

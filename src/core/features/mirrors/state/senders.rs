@@ -18,9 +18,7 @@ use ratoon_model::types::Scope;
 use super::messages::{Page, Replication};
 use super::{find_replication, refused};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::rows;
-use crate::store::stored::Cluster;
+use crate::store::tables::CLUSTER;
 
 /// The writers of a scope of this cluster. The scope need not exist, because a sender must be able
 /// to report that.
@@ -31,7 +29,7 @@ pub fn writers_of(view: &dyn View, source: &Scope) -> Result<Vec<Bytes>, StateEr
         {
             Ok(replication.writers())
         }
-        _ => Ok(vec![rows::required::<Cluster>(view, &Key::Cluster)?.id.to_vec().into()]),
+        _ => Ok(vec![CLUSTER.read(view)?.id.to_vec().into()]),
     }
 }
 

@@ -41,15 +41,15 @@ use super::messages::{
 };
 use super::ranges::{ClockOffset, REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
 use super::{collections_of, find_replication, refused};
-use crate::features::locks::longest_lock_ms;
 use crate::features::watches::feed::{FeedEvent, cursor_after, feed, is_unprovable, short_hash};
+use crate::features::watches::tables::SLOTS;
 use crate::store::error::RequestError;
-use crate::store::key::Key;
 use crate::store::read::ScanBudget;
 use crate::store::read::lookup::Value;
 use crate::store::read::read_view::{ReadView, resolve};
-use crate::store::stored::{Applied, Cluster, Counters, FreezeReason, Layer, Slot};
-use crate::store::{catalog, gaps, rows};
+use crate::store::stored::{Applied, FreezeReason, Layer};
+use crate::store::tables::{APPLIED, CLUSTER, COUNTERS};
+use crate::store::{Features, catalog, gaps};
 
 /// How much one sum covers.
 const SUM_SIZE: ScanBudget = ScanBudget { rows: 256, bytes: 256 * KIB as u64 };
@@ -67,7 +67,7 @@ pub struct Preparation {
 
 /// The epoch of a scope that was created in this cluster.
 pub(super) fn first_epoch(view: &dyn View, scope: &Scope) -> Result<Epoch, RequestError> {
-    let cluster = rows::required::<Cluster>(view, &Key::Cluster)?.id.to_vec().into();
+    let cluster = CLUSTER.read(view)?.id.to_vec().into();
     Ok(Epoch { cluster, scope_id: catalog::scope_id(view, scope)?, ..Epoch::default() })
 }
 
@@ -144,7 +144,7 @@ fn slot_commands(
         if lag_ms_max > 0 { SLOT_INTERVAL_MS.min(lag_ms_max / 8) } else { SLOT_INTERVAL_MS };
 
     let mut commands = Vec::new();
-    if let Some(slot) = rows::find::<Slot>(view, &Key::Slot(scope.with_name(name.clone())))? {
+    if let Some(slot) = SLOTS.get(view, &scope.with_name(name.clone()))? {
         let is_for_other_collection = slot.collection_id != cursor_after(view, &scope, 0)?.scope_id;
         let is_recent = || now_ms < slot.set_at.monotonic_ms + interval_ms;
         let has_first_content =
@@ -205,15 +205,17 @@ pub fn is_idle(request: &PageRequest, pages: &[Page]) -> bool {
 /// Answers a request. Fails with `unavailable` if the view is older than an earlier answer.
 pub fn read_pages(
     view: &dyn View,
+    features: &Features,
     request: &PageRequest,
     now_ms: u64,
 ) -> Result<Vec<Page>, RequestError> {
-    read_pushed_pages(view, request, now_ms, None)
+    read_pushed_pages(view, features, request, now_ms, None)
 }
 
 /// Like `read_pages`. With a hold, the receiver is an archive; see `archive.rs`.
 pub fn read_pushed_pages(
     view: &dyn View,
+    features: &Features,
     request: &PageRequest,
     now_ms: u64,
     hold: Option<Hold>,
@@ -234,6 +236,7 @@ pub fn read_pushed_pages(
     }
 
     let mut source = Source {
+        features,
         view,
         request,
         offset: replication.offset.unwrap_or_default(),
@@ -336,6 +339,7 @@ impl AnswerBudget {
 /// Builds the pages of one answer.
 struct Source<'a> {
     view: &'a dyn View,
+    features: &'a Features,
     request: &'a PageRequest,
     scope: Scope,
     offset: ClockOffset,
@@ -352,12 +356,11 @@ struct Source<'a> {
 impl Source<'_> {
     /// Lists the collections of the scope, opens a read view of each, and completes the header.
     fn read_catalog(&mut self) -> Result<Vec<SourceCollection>, RequestError> {
-        let Applied { mut index, time: now, .. } = rows::required(self.view, &Key::Applied)?;
+        let Applied { mut index, time: now, .. } = APPLIED.read(self.view)?;
         let mut time = self.expiry_time(now)?;
         let mut catalog = Vec::new();
         let mut has_mirror = is_mirror(self.view, &self.scope)?;
-        self.header.last_fence =
-            rows::required::<Counters>(self.view, &Key::Counters)?.last_fence.max(index);
+        self.header.last_fence = COUNTERS.read(self.view)?.last_fence.max(index);
 
         for (name, entry) in collections_of(self.view, &self.scope)? {
             let layer = catalog::layer(self.view, entry.layer)?;
@@ -375,7 +378,8 @@ impl Source<'_> {
             self.collections.insert(entry.collection_id, read_view);
 
             if self.header.has_ended
-                && let Some(left_ms) = longest_lock_ms(self.view, &name, now)?
+                && let Some(left_ms) =
+                    self.features.find(|it| it.held_for_ms(self.view, &name, now))?
             {
                 self.header.locks.push(HeldLocks { collection_id: entry.collection_id, left_ms });
             }

@@ -38,10 +38,10 @@ use crate::features::files::chunks;
 use crate::features::watches::feed::feed;
 use crate::features::watches::slots;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::read::ScanBudget;
 use crate::store::read::lookup::Value;
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
+use crate::store::tables::LAYERS;
 use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 use crate::store::write::{self, Values};
 
@@ -75,7 +75,7 @@ pub(super) fn stage_rows(
     for (id, values) in values {
         let mut layer = tx.layer(id)?;
         let written = write::write_values(tx, id, &mut layer, &values, work_bytes_max)?;
-        tx.put(&Key::Layer(id), &layer);
+        LAYERS.put(tx, &id, &layer);
         let received = replication.received.get_or_insert_default();
         received.records += written.rows as u64;
         received.bytes += written.bytes;

@@ -19,20 +19,17 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::{KIB, REPLICATION_HEARTBEAT_MS};
 use ratoon_model::proto::decode_bounded;
 use ratoon_model::proto::v1::{self, ReplicationState};
-use ratoon_model::types::{
-    Code, CollectionId, CollectionName, CommitTime, Failure, Index, Name, Revision, Scope,
-    ShownDuration,
-};
+use ratoon_model::types::{Code, CollectionId, CommitTime, Failure, Index, Name, Revision, Scope};
 
 use super::messages::wanted_range::Kind;
 use super::messages::{Page, PageRequest, Published, Replication, WantedRange};
 use super::phase::Phase;
 use super::ranges::{LineageTime, advance};
 use super::{find_replication, require_replication, select_replications, slot_name};
+use crate::features::mirrors::tables::REMOTES;
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
-use crate::store::stored::Cluster;
-use crate::store::{catalog, read, rows};
+use crate::store::tables::CLUSTER;
 
 /// Timeout: a replication that receives nothing for this time counts as disconnected, ms.
 pub(super) const SILENCE_MS_MAX: u64 = 15 * REPLICATION_HEARTBEAT_MS;
@@ -40,7 +37,7 @@ pub(super) const SILENCE_MS_MAX: u64 = 15 * REPLICATION_HEARTBEAT_MS;
 const REQUEST_BYTES: usize = 32 * KIB;
 
 pub fn remote(view: &dyn View, name: &str) -> Result<v1::Remote, RequestError> {
-    let remote = rows::message(view, &Key::Remote(Name::parse("remote", name)?))?;
+    let remote = REMOTES.get(view, &Name::parse("remote", name)?)?;
     remote.ok_or_else(|| {
         Failure::new(Code::RemoteNotFound, format!("there is no remote {name}")).into()
     })
@@ -48,9 +45,8 @@ pub fn remote(view: &dyn View, name: &str) -> Result<v1::Remote, RequestError> {
 
 /// Lists the remotes without their keys and certificates.
 pub fn list_remotes(view: &dyn View) -> Result<Vec<v1::Remote>, StateError> {
-    let remotes = rows::remotes().rows(view).map(|row| {
-        let v1::Remote { name, endpoints, server_name, is_suspended, .. } =
-            rows::decode_message(row?.1)?;
+    let remotes = REMOTES.scan().rows(view).map(|row| {
+        let v1::Remote { name, endpoints, server_name, is_suspended, .. } = row?.1;
         Ok(v1::Remote { name, endpoints, server_name, is_suspended, ..v1::Remote::default() })
     });
     remotes.collect()
@@ -73,7 +69,7 @@ pub fn step_of_copy(view: &dyn View, scope: &Scope) -> Result<Option<Index>, Sta
 
 /// The name by which the source knows this receiver.
 fn own_slot(view: &dyn View, scope: &Scope) -> Result<String, StateError> {
-    Ok(slot_name(&rows::required::<Cluster>(view, &Key::Cluster)?.id, scope).to_string())
+    Ok(slot_name(&CLUSTER.read(view)?.id, scope).to_string())
 }
 
 /// The state of a replication, and what it asks of its source next. The caller sets the sizes.
@@ -218,7 +214,7 @@ pub fn list_replications(
 
 impl Replication {
     /// The last publication, unless its content is from an earlier epoch.
-    fn published_in_epoch(&self) -> Option<Published> {
+    pub(super) fn published_in_epoch(&self) -> Option<Published> {
         if self.is_current { self.published } else { None }
     }
 }
@@ -336,89 +332,4 @@ fn shown_failure(scope: &Scope, replication: &Replication) -> Option<v1::Failure
         );
     }
     Some(failure)
-}
-
-/// Fails unless a collection is as fresh as a read requires. `Revision::Within` limits the age of the
-/// content, and `Revision::SourceIndex` names an index of the source that it must have reached.
-pub fn require_fresh(
-    view: &dyn View,
-    name: &CollectionName,
-    revision: &Revision,
-) -> Result<(), RequestError> {
-    let replication = governing_replication(view, name)?;
-    let is_writable = !replication.as_ref().is_some_and(Replication::is_read_only);
-    if is_writable && matches!(revision, Revision::Within(_)) {
-        // A collection that accepts writes always has the newest content.
-        return Ok(());
-    }
-
-    let Some(published) = replication.as_ref().and_then(Replication::published_in_epoch) else {
-        if is_writable {
-            return Err(
-                Failure::new(Code::ReplicationNotFound, format!("{name} is not a mirror")).into()
-            );
-        }
-        let message = format!("{name} has no content of the cluster that accepts the writes");
-        return Err(mirror_behind(message));
-    };
-
-    match revision {
-        Revision::SourceIndex(index) => require_source_index(name, &published, *index),
-        Revision::Within(age_ms_max) => {
-            if replication.is_some_and(|replication| replication.source_has_ended) {
-                // Another cluster may accept the writes now, so the age of the content is unknown.
-                return Err(mirror_behind(format!("{name} follows a source that is fenced")));
-            }
-            require_younger(view, name, &published, *age_ms_max)
-        }
-        _ => Ok(()),
-    }
-}
-
-/// The replication that governs a collection. A collection and its namespace can both have a
-/// replication. A read-only replication has priority, because it supplies the content. If both are
-/// of the same kind, the collection's own replication has priority.
-fn governing_replication(
-    view: &dyn View,
-    name: &CollectionName,
-) -> Result<Option<Replication>, StateError> {
-    let of_namespace = find_replication(view, &(&name.namespace).into())?;
-    let of_collection = find_replication(view, &name.into())?;
-    let is_read_only = |replication: &Option<Replication>| {
-        replication.as_ref().is_some_and(Replication::is_read_only)
-    };
-    if is_read_only(&of_namespace) && !is_read_only(&of_collection) {
-        return Ok(of_namespace);
-    }
-    Ok(of_collection.or(of_namespace))
-}
-
-fn require_source_index(
-    name: &CollectionName,
-    published: &Published,
-    index: Index,
-) -> Result<(), RequestError> {
-    let reached = published.source_index;
-    if reached >= index {
-        return Ok(());
-    }
-    Err(mirror_behind(format!("{name} has reached index {reached} of its source, not {index}")))
-}
-
-fn require_younger(
-    view: &dyn View,
-    name: &CollectionName,
-    published: &Published,
-    age_ms_max: u64,
-) -> Result<(), RequestError> {
-    let age_ms = || read::time(view).map(|now| published.age_at(now));
-    if age_ms()? < age_ms_max {
-        return Ok(());
-    }
-    let age = ShownDuration(age_ms()?);
-    Err(mirror_behind(format!("{name} may be too far behind its source: over {age}")))
-}
-
-fn mirror_behind(message: String) -> RequestError {
-    Failure::new(Code::MirrorBehind, message).into()
 }

@@ -4,6 +4,7 @@ use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::storage::StateStorage;
 
 use super::*;
+use crate::FEATURES;
 use crate::features::mirrors::state::messages::{Page, PageRequest, Row};
 use crate::store::read;
 
@@ -56,7 +57,7 @@ impl Cluster {
         let view = self.view();
         let (target, started_index) = state::pushed_mirrors(&*view).unwrap().remove(0);
         let hold = push_row(&*view, &target, started_index).unwrap().hold;
-        read_pushed_pages(&*view, request, 1, hold).unwrap()
+        read_pushed_pages(&*view, FEATURES, request, 1, hold).unwrap()
     }
 
     /// Applies a page from a client that owns only the namespace of `scope`.

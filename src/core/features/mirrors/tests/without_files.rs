@@ -4,6 +4,7 @@ use prost::Message;
 use ratoon_model::proto::internal::v1::ReceivePage;
 
 use super::*;
+use crate::FEATURES;
 use crate::features::mirrors::state::messages::PageRequest;
 use crate::store::read::describe;
 
@@ -90,7 +91,8 @@ fn a_source_that_sends_files_is_refused() {
         let (_, request) = next_request(&*receiver.view(), &SCOPE.parse()?, receiver.host().now())?;
         let understood =
             PageRequest { without_files: false, page_bytes: 10_000, ..request.unwrap() };
-        let page = state::read_pages(&*source.view(), &understood, 1)?[0].encode_to_vec().into();
+        let page =
+            state::read_pages(&*source.view(), FEATURES, &understood, 1)?[0].encode_to_vec().into();
         receiver.run(ReceivePage {
             scope: SCOPE.into(),
             step: understood.step,

@@ -8,10 +8,9 @@ use ratoon_model::proto::internal::v1::{AddChunks, NewPack, ReceivePage, SweepCh
 use ratoon_model::proto::{loaded_to, v1};
 
 use super::quotas::used;
+use crate::features::files::UPLOAD_BYTES_MIN;
 use crate::features::mirrors::UploadPages;
-use crate::features::quotas::charges::UPLOAD_BYTES_MIN;
-use crate::features::quotas::usage;
-use crate::features::quotas::usage::UsageOptions;
+use crate::features::usage::{UsageOptions, usage};
 use crate::store::sizes::VERSION_OVERHEAD_BYTES;
 use crate::store::testing::*;
 use crate::store::{Planner, read};
@@ -162,7 +161,7 @@ fn charged(replica: &Replica) -> u64 {
     let charged = used(replica, "lab");
     let client = RegisteredClient::first([0; 32]);
     let options = UsageOptions { client: &client, namespace: Some(&name("lab")) };
-    let usage = usage::usage(&replica.view(), &options).unwrap();
+    let usage = usage(&replica.view(), &options).unwrap();
     assert_eq!(usage.namespaces[0].used.unwrap().charged_bytes, Some(charged));
     let mut recounted = replica.fork();
     recounted.run(Command::set_quota("l*", 1)).unwrap();

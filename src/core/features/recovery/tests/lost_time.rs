@@ -1,7 +1,10 @@
 //! What a takeover must not revive or destroy unnoticed.
 
+use ratoon_model::types::{LostTime, Risk};
+
 use super::*;
-use crate::features::recovery::lost_time::{LostTime, Risk};
+use crate::FEATURES;
+use crate::features::recovery::lost_time;
 
 #[test]
 fn no_holder_keeps_its_lock() {
@@ -28,7 +31,7 @@ fn the_survey_names_what_may_have_been_ended_or_saved() {
     ] {
         old.run(command).unwrap();
     }
-    let LostTime(found) = LostTime::of(&*old.view()).unwrap();
+    let LostTime(found) = lost_time::survey(&*old.view(), FEATURES).unwrap();
     assert_eq!(found[&Risk::Clients], ["admin (admin)", "thief (admin)"]);
     assert_eq!(found[&Risk::Locks], ["default/c report"]);
     assert_eq!(found[&Risk::DroppedCollections], ["default/gone"]);

@@ -3,7 +3,7 @@
 use ratoon_model::proto::v1::AnnounceTakeOverRequest;
 
 use super::*;
-use crate::features::recovery::rivals::own_take_over;
+use crate::host::epochs::own_take_over;
 
 fn successor(old: &Cluster) -> Cluster {
     old.machine.pass(1_000);

@@ -32,14 +32,14 @@ use self::expiries::Position;
 use self::spans::Spans;
 use crate::store::commits::{index_at, last_commit, may_have_committed};
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::read::lookup::Value;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::page_cursor::invalid;
 use crate::store::read::read_view::{require_applied, tag_row};
-use crate::store::stored::{Cluster, Placement};
+use crate::store::stored::Placement;
+use crate::store::tables::{CLUSTER, EVENTS};
 use crate::store::transaction::Transaction;
-use crate::store::{catalog, gaps, namesakes, read, rows};
+use crate::store::{catalog, gaps, namesakes, read};
 
 /// A change. `changes.proto` explains the fields.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -86,7 +86,7 @@ pub fn scope_hash(cluster: &[u8], scope: &Scope) -> u64 {
 }
 
 pub fn own_hash(view: &dyn View, scope: &Scope) -> Result<u64, StateError> {
-    Ok(scope_hash(&rows::required::<Cluster>(view, &Key::Cluster)?.id, scope))
+    Ok(scope_hash(&CLUSTER.read(view)?.id, scope))
 }
 
 /// The cursor before the first change after an index. `min_index` and `min_ms` let a later read
@@ -149,9 +149,7 @@ fn refuse_namesake(
     let has_name = |place: Placement| {
         place.namespace == name.namespace.as_str() && place.name == name.name.as_str()
     };
-    for row in
-        rows::events().starting_at(&Key::Event { index: cursor.index, collection_id: 0 }).rows(view)
-    {
+    for row in EVENTS.scan().starting_at(&(cursor.index, 0)).rows(view) {
         let ((index, id), event) = row?;
         if id != cursor.scope_id && event.before.is_some_and(has_name) {
             let message = format!("{name} was another collection before index {index}");
@@ -172,10 +170,10 @@ fn refuse_earlier_namespace(
     let namespace = &scope.namespace;
     let created = namesakes::created_index(view, namespace)?;
     let Some(created) = created.filter(|created| cursor.index < *created) else { return Ok(()) };
-    let from = Key::Event { index: cursor.index, collection_id: 0 };
-    let to = Key::Event { index: created, collection_id: 0 };
+    let from = (cursor.index, 0);
+    let to = (created, 0);
     // Each collection of a dropped namespace has left it with an event.
-    for row in rows::events().starting_at(&from).before(&to).rows(view) {
+    for row in EVENTS.scan().starting_at(&from).before(&to).rows(view) {
         let (_, event) = row?;
         if event.before.is_some_and(|place| place.namespace == namespace.as_str()) {
             let message = format!("{namespace} was another namespace before index {created}");

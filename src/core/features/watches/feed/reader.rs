@@ -33,13 +33,14 @@ use super::{FeedEvent, FeedOptions, FeedPage, gap};
 use crate::store::change_log::{Changed, changes_from};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::{self, LayerClock};
-use crate::store::key::Key;
+use crate::store::key::record_row;
 use crate::store::read::lookup::{Lookup, Value};
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::range_deletions::ROW_COST_BYTES;
 use crate::store::read::read_view::{ReadView, readable_at};
-use crate::store::stored::{Applied, Change, Layer, Record as Row};
-use crate::store::{catalog, rows, visibility};
+use crate::store::stored::{self, Applied, Change, Layer, Record as Row};
+use crate::store::tables::LAYERS;
+use crate::store::{catalog, visibility};
 
 /// The `version` of a cursor that is before all events of its index and collection.
 const OPENING: Index = 0;
@@ -228,7 +229,7 @@ impl Reader<'_> {
         if is_empty || is_superseded || span.is_purged {
             return Ok(None);
         }
-        let layer = rows::find::<Layer>(self.view, &Key::Layer(span.layer))?;
+        let layer = LAYERS.get(self.view, &span.layer)?;
         let layer = layer.ok_or_else(|| self.gap(span.until))?;
         // A collection enters with its content, so its changes are needed only after that index.
         let first_needed = if kind == Kind::Enter { index + 1 } else { index };
@@ -424,10 +425,9 @@ impl Reader<'_> {
         key: &Bytes,
         version: Index,
     ) -> Result<Value, RequestError> {
-        let row = Key::Record { layer: span.layer, key: key.clone(), index: version };
-        let row = self.view.get(Family::Records, &row.encode())?;
+        let row = self.view.get(Family::Records, &record_row(span.layer, key, version))?;
         let row = row.ok_or_else(|| self.gap(layer.gc_horizon.index))?;
-        let (Row::Value { expires, content_type, value }, stamp) = rows::decode_stamped(&row)?
+        let (Row::Value { expires, content_type, value }, stamp) = stored::decode_stamped(&row)?
         else {
             return Err(StateError::corrupt("a put has written a tombstone").into());
         };

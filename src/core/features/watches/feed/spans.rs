@@ -19,11 +19,11 @@ use ratoon_model::proto::v1::event::Kind;
 use ratoon_model::types::{Code, CollectionId, Failure, Index, Scope};
 
 use super::{FeedEvent, gap};
+use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::key::Key;
 use crate::store::read::lookup::Value;
-use crate::store::stored::{CollectionEvent, Counters, Layer, Placement};
-use crate::store::{catalog, rows};
+use crate::store::stored::{CollectionEvent, Placement};
+use crate::store::tables::{COLLECTIONS, COUNTERS, EVENTS, LAYERS};
 
 /// A collection from one of its events to the next.
 pub struct Span {
@@ -72,7 +72,7 @@ impl Spans {
         } else {
             (Kind::Unspecified, cursor.index)
         };
-        let trimmed_to = rows::required::<Counters>(view, &Key::Counters)?.events_trimmed_to;
+        let trimmed_to = COUNTERS.read(view)?.events_trimmed_to;
         if trimmed_to >= from {
             return Err(gap(scope, cursor, trimmed_to));
         }
@@ -80,7 +80,7 @@ impl Spans {
         let first_span = |id, place: &Placement| Span::new(id, cursor.index, first_kind, place);
         let mut spans: BTreeMap<CollectionId, Vec<Span>> = BTreeMap::new();
         let mut event_rows = 0;
-        let events = rows::events().starting_at(&Key::Event { index: from, collection_id: 0 });
+        let events = EVENTS.scan().starting_at(&(from, 0));
         for row in events.rows(view) {
             let ((index, id), CollectionEvent { before, after, is_empty, is_purged }) = row?;
             event_rows += 1;
@@ -136,7 +136,7 @@ impl Spans {
         while index < Index::MAX {
             let gone = || gap(scope, cursor, index);
             let id = catalog::descriptor_at(view, collection_id, index)?.ok_or_else(gone)?.layer;
-            let layer = rows::find::<Layer>(view, &Key::Layer(id))?.ok_or_else(gone)?;
+            let layer = LAYERS.get(view, &id)?.ok_or_else(gone)?;
             let until = layer.closed_at.unwrap_or(Index::MAX);
             if until <= index || layer.is_being_removed() {
                 return Err(gone());
@@ -191,7 +191,7 @@ fn current_places(
         let place = place.filter(|place| place.namespace == namespace.as_str());
         return Ok(place.map(|place| (cursor.scope_id, place)).into_iter().collect());
     }
-    let collections = rows::collections(Some(namespace)).rows(view).map(|row| {
+    let collections = COLLECTIONS.with_prefix(namespace).rows(view).map(|row| {
         let (name, entry) = row?;
         let namespace = namespace.to_string();
         let name = name.name.to_string();

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
 
+use crate::FEATURES;
 use crate::features::branches::{self, Against, DiffOptions};
 use crate::features::mirrors::messages::PageRequest;
 use crate::features::mirrors::state;
 use crate::features::watches::feed;
-use crate::store::key::Key;
 use crate::store::read::page_cursor::PageCursor;
 use crate::store::read::{self, ScanBudget, describe};
+use crate::store::tables::COLLECTIONS;
 use crate::store::testing::*;
 
 const HIDDEN: &str = "hidden/secret";
@@ -40,7 +41,7 @@ fn revealing_reads(view: &dyn View, asked: &str) -> String {
         cursor: [page(hidden.created_index, ""), page(now, "")].concat().into(),
         keys_only: false,
     };
-    let list = Bytes::from(Key::Collection(collection("hidden/a")).encode());
+    let list = Bytes::from(COLLECTIONS.encode_key(&collection("hidden/a")));
     let replication = PageRequest {
         scope: scope.to_string(),
         cursor: Some(feed.clone()),
@@ -53,7 +54,7 @@ fn revealing_reads(view: &dyn View, asked: &str) -> String {
         ("scan", &read::scan(view, &asked, &scan).ok()),
         ("history", &read::history(view, &asked, &history).ok()),
         ("diff", &branches::diff(view, &diff).ok()),
-        ("replication", &state::read_pages(view, &replication, 0).ok()),
+        ("replication", &state::read_pages(view, FEATURES, &replication, 0).ok()),
         ("list", &read::list_collections(view, Some(&asked.namespace), &list, |_| true).ok()),
         ("watch", &feed::watch(view, &scope, &mut feed, false, size).ok()),
     ];

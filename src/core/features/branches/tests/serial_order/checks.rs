@@ -8,9 +8,10 @@ use super::Run;
 use super::model::{
     ClientWrite, Content, Item, KEYS, Key, changed_keys, content, key_of, values_of,
 };
+use crate::features::branches::tables::MERGES;
 use crate::features::{files, watches};
 use crate::store::read::ScanBudget;
-use crate::store::rows;
+use crate::store::tables::PUBLICATIONS;
 use crate::store::testing::*;
 use crate::store::tests::visibility::history_of;
 
@@ -97,7 +98,7 @@ impl Run<'_> {
         let versions: BTreeSet<Index> = self.changes().iter().map(|(index, ..)| *index).collect();
         let mut replica = self.replica.fork();
         // A load with a refused run is open until its deadline.
-        if rows::merges().first(&replica.view()).unwrap().is_some() {
+        if MERGES.scan().first(&replica.view()).unwrap().is_some() {
             return;
         }
         for version in versions {
@@ -128,6 +129,6 @@ impl Run<'_> {
         }
         replica.run_steps_after(FORGOTTEN_MS);
         replica.run_steps_after(FORGOTTEN_MS);
-        assert_eq!(rows::publications().all(&replica.view()).unwrap(), []);
+        assert_eq!(PUBLICATIONS.scan().all(&replica.view()).unwrap(), []);
     }
 }

@@ -7,7 +7,7 @@ use crate::features::quotas::tests::accounting::{
     DAY_MS, add, content, list_of, put_file, sweep_after, two_namespaces, upload, upload_list,
 };
 use crate::features::quotas::tests::quotas::used;
-use crate::features::quotas::{self, UsageOptions};
+use crate::features::usage::{UsageOptions, usage};
 use crate::store::testing::*;
 
 const SCRIPTS: [&str; 7] = [
@@ -97,7 +97,7 @@ fn only_an_operator_sees_that_a_file_for_an_object_store_was_on_the_nodes_alread
     for (grant, store_bytes) in [("lab=write", content(0).reference.size), ("operate", 0)] {
         let client = replica.fork().create_client("app", &[grant]);
         let options = UsageOptions { client: &client, namespace: Some(&name("lab")) };
-        let usage = quotas::usage(&replica.view(), &options).unwrap();
+        let usage = usage(&replica.view(), &options).unwrap();
         assert_eq!(usage.namespaces[0].used.unwrap().store_bytes, store_bytes, "{grant}");
     }
 }

@@ -1,6 +1,7 @@
 //! Expiries in a mirror, whose time is that of its source, and so can go back.
 
 use super::*;
+use crate::FEATURES;
 use crate::features::mirrors::state::messages::WantedRange;
 use crate::features::mirrors::state::messages::wanted_range::Kind;
 use crate::store::catalog;
@@ -10,7 +11,7 @@ const TTL_MS: u64 = 1_000_000;
 /// Gives `m` the next page of a source whose clock is ahead.
 fn follow_ahead(replica: &mut Replica, ahead_ms: u64) {
     let request = replica.replication("m").1.unwrap();
-    let mut page = source::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+    let mut page = source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
     page.time.as_mut().unwrap().ms += ahead_ms.cast_signed();
     replica.receive("m", &page.encode_to_vec()).unwrap();
 }
@@ -60,7 +61,8 @@ fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
         if has_staged_rows {
             replica.edit("c", "e1=staged");
             let request = replica.replication("m").1.unwrap();
-            let page = source::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+            let page =
+                source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
             replica.receive("m", &Page { caught_up: false, ..page }.encode_to_vec()).unwrap();
         }
         replica.run(Command::set_quota("default", 1)).unwrap();
@@ -169,7 +171,8 @@ fn garbage_collection_during_a_comparison_loses_no_record_that_is_about_to_retur
                     collect_after(&mut replica, 120_000);
                 }
                 let request = replica.replication("m").1.unwrap();
-                let mut page = source::read_pages(&replica.view(), &request, 0).unwrap().remove(0);
+                let mut page =
+                    source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
                 if pages == 0 {
                     let collection_id = catalog::scope_id(&replica.view(), &scope("c")).unwrap();
                     let all =

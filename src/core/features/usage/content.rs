@@ -15,8 +15,8 @@ use crate::features::files;
 use crate::store::error::{RequestError, StateError};
 use crate::store::gc::rules::{VersionRow, versions};
 use crate::store::read::range_deletions::RangeDeletionMap;
-use crate::store::rows;
 use crate::store::stored::LayerRef;
+use crate::store::tables;
 
 /// The maximum bytes of rows and lists that one measurement reads. That covers about 400 GB of
 /// large files.
@@ -145,7 +145,7 @@ impl<'a> Content<'a> {
 
         // A large layer with few files must leave some of the budget to the others.
         let reserved_bytes = self.budget_bytes / 2;
-        for row in versions(self.view, &rows::records(part.id)) {
+        for row in versions(self.view, &tables::records(part.id)) {
             let VersionRow { key, version, .. } = row?;
             let deleted_at = deletions.over(&key, whole.max_version);
             let is_deleted = part.layer.closed_at.is_some()

@@ -9,7 +9,8 @@ use ratoon_model::storage::StagedState;
 use ratoon_model::types::SnapshotId;
 use ratoon_raft::SnapshotMeta;
 
-use super::Host;
+use crate::host::Host;
+use crate::store::hooks::Features;
 use crate::store::{State, StateError};
 
 const DELETED_ROWS_MAX: usize = 8_192;
@@ -59,8 +60,12 @@ pub fn delete(batch: &mut Batch, family: Family, key: Vec<u8>) {
 }
 
 /// What the Raft core needs to know of a complete state.
-pub fn describe(id: SnapshotId, staged: &dyn StagedState) -> Result<SnapshotMeta, StateError> {
-    let state = State::load(&*staged.view())?;
+pub fn describe(
+    id: SnapshotId,
+    staged: &dyn StagedState,
+    features: &'static Features,
+) -> Result<SnapshotMeta, StateError> {
+    let state = State::load(&*staged.view(), features)?;
     let conf_state = state.conf_state().clone();
     Ok(SnapshotMeta { id, index: state.applied(), term: state.applied_term(), conf_state })
 }

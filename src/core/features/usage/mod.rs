@@ -20,10 +20,12 @@ use ratoon_model::types::{
 use self::content::Content;
 use crate::features::files::{self, state};
 use crate::features::quotas;
+use crate::features::watches::tables::{SLOTS, Slot};
 use crate::store::error::StateError;
 use crate::store::key::RetainedBy;
-use crate::store::rows::{self, KeyRange};
-use crate::store::stored::{Layer, Slot};
+use crate::store::stored::Layer;
+use crate::store::table::KeyRange;
+use crate::store::tables::{self, DESCRIPTORS, LAYERS, NAMESPACES, RETENTIONS};
 use crate::store::{catalog, change_log, namesakes, read, sizes};
 
 const COLLECTIONS_LISTED_MAX: usize = 2_000;
@@ -84,7 +86,7 @@ pub fn usage(view: &dyn View, options: &UsageOptions<'_>) -> Result<v1::Usage, S
     let omitted_collections = collections.len().saturating_sub(COLLECTIONS_LISTED_MAX) as u64;
     collections.truncate(COLLECTIONS_LISTED_MAX);
 
-    let slots = rows::slots().all(view)?;
+    let slots = SLOTS.scan().all(view)?;
     let describe = |(used, parts): (UsedBytes, Vec<&Part>)| {
         Ok(v1::CollectionUsage {
             collection: Some((&parts[0].name).into()),
@@ -124,8 +126,8 @@ fn is_listed(view: &dyn View, client: &RegisteredClient, part: &Part) -> Result<
     if !part.is_dropped || client.require_operate().is_ok() {
         return Ok(true);
     }
-    let newest = rows::descriptors(part.layer.collection_id).first(view)?;
-    let dropped_index = newest.map_or(0, |(index, _)| index);
+    let newest = DESCRIPTORS.of(&part.layer.collection_id).first(view)?;
+    let dropped_index = newest.map_or(0, |(Reverse(index), _)| index);
     namesakes::existed_at(view, &part.name.namespace, dropped_index)
 }
 
@@ -134,12 +136,12 @@ fn parts(view: &dyn View, client: &RegisteredClient) -> Result<Vec<Part>, StateE
     let stores = state::stores(view)?.current;
     let is_operator = client.require_operate().is_ok();
     let mut parts = Vec::new();
-    for row in rows::layers().rows(view) {
+    for row in LAYERS.scan().rows(view) {
         let (id, layer) = row?;
         let descriptor = catalog::descriptor_at(view, layer.collection_id, Index::MAX)?;
         let name = match &descriptor {
             Some(descriptor) => Some(catalog::name_in(descriptor)?),
-            None => quotas::owner(view, layer.collection_id)?,
+            None => catalog::owner(view, layer.collection_id)?,
         };
         let Some(name) = name else { continue };
         if client.may_monitor(&name.namespace) {
@@ -166,7 +168,7 @@ fn rows_of_layer(view: &dyn View, id: LayerId, layer: &Layer) -> Result<UsedByte
         }
         Ok(view.stored_bytes(range.family, &range.start, &range.end)?)
     };
-    let versions_bytes = size(rows::records(id), layer.stored.bytes)?;
+    let versions_bytes = size(tables::records(id), layer.stored.bytes)?;
     let changes_bytes = size(change_log::rows_to(id, Index::MAX), layer.changes.bytes)?;
     let (newest, all) = newest_share(layer);
     let record_bytes = share(versions_bytes, newest, all);
@@ -225,10 +227,10 @@ fn by_namespace(
     is_listed: impl Fn(&Name) -> bool,
 ) -> Result<Vec<v1::NamespaceUsage>, StateError> {
     let charged = |bytes| UsedBytes { charged_bytes: Some(bytes), ..UsedBytes::default() };
-    let existing = rows::namespaces().all(view)?.into_iter().filter(|(name, _)| is_listed(name));
+    let existing = NAMESPACES.scan().all(view)?.into_iter().filter(|(name, _)| is_listed(name));
     let mut sums: BTreeMap<Name, UsedBytes> =
         existing.map(|(name, _)| (name, charged(0))).collect();
-    for (name, uploads) in quotas::uploads_by_namespace(view)? {
+    for (name, uploads) in files::uploads_by_namespace(view)? {
         if is_listed(&name) {
             sums.insert(name, charged(quotas::clamped(uploads.total())));
         }
@@ -257,7 +259,7 @@ fn holders(
 ) -> Result<Vec<String>, StateError> {
     let mut holders = Vec::new();
     for part in parts {
-        for row in rows::retentions(part.id).rows(view).take(HOLDERS_LISTED_MAX) {
+        for row in RETENTIONS.of(&part.id).rows(view).take(HOLDERS_LISTED_MAX) {
             let ((_, owner), _) = row?;
             holders.push(holder(view, &owner, client)?);
         }
