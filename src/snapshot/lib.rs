@@ -12,6 +12,7 @@ pub mod failpoints;
 #[cfg(not(feature = "failpoints"))]
 mod failpoints;
 mod id;
+mod instant;
 pub mod limits;
 pub mod manifest;
 #[cfg(feature = "object-store")]
@@ -35,6 +36,7 @@ mod transfers;
 pub mod transport;
 
 pub use id::{ClusterId, Digest, Index, NodeId, ParseDigestError, SnapshotId, Term};
+pub use instant::Instant;
 pub use offer::{EmbeddedSnapshot, SnapshotOffer, SnapshotReference, SnapshotSource};
 pub use status::{FailureKind, TransferState, TransferStatus};
 pub use store::{DiskSnapshotStore, Snapshot, SnapshotStore, StoreError};

@@ -15,8 +15,8 @@ mod time;
 mod traffic;
 
 pub use ratoon_api::types::*;
-pub use ratoon_snapshot::SnapshotId;
 pub use ratoon_snapshot::proto::Now;
+pub use ratoon_snapshot::{Instant, SnapshotId};
 
 pub use access::{AccessToken, Credential, Principal, RegisteredClient, S3KeyHash};
 pub use certificate::{Issued, Validity};

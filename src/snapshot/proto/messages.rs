@@ -1,6 +1,6 @@
 //! The messages of a pull, and the record that survives a restart of the receiver.
 
-use crate::{Index, SnapshotId, SnapshotReference, TransferState};
+use crate::{Index, Instant, SnapshotId, SnapshotReference, TransferState};
 
 /// The current time. The caller reads it, and passes it to the state machines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -9,6 +9,13 @@ pub struct Now {
     pub monotonic_ms: u64,
     /// Milliseconds since 1970 by the local clock; may jump. For reports.
     pub unix_ms: u64,
+}
+
+impl Now {
+    /// The reading of the monotonic clock.
+    pub const fn instant(self) -> Instant {
+        Instant::from_millis(self.monotonic_ms)
+    }
 }
 
 /// A byte range of one part.
