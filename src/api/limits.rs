@@ -2,6 +2,8 @@
 //!
 //! The assertions at the end check relations between limits at compile time.
 
+use std::time::Duration;
+
 pub const KIB: usize = 1 << 10;
 pub const MIB: usize = 1 << 20;
 pub const GIB: usize = 1 << 30;
@@ -130,7 +132,7 @@ pub const TOKEN_TTL_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 pub const ACCESS_TOKENS_OF_CLIENT_MAX: usize = 100;
 pub const ACCESS_TOKEN_TTL_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
 /// A disk is slow if writes to the Raft log usually take this long.
-pub const SLOW_SYNC_MS: u64 = 100;
+pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Expected difference between the clocks of two nodes.
 pub const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// After a restart of all nodes, the clock of the cluster may jump forward by less than this
@@ -242,10 +244,10 @@ pub const RAFT_MEMTABLE_BYTES_MAX: usize = 256 * MIB;
 
 // Snapshots and their transfer.
 
-pub const OFFER_PAUSE_MS_MAX: u64 = 60_000;
+pub const OFFER_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After a failed snapshot build, the leader waits this long before it builds the next snapshot for
 /// a follower.
-pub const BUILD_RETRY_MS: u64 = 10_000;
+pub const BUILD_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Lowest rate limit of the bulk channel, bytes per second. Even then, each receiver gets data from
 /// its source before its connection counts as stalled.
 pub const BULK_RATE_MIN: u64 = 16 * KIB as u64;

@@ -57,7 +57,7 @@ async fn ask(shared: &Shared, to: NodeId, body: peer_request::Body, limit: Durat
 
 /// Sends a request to the core of a peer, which need not be the leader.
 pub(super) async fn send(shared: &Shared, to: NodeId, request: &ClientRequest) -> Response {
-    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
+    let limit = shared.options.raft.request_timeout;
     call(shared, to, calls::encode_request(request), limit).await
 }
 
@@ -105,7 +105,7 @@ pub(super) async fn send_events(
     peer: NodeId,
     events: Vec<v1::ClusterEvent>,
 ) -> Result<(), Failure> {
-    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
+    let limit = shared.options.raft.request_timeout;
     ask(shared, peer, peer_request::Body::Events(EventLog { events }), limit).await.map(drop)
 }
 

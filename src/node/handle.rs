@@ -346,7 +346,7 @@ impl Handle {
     pub fn admit_stale_read(&self) -> Result<(), Failure> {
         let uptime_ms = self.shared.clock.now().monotonic_ms;
         let wait_ms = self.shared.options.catch_up_ms;
-        let has_caught_up = self.shared.published.borrow().caught_up_ms.is_some();
+        let has_caught_up = self.shared.published.borrow().caught_up_at.is_some();
         if has_caught_up || !self.readiness().is_starting(uptime_ms, wait_ms) {
             return Ok(());
         }
@@ -356,14 +356,14 @@ impl Handle {
     }
 
     fn readiness(&self) -> Readiness {
-        let (raft_status, caught_up_ms) = {
+        let (raft_status, caught_up_at) = {
             let published = self.shared.published.borrow();
-            (published.raft_status.clone(), published.caught_up_ms)
+            (published.raft_status.clone(), published.caught_up_at)
         };
         Readiness {
             condition: self.shared.live.health.condition(),
             raft_status,
-            caught_up_ms,
+            caught_up_at,
             has_state: self.shared.live.current().is_some(),
             is_pulling: self.shared.snapshots.is_pulling(),
             has_lost_log: self.shared.live.health.has_lost_log(),

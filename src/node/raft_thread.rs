@@ -74,8 +74,8 @@ impl RaftThread {
     }
 
     fn timeout(&self) -> Option<Instant> {
-        let left_ms = self.core.timeout_ms()?.saturating_sub(self.clock.now().monotonic_ms);
-        Some(Instant::now() + Duration::from_millis(left_ms))
+        let left = self.core.wake_at()? - self.clock.now().instant();
+        Some(Instant::now() + left)
     }
 
     fn dispatch_all(&mut self) {

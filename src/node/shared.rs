@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use ratoon_core::admin::CertificateCache;
 use ratoon_core::host::JobState;
 use ratoon_core::replica::{
     AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
 };
-use ratoon_model::types::{Code, Failure, Index, Keyring, Node, NodeId, Term};
+use ratoon_model::types::{Code, Failure, Index, Instant, Keyring, Node, NodeId, Term};
 use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
 use ratoon_raft::{Core, Input, RaftStatus, RequestId};
 use ratoon_storage::StateDb;
@@ -82,14 +83,14 @@ pub(super) struct Published {
     pub log_bytes: u64,
     /// This node's data may grow by this many bytes before its disk reaches the reserve.
     pub spare_disk_bytes: u64,
-    /// See `Core::caught_up_ms`.
-    pub caught_up_ms: Option<u64>,
+    /// See `Core::caught_up_at`.
+    pub caught_up_at: Option<Instant>,
     /// Highest log index known to be replicated to each member; empty unless this node leads.
     pub matched: Vec<(NodeId, Index)>,
     /// See `Core::silent_members`.
     pub silent_members: Vec<NodeId>,
-    /// See `Core::sync_ms`.
-    pub sync_ms: Option<u64>,
+    /// See `Core::sync_latency`.
+    pub sync_latency: Option<Duration>,
     /// See `Core::clock_ahead_ms`.
     pub clock_ahead_ms: i64,
 }
@@ -107,10 +108,10 @@ impl Published {
             flushed_index: core.flushed_index(),
             log_bytes: core.log_bytes(),
             spare_disk_bytes: core.spare_disk_bytes(),
-            caught_up_ms: core.caught_up_ms(),
+            caught_up_at: core.caught_up_at(),
             matched: core.matched_indexes(),
             silent_members: core.silent_members(),
-            sync_ms: core.sync_ms(),
+            sync_latency: core.sync_latency(),
             clock_ahead_ms: core.clock_ahead_ms(),
         }
     }

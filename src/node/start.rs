@@ -101,18 +101,18 @@ pub struct Options {
 /// Timeouts and budgets of consensus; see `raft::Config`.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
-    /// Milliseconds between ticks.
-    pub tick_ms: u64,
+    /// The time between ticks.
+    pub tick: Duration,
     /// Minimum election timeout in ticks.
     pub election_ticks: usize,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: usize,
     /// A client's request fails with an unknown outcome after this time.
-    pub request_timeout_ms: u64,
+    pub request_timeout: Duration,
     /// A receiver that reports no progress for this long loses its lease.
-    pub lease_ms: u64,
+    pub lease: Duration,
     /// A pin that is not renewed for this long is released.
-    pub pin_age_ms_max: u64,
+    pub pin_age_max: Duration,
     /// Pins retain at most this many bytes of the log, or the size of the state if that is larger.
     pub pin_bytes_max: u64,
     /// Above this size, the log is compacted up to the entries that live followers need.
@@ -471,7 +471,7 @@ impl Node {
         let (log_jobs, log_receiver) = channel();
         let (apply_jobs, apply_receiver) = channel();
 
-        let tick = Duration::from_millis(shared.options.raft.tick_ms);
+        let tick = shared.options.raft.tick;
         let raft = RaftThread {
             core,
             dispatcher: Dispatcher::new(
@@ -732,13 +732,13 @@ fn start_core(
         bulk_address: addresses.detected().bulk,
         seed: rand::random(),
         boot: rand::random(),
-        tick_ms: raft.tick_ms,
+        tick: raft.tick,
         election_ticks: raft.election_ticks,
         heartbeat_ticks: raft.heartbeat_ticks,
-        request_timeout_ms: raft.request_timeout_ms,
-        lease_ms: raft.lease_ms,
-        pin_renewal_ms: raft.pin_age_ms_max / 4,
-        pin_age_ms_max: raft.pin_age_ms_max,
+        request_timeout: raft.request_timeout,
+        lease: raft.lease,
+        pin_renewal: raft.pin_age_max / 4,
+        pin_age_max: raft.pin_age_max,
         pin_bytes_max: raft.pin_bytes_max,
         log_bytes_soft: raft.log_bytes_soft,
         log_bytes_hard: raft.log_bytes_hard,

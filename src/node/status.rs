@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::files;
 use ratoon_core::replica::{self, LiveState};
 use ratoon_core::store::read;
@@ -91,7 +92,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         leader: published.raft_status.leader.map_or(0, |leader| leader.0),
         voters: published.raft_status.conf_state.voters.clone(),
         silent_members: published.silent_members.iter().map(|node| node.0).collect(),
-        sync_ms: published.sync_ms,
+        sync_ms: published.sync_latency.map(milliseconds),
         commit_ms: shared.timeline.commit_time(Instant::now()).map(|time| time.as_millis() as u64),
         clients,
         requests,
@@ -140,12 +141,12 @@ fn clock_unconfirmed_ms(shared: &Shared) -> u64 {
 /// See `Handle::data_age_ms`.
 pub(super) fn data_age_ms(shared: &Shared) -> Option<u64> {
     let (_, db) = shared.live.current()?;
-    let caught_up_ms = shared.published.borrow().caught_up_ms;
-    let last_unix_ms = match caught_up_ms {
+    let caught_up_at = shared.published.borrow().caught_up_at;
+    let last_unix_ms = match caught_up_at {
         Some(_) => 0,
         None => read::time(&*db.view()).ok()?.unix_ms,
     };
-    Some(replica::data_age_ms(caught_up_ms, last_unix_ms, shared.clock.now()))
+    Some(replica::data_age_ms(caught_up_at, last_unix_ms, shared.clock.now()))
 }
 
 /// Returns the pins in the state; empty if the state cannot be read.

@@ -5,13 +5,15 @@
 //! that time. Other commands wait in a queue, where a small one can still overtake them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use ratoon_model::limits::{KIB, UNCOMMITTED_BYTES_MAX};
+use ratoon_model::types::Instant;
 
 /// How long a command should wait behind others that are in flight.
-const QUEUEING_MS: u64 = 1_000;
+const QUEUEING_DELAY: Duration = Duration::from_secs(1);
 /// An idle path with a longer latency is treated as if it had this one.
-const IDLE_LATENCY_MS_MAX: u64 = 4_000;
+const IDLE_LATENCY_MAX: Duration = Duration::from_secs(4);
 /// The window of a path whose rate is unknown: one second of 256 kbit/s.
 const WINDOW_BYTES_MIN: u64 = 32 * KIB as u64;
 /// A path with at most this much in flight counts as idle.
@@ -24,7 +26,7 @@ const GROWTH_MAX: u64 = 4;
 /// never wait behind its bulk data.
 const SMALL_BYTES_MAX: u64 = KIB as u64;
 
-/// Limits the bytes in flight to what the path delivers within `horizon_ms`.
+/// Limits the bytes in flight to what the path delivers within `horizon`.
 ///
 /// Like BBR, it measures the delivery rate with each command: the bytes that were delivered while
 /// the command was in flight, divided by that time.
@@ -38,33 +40,33 @@ pub(super) struct Window {
     delivered_bytes: u64,
     /// The largest recent estimate of the limit, and when it was made.
     estimate_bytes: u64,
-    estimated_ms: u64,
+    estimated_at: Instant,
     /// The latency without queueing: round trips and disks.
-    idle_latency_ms: u64,
+    idle_latency: Duration,
 }
 
 /// The place of one command in the window.
 pub(super) struct Slot {
     bytes: u64,
     is_oversized: bool,
-    taken_ms: u64,
+    taken_at: Instant,
     delivered_before: u64,
 }
 
 impl Window {
-    pub fn has_room(&self, now_ms: u64, bytes: u64) -> bool {
-        self.oversized_bytes.is_none() || self.fits(now_ms, bytes)
+    pub fn has_room(&self, now: Instant, bytes: u64) -> bool {
+        self.oversized_bytes.is_none() || self.fits(now, bytes)
     }
 
     /// Counts a command as in flight. If there is no room, it exceeds the limit.
-    pub fn take(&mut self, now_ms: u64, bytes: u64) -> Slot {
-        let is_oversized = self.oversized_bytes.is_none() && !self.fits(now_ms, bytes);
+    pub fn take(&mut self, now: Instant, bytes: u64) -> Slot {
+        let is_oversized = self.oversized_bytes.is_none() && !self.fits(now, bytes);
         if is_oversized {
             self.oversized_bytes = Some(bytes);
         } else {
             self.bytes += bytes;
         }
-        Slot { bytes, is_oversized, taken_ms: now_ms, delivered_before: self.delivered_bytes }
+        Slot { bytes, is_oversized, taken_at: now, delivered_before: self.delivered_bytes }
     }
 
     /// Frees the slot of a command that was not delivered.
@@ -77,35 +79,37 @@ impl Window {
     }
 
     /// Updates the limit with a command that has its result.
-    pub fn note_delivered(&mut self, now_ms: u64, slot: &Slot) {
+    pub fn note_delivered(&mut self, now: Instant, slot: &Slot) {
         self.delivered_bytes += slot.bytes;
         let delivered = self.delivered_bytes - slot.delivered_before;
-        let latency_ms = (now_ms - slot.taken_ms).max(1);
+        let latency = (now - slot.taken_at).max(Duration::from_millis(1));
 
         // Without an allowance for this latency, a fast but long path would never be filled.
         let concurrent_bytes = delivered + self.bytes + self.oversized_bytes.unwrap_or(0);
         if concurrent_bytes <= IDLE_BYTES_MAX {
-            self.idle_latency_ms = latency_ms.min(IDLE_LATENCY_MS_MAX);
+            self.idle_latency = latency.min(IDLE_LATENCY_MAX);
         }
 
-        let estimate = (delivered * self.horizon_ms() / latency_ms).min(GROWTH_MAX * delivered);
-        if estimate >= self.estimate_bytes || now_ms >= self.estimated_ms + self.horizon_ms() {
+        let per_horizon =
+            delivered * self.horizon().as_millis() as u64 / latency.as_millis() as u64;
+        let estimate = per_horizon.min(GROWTH_MAX * delivered);
+        if estimate >= self.estimate_bytes || now >= self.estimated_at + self.horizon() {
             self.estimate_bytes = estimate;
-            self.estimated_ms = now_ms;
+            self.estimated_at = now;
         }
     }
 
-    fn horizon_ms(&self) -> u64 {
-        self.idle_latency_ms + QUEUEING_MS
+    fn horizon(&self) -> Duration {
+        self.idle_latency + QUEUEING_DELAY
     }
 
-    fn fits(&self, now_ms: u64, bytes: u64) -> bool {
-        self.bytes + bytes <= self.limit(now_ms)
+    fn fits(&self, now: Instant, bytes: u64) -> bool {
+        self.bytes + bytes <= self.limit(now)
     }
 
-    fn limit(&self, now_ms: u64) -> u64 {
+    fn limit(&self, now: Instant) -> u64 {
         // The path may have changed since.
-        let is_outdated = now_ms > self.estimated_ms + 2 * self.horizon_ms();
+        let is_outdated = now > self.estimated_at + 2 * self.horizon();
         let estimate = if is_outdated { 0 } else { self.estimate_bytes };
         estimate.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
     }
@@ -207,12 +211,16 @@ impl FairQueue {
 mod tests {
     use super::*;
 
+    fn at(millis: u64) -> Instant {
+        Instant::from_millis(millis)
+    }
+
     /// Keeps a path full of commands for 90 s. Returns the share of its rate that was used, in
     /// percent, and the longest latency, both for the last 30 s.
     fn saturate(bytes_per_ms: u64, round_trip_ms: u64, bytes: u64) -> (u64, u64) {
         let mut window = Window::default();
-        let probe = window.take(0, 100);
-        window.note_delivered(round_trip_ms, &probe);
+        let probe = window.take(at(0), 100);
+        window.note_delivered(at(round_trip_ms), &probe);
         window.release(&probe);
 
         let mut in_flight = VecDeque::<(u64, Slot)>::new();
@@ -222,17 +230,17 @@ mod tests {
         let mut latency_ms_max = 0;
         for now_ms in round_trip_ms..90_000 {
             while let Some((_, slot)) = in_flight.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
-                window.note_delivered(now_ms, &slot);
+                window.note_delivered(at(now_ms), &slot);
                 window.release(&slot);
                 if now_ms >= 60_000 {
                     delivered += bytes;
-                    latency_ms_max = latency_ms_max.max(now_ms - slot.taken_ms);
+                    latency_ms_max = latency_ms_max.max(now_ms - slot.taken_at.as_millis());
                 }
             }
-            while window.has_room(now_ms, bytes) {
+            while window.has_room(at(now_ms), bytes) {
                 busy_until = (now_ms * bytes_per_ms).max(busy_until) + bytes;
                 let due_ms = busy_until / bytes_per_ms + round_trip_ms;
-                in_flight.push_back((due_ms, window.take(now_ms, bytes)));
+                in_flight.push_back((due_ms, window.take(at(now_ms), bytes)));
             }
         }
         (100 * delivered / (30_000 * bytes_per_ms), latency_ms_max)
@@ -261,16 +269,16 @@ mod tests {
     #[test]
     fn a_small_command_has_room_beside_an_oversized_one() {
         let mut window = Window::default();
-        window.take(0, 4_000_000);
-        assert!(window.has_room(0, 100) && !window.has_room(0, 100_000));
+        window.take(at(0), 4_000_000);
+        assert!(window.has_room(at(0), 100) && !window.has_room(at(0), 100_000));
     }
 
     #[test]
     fn an_old_estimate_is_not_trusted() {
         let mut window = Window::default();
-        let slot = window.take(0, 1_000_000);
-        window.note_delivered(1, &slot);
-        assert!(window.has_room(2, 3_000_000) && !window.has_room(3_000, 100_000));
+        let slot = window.take(at(0), 1_000_000);
+        window.note_delivered(at(1), &slot);
+        assert!(window.has_room(at(2), 3_000_000) && !window.has_room(at(3_000), 100_000));
     }
 
     fn drain(queue: &mut FairQueue) -> Vec<u64> {

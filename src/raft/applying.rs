@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use ratoon_model::limits::COMMITTED_BYTES_PER_READY_MAX;
-use ratoon_model::types::{Index, Term};
+use ratoon_model::types::{Index, Instant, Term};
 
 use super::Condition;
 use super::context::Context;
@@ -19,7 +19,7 @@ pub(super) struct Applying {
     batches: VecDeque<(Index, usize)>,
     bytes: usize,
     /// When the state machine began with the oldest batch.
-    since_ms: u64,
+    since: Instant,
 }
 
 impl Applying {
@@ -30,7 +30,7 @@ impl Applying {
             committed,
             batches: VecDeque::new(),
             bytes: 0,
-            since_ms: 0,
+            since: Instant::ZERO,
         }
     }
 
@@ -41,20 +41,20 @@ impl Applying {
 
     /// Whether the state machine makes no progress, for example because the disk is full.
     pub fn is_hanging(&self, cx: &Context) -> bool {
-        !self.batches.is_empty() && cx.is_hanging_since(self.since_ms)
+        !self.batches.is_empty() && cx.is_hanging_since(self.since)
     }
 
-    pub fn note_applying(&mut self, now_ms: u64, last: Index, bytes: usize) {
+    pub fn note_applying(&mut self, now: Instant, last: Index, bytes: usize) {
         if self.batches.is_empty() {
-            self.since_ms = now_ms;
+            self.since = now;
         }
         self.last = last;
         self.batches.push_back((last, bytes));
         self.bytes += bytes;
     }
 
-    pub fn note_applied(&mut self, now_ms: u64, index: Index) {
-        self.since_ms = now_ms;
+    pub fn note_applied(&mut self, now: Instant, index: Index) {
+        self.since = now;
         while self.batches.front().is_some_and(|(last, _)| *last <= index) {
             let (_, bytes) = self.batches.pop_front().expect("the queue has a first element");
             self.bytes -= bytes;

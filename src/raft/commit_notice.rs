@@ -4,19 +4,21 @@
 //! its responses, it doubles the messages of a round. So while each commit is soon followed by a
 //! proposal, the notice waits for that proposal, and is piggybacked on it.
 
-use ratoon_model::types::Index;
+use std::time::Duration;
+
+use ratoon_model::types::{Index, Instant};
 
 /// The longest delay of a notice. A watch or a stale read at a follower sees the last write of a
 /// series this much later.
-pub(super) const DELAY_MS: u64 = 3;
+pub(super) const DELAY: Duration = Duration::from_millis(3);
 
 #[derive(Default)]
 pub(super) struct CommitNotice {
     committed: Index,
     /// When the commit index last advanced.
-    committed_ms: Option<u64>,
+    committed_at: Option<Instant>,
     is_deferred: bool,
-    due_ms: Option<u64>,
+    due_at: Option<Instant>,
 }
 
 impl CommitNotice {
@@ -25,33 +27,33 @@ impl CommitNotice {
         self.is_deferred
     }
 
-    pub fn due_ms(&self) -> Option<u64> {
-        self.due_ms
+    pub fn due_at(&self) -> Option<Instant> {
+        self.due_at
     }
 
-    pub fn note_commit(&mut self, now_ms: u64, committed: Index) {
+    pub fn note_commit(&mut self, now: Instant, committed: Index) {
         if committed <= self.committed {
             return;
         }
         self.committed = committed;
-        self.committed_ms = Some(now_ms);
+        self.committed_at = Some(now);
         if self.is_deferred {
-            self.due_ms.get_or_insert(now_ms + DELAY_MS);
+            self.due_at.get_or_insert(now + DELAY);
         }
     }
 
     /// Records a proposal, whose appends have carried the commit index, and decides whether to
     /// defer the next notice. A follower that has forwarded a command may be waiting until it has
     /// applied that command, so in that case nothing is deferred until the next proposal.
-    pub fn note_proposal(&mut self, now_ms: u64, has_forwarded: bool) {
-        let follows_commit = self.committed_ms.is_some_and(|ms| now_ms < ms + DELAY_MS);
+    pub fn note_proposal(&mut self, now: Instant, has_forwarded: bool) {
+        let follows_commit = self.committed_at.is_some_and(|at| now < at + DELAY);
         self.is_deferred = follows_commit && !has_forwarded;
-        self.due_ms = None;
+        self.due_at = None;
     }
 
     /// Whether the notice must be sent now.
-    pub fn take_due(&mut self, now_ms: u64) -> bool {
-        let is_due = self.due_ms.take_if(|due_ms| *due_ms <= now_ms).is_some();
+    pub fn take_due(&mut self, now: Instant) -> bool {
+        let is_due = self.due_at.take_if(|due_at| *due_at <= now).is_some();
         if is_due {
             self.is_deferred = false;
         }
@@ -63,35 +65,39 @@ impl CommitNotice {
 mod tests {
     use super::*;
 
+    fn at(millis: u64) -> Instant {
+        Instant::from_millis(millis)
+    }
+
     /// After a commit at 100 ms, a proposal, and its commit at 200 ms.
-    fn after_proposal(proposed_ms: u64, has_forwarded: bool) -> CommitNotice {
+    fn after_proposal(proposed_at: Instant, has_forwarded: bool) -> CommitNotice {
         let mut notice = CommitNotice::default();
-        notice.note_commit(100, 1);
-        notice.note_proposal(proposed_ms, has_forwarded);
-        notice.note_commit(200, 2);
+        notice.note_commit(at(100), 1);
+        notice.note_proposal(proposed_at, has_forwarded);
+        notice.note_commit(at(200), 2);
         notice
     }
 
     #[test]
     fn the_notice_of_an_isolated_or_forwarded_write_is_not_deferred() {
-        for notice in [after_proposal(100 + DELAY_MS, false), after_proposal(101, true)] {
-            assert_eq!((notice.is_deferred(), notice.due_ms()), (false, None));
+        for notice in [after_proposal(at(100) + DELAY, false), after_proposal(at(101), true)] {
+            assert_eq!((notice.is_deferred(), notice.due_at()), (false, None));
         }
     }
 
     #[test]
     fn the_next_proposal_replaces_the_notice() {
-        let mut notice = after_proposal(101, false);
-        notice.note_proposal(201, false);
-        assert!(notice.is_deferred() && !notice.take_due(1_000));
+        let mut notice = after_proposal(at(101), false);
+        notice.note_proposal(at(201), false);
+        assert!(notice.is_deferred() && !notice.take_due(at(1_000)));
     }
 
     #[test]
     fn the_last_notice_of_a_series_is_sent_once_and_later_commits_do_not_postpone_it() {
-        let mut notice = after_proposal(101, false);
-        notice.note_commit(201, 3);
-        let times_ms = [199 + DELAY_MS, 200 + DELAY_MS, 1_000];
-        assert_eq!(times_ms.map(|ms| notice.take_due(ms)), [false, true, false]);
+        let mut notice = after_proposal(at(101), false);
+        notice.note_commit(at(201), 3);
+        let times = [at(199) + DELAY, at(200) + DELAY, at(1_000)];
+        assert_eq!(times.map(|now| notice.take_due(now)), [false, true, false]);
         assert!(!notice.is_deferred());
     }
 }

@@ -12,12 +12,14 @@
 
 use std::collections::BTreeMap;
 use std::iter;
+use std::time::Duration;
 
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use ratoon_model::codec;
-use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, SLOW_SYNC_MS};
+use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, SLOW_SYNC};
 use ratoon_model::types::{
-    Code, Command, ConfState, Failure, Index, MembershipChange, Node, NodeId, Principal, Request,
+    Code, Command, ConfState, Failure, Index, Instant, MembershipChange, Node, NodeId, Principal,
+    Request,
 };
 
 use super::context::{Context, unavailable};
@@ -25,13 +27,14 @@ use super::wire::conf_state_from_raft;
 use super::{Answer, AttemptId, CheckedClient, Condition, Output, PeerReport, RequestId};
 
 /// Interval between attempts to promote a learner.
-const PROMOTION_INTERVAL_MS: u64 = 1000;
+const PROMOTION_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of election timeouts without a leader after which reachable voters would have elected
 /// one.
 const ELECTION_TIMEOUTS_MAX: u64 = 3;
 /// How long a healthy node may take to respond to a new leader. If that leader has just restarted,
 /// the node must first dial it again.
-pub(super) const FIRST_ANSWER_MS_MAX: u64 = HANDSHAKE_MS_MAX + RECONNECT_MS_MAX;
+pub(super) const FIRST_ANSWER_DELAY_MAX: Duration =
+    Duration::from_millis(HANDSHAKE_MS_MAX + RECONNECT_MS_MAX);
 
 pub(super) struct Membership {
     /// The membership that raft-rs uses: the result of the newest change sent to the state machine.
@@ -48,7 +51,7 @@ pub(super) struct Membership {
     /// The tick at which this node last became the leader.
     elected_at: u64,
     contacts: BTreeMap<NodeId, Contact>,
-    next_promotion_ms: u64,
+    next_promotion_at: Instant,
     transfer: Option<Transfer>,
 }
 
@@ -59,7 +62,7 @@ struct Contact {
     /// The tick at which `clock_offset_ms` was measured.
     clock_tick: u64,
     spare_disk_bytes: u64,
-    sync_ms: Option<u64>,
+    sync_latency: Option<Duration>,
     is_intact: bool,
 }
 
@@ -67,7 +70,7 @@ struct Contact {
 struct Transfer {
     to: NodeId,
     request_id: RequestId,
-    deadline_ms: u64,
+    deadline: Instant,
 }
 
 impl Membership {
@@ -81,7 +84,7 @@ impl Membership {
             leader_heard_at: None,
             elected_at: 0,
             contacts: BTreeMap::new(),
-            next_promotion_ms: 0,
+            next_promotion_at: Instant::ZERO,
             transfer: None,
         }
     }
@@ -106,7 +109,7 @@ impl Membership {
         if !self.conf_state.contains(from) {
             return;
         }
-        let PeerReport { sent_unix_ms, spare_disk_bytes, sync_ms, is_intact, .. } = report;
+        let PeerReport { sent_unix_ms, spare_disk_bytes, sync_latency, is_intact, .. } = report;
         let clock_offset_ms = sent_unix_ms.wrapping_sub(cx.now.monotonic_ms).cast_signed();
         let tick = self.ticks;
         let measured = Contact {
@@ -114,14 +117,14 @@ impl Membership {
             clock_offset_ms,
             clock_tick: tick,
             spare_disk_bytes,
-            sync_ms,
+            sync_latency,
             is_intact,
         };
         let contact = self.contacts.entry(from).or_insert(measured);
         contact.tick = tick;
         contact.spare_disk_bytes = spare_disk_bytes;
         contact.is_intact = is_intact;
-        contact.sync_ms = sync_ms;
+        contact.sync_latency = sync_latency;
         // Network delay makes the member's clock seem to be behind, so the fastest message is the
         // best measurement.
         if clock_offset_ms >= contact.clock_offset_ms
@@ -159,9 +162,9 @@ impl Membership {
     /// Fails with a retryable error if this node has led too briefly to know whether `node` is
     /// reachable. Followers do not hear from each other, and an election needs only a quorum.
     fn check_had_time_to_answer(&self, cx: &Context, node: NodeId) -> Result<(), Failure> {
-        let led_ms = (self.ticks - self.elected_at) * cx.config.tick_ms;
+        let led_ticks = u32::try_from(self.ticks - self.elected_at).unwrap_or(u32::MAX);
         let has_answered = cx.progress(node).is_some_and(|progress| progress.matched > 0);
-        if led_ms <= FIRST_ANSWER_MS_MAX && !has_answered {
+        if led_ticks * cx.config.tick <= FIRST_ANSWER_DELAY_MAX && !has_answered {
             return Err(unavailable(&format!("the new leader has not heard from node {node} yet")));
         }
         Ok(())
@@ -213,19 +216,20 @@ impl Membership {
     /// would only hand the leadership back.
     pub fn preferred_successor(&self, cx: &Context) -> Option<NodeId> {
         let own = self.nodes.iter().find(|node| node.id == cx.config.node)?.priority;
-        let is_fast = |node| self.contacts[&node].sync_ms.is_none_or(|ms| ms < SLOW_SYNC_MS);
+        let is_fast =
+            |node| self.contacts[&node].sync_latency.is_none_or(|latency| latency < SLOW_SYNC);
         let better = self.nodes.iter().filter(|node| node.priority > own);
         let fit = better.filter(|node| self.could_lead(cx, node.id) && is_fast(node.id));
         fit.max_by_key(|node| node.priority).map(|node| node.id)
     }
 
     /// Returns the voter with the fastest disk, among the voters that could lead immediately and
-    /// whose writes take at most `sync_ms_max`.
-    pub fn fastest_successor(&self, cx: &Context, sync_ms_max: u64) -> Option<NodeId> {
+    /// whose writes take at most `latency_max`.
+    pub fn fastest_successor(&self, cx: &Context, latency_max: Duration) -> Option<NodeId> {
         let fit = self.contacts.iter().filter(|(node, _)| self.could_lead(cx, **node));
-        let (sync_ms, node) =
-            fit.filter_map(|(node, contact)| Some((contact.sync_ms?, *node))).min()?;
-        (sync_ms <= sync_ms_max).then_some(node)
+        let (sync_latency, node) =
+            fit.filter_map(|(node, contact)| Some((contact.sync_latency?, *node))).min()?;
+        (sync_latency <= latency_max).then_some(node)
     }
 
     /// The other members from which no message has recently arrived. Only a leader hears from all.
@@ -407,8 +411,8 @@ impl Membership {
 
     /// Promotes a learner that has caught up, unless it joined to stay a learner.
     fn promote_learner(&mut self, cx: &mut Context) {
-        let now_ms = cx.now.monotonic_ms;
-        if !cx.config.promote || now_ms < self.next_promotion_ms || cx.raw.raft.has_pending_conf() {
+        let now = cx.now.instant();
+        if !cx.config.promote || now < self.next_promotion_at || cx.raw.raft.has_pending_conf() {
             return;
         }
         let learners = self.nodes.iter().filter(|node| {
@@ -417,7 +421,7 @@ impl Membership {
         let mut learners = learners.map(|node| node.id);
         let is_fit = |node: &NodeId| self.is_caught_up(cx, *node) && self.has_disk_space(*node);
         let Some(node) = learners.find(is_fit) else { return };
-        self.next_promotion_ms = now_ms + PROMOTION_INTERVAL_MS;
+        self.next_promotion_at = now + PROMOTION_INTERVAL;
         match self.propose(cx, MembershipChange::Promote(node), None, None) {
             Ok(_) => slog::info!(cx.logger, "promoting a learner"; "node" => node.0),
             Err(failure) => {
@@ -437,7 +441,7 @@ impl Membership {
                     .hint("`ratoon node list` shows the voters");
             return cx.answer(request_id, Err(failure));
         }
-        let transfer = Transfer { to, request_id, deadline_ms: cx.request_deadline_ms() };
+        let transfer = Transfer { to, request_id, deadline: cx.request_deadline() };
         if let Some(previous) = self.transfer.replace(transfer) {
             cx.answer(previous.request_id, Err(unavailable("another transfer replaced this one")));
         }
@@ -477,8 +481,8 @@ impl Membership {
     }
 
     pub fn expire(&mut self, cx: &mut Context) {
-        let now_ms = cx.now.monotonic_ms;
-        if let Some(transfer) = self.transfer.take_if(|transfer| transfer.deadline_ms <= now_ms) {
+        let now = cx.now.instant();
+        if let Some(transfer) = self.transfer.take_if(|transfer| transfer.deadline <= now) {
             cx.answer(
                 transfer.request_id,
                 Err(unavailable("leadership was not transferred in time")),

@@ -1,5 +1,7 @@
 //! Configuration and boot state of a core, and the errors that halt it.
 
+use std::time::Duration;
+
 use raft::Config as RaftConfig;
 use ratoon_model::limits;
 use ratoon_model::log::{HardState, LogError, LogStore};
@@ -18,20 +20,20 @@ pub struct Config {
     pub seed: u64,
     /// A random number that distinguishes this start of the node from earlier starts.
     pub boot: u64,
-    pub tick_ms: u64,
+    pub tick: Duration,
     /// A follower starts an election after a random number of ticks without a leader, between this
     /// number and twice this number.
     pub election_ticks: usize,
     pub heartbeat_ticks: usize,
     /// A request fails if the log makes no progress for this time.
-    pub request_timeout_ms: u64,
+    pub request_timeout: Duration,
     /// The leader ends the offer of a snapshot if the receiver has not reported progress for this
     /// time.
-    pub lease_ms: u64,
+    pub lease: Duration,
     /// A pin is renewed at most once per this interval.
-    pub pin_renewal_ms: u64,
+    pub pin_renewal: Duration,
     /// A pin that was not renewed for this time is released.
-    pub pin_age_ms_max: u64,
+    pub pin_age_max: Duration,
     /// The leader releases the oldest pin if the log is larger than each of: this size, the state,
     /// and `log_bytes_hard`.
     pub pin_bytes_max: u64,

@@ -1,12 +1,13 @@
 //! State that all parts of the core share: raft-rs, configuration, time, and the list of outputs.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, RawNode, StateRole};
 use ratoon_model::codec;
 use ratoon_model::limits::REQUEST_BYTES_MAX;
-use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Now, Request, Term};
+use ratoon_model::types::{Code, Command, Failure, Index, Instant, NodeId, Now, Request, Term};
 use slog::Logger;
 
 use super::clock::StateClock;
@@ -41,22 +42,22 @@ pub(super) struct Leadership {
 
 /// Disk I/O is considered hung if it takes longer than the minimum election timeout multiplied by
 /// this factor.
-const DISK_HANGS_AFTER: u64 = 10;
+const DISK_HANGS_AFTER: u32 = 10;
 
 impl Context {
-    /// Whether disk I/O that has been in flight since `ms` is hung.
-    pub fn is_hanging_since(&self, ms: u64) -> bool {
-        self.now.monotonic_ms >= ms + DISK_HANGS_AFTER * self.election_timeout_ms()
+    /// Whether disk I/O that has been in flight since `start` is hung.
+    pub fn is_hanging_since(&self, start: Instant) -> bool {
+        self.now.instant() >= start + DISK_HANGS_AFTER * self.election_timeout()
     }
 
     /// The shortest election timeout. The longest is twice as long.
-    pub fn election_timeout_ms(&self) -> u64 {
-        self.config.election_ticks as u64 * self.config.tick_ms
+    pub fn election_timeout(&self) -> Duration {
+        self.config.election_ticks as u32 * self.config.tick
     }
 
     /// Extends a timeout that would end before this node can notice that its leader has died.
-    pub fn outlasting_failover(&self, timeout_ms: u64) -> u64 {
-        if self.leads() { timeout_ms } else { timeout_ms.max(3 * self.election_timeout_ms()) }
+    pub fn outlasting_failover(&self, timeout: Duration) -> Duration {
+        if self.leads() { timeout } else { timeout.max(3 * self.election_timeout()) }
     }
 
     /// Whether this node leads and the core has processed that change.
@@ -111,18 +112,18 @@ impl Context {
         self.progress(peer).is_some_and(|progress| progress.state == ProgressState::Snapshot)
     }
 
-    pub fn request_deadline_ms(&self) -> u64 {
-        self.now.monotonic_ms + self.config.request_timeout_ms
+    pub fn request_deadline(&self) -> Instant {
+        self.now.instant() + self.config.request_timeout
     }
 
     /// How long a request waits before it is refused: half of the timeout, so that the client can
     /// still try again.
-    pub fn refusal_ms(&self) -> u64 {
-        self.config.request_timeout_ms / 2
+    pub fn refusal_timeout(&self) -> Duration {
+        self.config.request_timeout / 2
     }
 
-    pub fn refusal_deadline_ms(&self) -> u64 {
-        self.now.monotonic_ms + self.refusal_ms()
+    pub fn refusal_deadline(&self) -> Instant {
+        self.now.instant() + self.refusal_timeout()
     }
 
     pub fn answer(&mut self, request_id: RequestId, result: Result<Answer, Failure>) {

@@ -5,13 +5,14 @@
 //! make the decisions.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 use ratoon_model::log::{LogEntry, LogStore};
 use ratoon_model::types::{
-    CommitTime, ConfState, Index, Node, NodeId, Now, Pin, Role, ShownDuration, Term,
+    CommitTime, ConfState, Index, Instant, Node, NodeId, Now, Pin, Role, ShownDuration, Term,
 };
 use ratoon_snapshot::{EmbeddedSnapshot, SnapshotSource};
 use slog::Logger;
@@ -184,11 +185,11 @@ impl Core {
 
     /// When `advance` must be called even without an input, by the monotonic clock. `None` means
     /// not before the next tick.
-    pub fn timeout_ms(&self) -> Option<u64> {
+    pub fn wake_at(&self) -> Option<Instant> {
         if !self.cx.leads() || !self.is_raft_running() {
             return None;
         }
-        self.notice.due_ms().into_iter().chain(self.proposals.held_until_ms).min()
+        self.notice.due_at().into_iter().chain(self.proposals.held_until).min()
     }
 
     pub fn poll_output(&mut self) -> Option<Output> {
@@ -336,10 +337,10 @@ impl Core {
         self.draw_election_timeout();
         self.keep_time();
 
-        self.notice.note_commit(self.cx.now.monotonic_ms, self.cx.committed());
+        self.notice.note_commit(self.cx.now.instant(), self.cx.committed());
         let is_paced = self.proposals.pace(&mut self.cx);
         self.send_queued(is_paced);
-        if self.notice.take_due(self.cx.now.monotonic_ms) && self.cx.leads() {
+        if self.notice.take_due(self.cx.now.instant()) && self.cx.leads() {
             self.cx.raw.raft.bcast_append();
         }
 
@@ -420,7 +421,7 @@ impl Core {
             cx.step_down();
         }
 
-        self.writes.speed.update(cx.now.monotonic_ms);
+        self.writes.speed.update(cx.now.instant());
         self.hand_over_if_slow();
         self.hand_over_to_preferred();
 
@@ -531,7 +532,7 @@ impl Core {
     fn take_applied(&mut self, index: Index, replies: Vec<AppliedReply>) {
         let expected = self.cx.applied() + 1..=self.applying.last;
         assert!(expected.contains(&index), "applied {index} out of order: {expected:?}");
-        self.applying.note_applied(self.cx.now.monotonic_ms, index);
+        self.applying.note_applied(self.cx.now.instant(), index);
         self.cx.raw.advance_apply_to(index);
         self.proposals.note_applied(&mut self.cx, replies);
         self.reads.serve(&mut self.cx);
@@ -634,8 +635,8 @@ impl Core {
     }
 
     /// How long writes to the log have recently taken. `None` if there were too few writes.
-    pub fn sync_ms(&self) -> Option<u64> {
-        self.writes.sync_ms(&self.cx)
+    pub fn sync_latency(&self) -> Option<Duration> {
+        self.writes.sync_latency(&self.cx)
     }
 
     /// The members that this leader does not hear from; empty on other nodes.
@@ -645,8 +646,8 @@ impl Core {
 
     /// The last time, by the monotonic clock, at which this node's state contained everything that
     /// was committed. `None` if that has not been the case since the node started.
-    pub fn caught_up_ms(&self) -> Option<u64> {
-        self.reads.caught_up_ms()
+    pub fn caught_up_at(&self) -> Option<Instant> {
+        self.reads.caught_up_at()
     }
 
     /// The matched index of each member on the leader; empty on other nodes.

@@ -3,14 +3,16 @@
 //! Every node reports its spare disk space with each Raft message. The leader considers the voter
 //! that has the least. A voter that it cannot reach does not count: that voter receives no entries.
 
-use ratoon_model::types::{Code, Failure};
+use std::time::Duration;
+
+use ratoon_model::types::{Code, Failure, Instant};
 
 use super::context::Context;
 use crate::conf_changes::Membership;
 
 /// The assumed maximum age of a voter's report. A report may not include the commands that the
 /// leader has accepted in this time.
-const REPORT_MS_MAX: u64 = 250;
+const REPORT_AGE_MAX: Duration = Duration::from_millis(250);
 /// The number of times that each byte of a command is written: to the log, and to the state.
 const COPIES: u64 = 2;
 
@@ -19,13 +21,13 @@ pub(super) struct DiskSpace {
     pub spare_bytes: u64,
     /// Bytes of the commands accepted in the current interval, and in the previous interval.
     accepted: [u64; 2],
-    interval_ends_ms: u64,
+    interval_ends_at: Instant,
     /// No refusal is logged before this time.
-    next_report_ms: u64,
+    next_report_at: Instant,
 }
 
 /// Refusals are logged at most this often.
-const REPORT_PAUSE_MS: u64 = 60_000;
+const REPORT_PAUSE: Duration = Duration::from_secs(60);
 
 impl Default for DiskSpace {
     fn default() -> Self {
@@ -33,8 +35,8 @@ impl Default for DiskSpace {
         DiskSpace {
             spare_bytes: u64::MAX,
             accepted: [0; 2],
-            interval_ends_ms: 0,
-            next_report_ms: 0,
+            interval_ends_at: Instant::ZERO,
+            next_report_at: Instant::ZERO,
         }
     }
 }
@@ -47,17 +49,17 @@ impl DiskSpace {
         membership: &Membership,
         bytes: usize,
     ) -> Result<(), Failure> {
-        let now_ms = cx.now.monotonic_ms;
-        if self.interval_ends_ms <= now_ms {
-            let is_recent = now_ms < self.interval_ends_ms + REPORT_MS_MAX;
+        let now = cx.now.instant();
+        if self.interval_ends_at <= now {
+            let is_recent = now < self.interval_ends_at + REPORT_AGE_MAX;
             self.accepted = [0, if is_recent { self.accepted[0] } else { 0 }];
-            self.interval_ends_ms = now_ms + REPORT_MS_MAX;
+            self.interval_ends_at = now + REPORT_AGE_MAX;
         }
         let (node, spare_bytes) = membership.least_disk_space(cx, self.spare_bytes);
         let bytes = bytes as u64;
         if spare_bytes <= COPIES * (self.accepted[0] + self.accepted[1] + bytes) {
-            if self.next_report_ms <= now_ms {
-                self.next_report_ms = now_ms + REPORT_PAUSE_MS;
+            if self.next_report_at <= now {
+                self.next_report_at = now + REPORT_PAUSE;
                 slog::warn!(cx.logger, "the cluster refuses to store data, because the disk of a \
                     voter is almost full"; "voter" => node.0);
             }

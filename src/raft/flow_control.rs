@@ -8,11 +8,12 @@
 //! messages before each cycle.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};
 use ratoon_model::limits::{APPEND_BYTES_MAX, APPENDS_IN_FLIGHT_MAX};
-use ratoon_model::types::{Index, NodeId, Term};
+use ratoon_model::types::{Index, Instant, NodeId, Term};
 
 use super::context::Context;
 
@@ -23,7 +24,7 @@ const PROBES_PER_WINDOW: u64 = 1024;
 /// read, causes an empty append. Beyond this number they are sent only at an interval, which is
 /// enough because heartbeats also carry the commit index.
 const EMPTY_APPENDS_MAX: usize = APPENDS_IN_FLIGHT_MAX;
-const EMPTY_APPEND_INTERVAL_MS: u64 = 1_000;
+const EMPTY_APPEND_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct FlowControl {
@@ -38,7 +39,7 @@ struct Window {
     bytes: u64,
     /// The sum of `empty_behind` over all these appends.
     empty_appends: usize,
-    last_empty_ms: u64,
+    last_empty_at: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -54,7 +55,7 @@ impl FlowControl {
     /// Counts a message that raft-rs has produced. Returns false if it must not be sent.
     pub fn admit(&mut self, cx: &mut Context, message: &mut Message) -> bool {
         let window_bytes = cx.config.append_window_bytes;
-        let now_ms = cx.now.monotonic_ms;
+        let now = cx.now.instant();
         let (MessageType::MsgAppend, Some(progress)) =
             (message.get_msg_type(), cx.raw.raft.mut_prs().get_mut(message.to))
         else {
@@ -75,7 +76,7 @@ impl FlowControl {
         }
 
         let window = self.windows.entry(NodeId(message.to)).or_default();
-        let Some(last) = message.get_entries().last() else { return window.admit_empty(now_ms) };
+        let Some(last) = message.get_entries().last() else { return window.admit_empty(now) };
         if window.bytes >= window_bytes {
             // The credit counts appends, and an append with a single entry can be much larger than
             // expected.
@@ -192,15 +193,15 @@ impl Window {
         self.bytes += append.bytes;
     }
 
-    fn admit_empty(&mut self, now_ms: u64) -> bool {
+    fn admit_empty(&mut self, now: Instant) -> bool {
         let Some(last) = self.appends.back_mut() else { return true };
-        let is_due = now_ms >= self.last_empty_ms + EMPTY_APPEND_INTERVAL_MS;
+        let is_due = now >= self.last_empty_at + EMPTY_APPEND_INTERVAL;
         if self.empty_appends >= EMPTY_APPENDS_MAX && !is_due {
             return false;
         }
         last.empty_behind += 1;
         self.empty_appends += 1;
-        self.last_empty_ms = now_ms;
+        self.last_empty_at = now;
         true
     }
 

@@ -3,6 +3,8 @@
 //! A runtime executes each `Output` and reports the result with the `Input` that the output names.
 //! The server and the simulation are such runtimes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_model::log::{InstallPlan, LogEntry, LogStart, LogWrite};
 use ratoon_model::manifest;
@@ -245,7 +247,7 @@ pub struct PeerReport {
     /// See `Input::DiskSpace`.
     pub spare_disk_bytes: u64,
     /// How long writes to the sender's log have recently taken; `None` if that is unknown.
-    pub sync_ms: Option<u64>,
+    pub sync_latency: Option<Duration>,
     /// The index after which some member lacks the entries. Only a leader sends it; see
     /// `catch_up.rs`.
     pub needed_after: Option<Index>,
@@ -325,7 +327,7 @@ pub enum Output {
         offers: Option<SnapshotId>,
         /// See `PeerReport`.
         spare_disk_bytes: u64,
-        sync_ms: Option<u64>,
+        sync_latency: Option<Duration>,
         needed_after: Option<Index>,
         clock_ahead_ms: i64,
     },

@@ -2,10 +2,11 @@
 //! for them.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use ratoon_model::log::{HardState, LogWrite};
-use ratoon_model::types::Index;
+use ratoon_model::types::{Index, Instant};
 
 use super::Output;
 use super::context::Context;
@@ -34,7 +35,7 @@ pub(super) struct LogWrites {
     entries: VecDeque<(u64, Output)>,
     pub speed: DiskSpeed,
     /// When the last write became durable.
-    durable_ms: u64,
+    durable_at: Instant,
 }
 
 struct Write {
@@ -43,7 +44,7 @@ struct Write {
     ready: u64,
     /// Index of the last entry in this write, without entries that a later write replaces; 0: none.
     last: Index,
-    requested_ms: u64,
+    requested_at: Instant,
     bytes: usize,
 }
 
@@ -61,7 +62,7 @@ impl LogWrites {
             messages: VecDeque::new(),
             entries: VecDeque::new(),
             speed: DiskSpeed::default(),
-            durable_ms: 0,
+            durable_at: Instant::ZERO,
         }
     }
 
@@ -75,7 +76,7 @@ impl LogWrites {
     }
 
     pub fn is_hanging(&self, cx: &Context) -> bool {
-        self.writes.front().is_some_and(|write| cx.is_hanging_since(write.requested_ms))
+        self.writes.front().is_some_and(|write| cx.is_hanging_since(write.requested_at))
     }
 
     /// Writes the changes in a Ready.
@@ -106,10 +107,10 @@ impl LogWrites {
         }
         self.newest += 1;
         let number = self.newest;
-        let requested_ms = cx.now.monotonic_ms;
+        let requested_at = cx.now.instant();
         let last = entries.last().map_or(0, |entry| entry.index);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        self.writes.push_back(Write { number, ready, last, requested_ms, bytes });
+        self.writes.push_back(Write { number, ready, last, requested_at, bytes });
         self.written_commit = self.hard_state.commit;
         let entries = entries.iter().map(encode_entry).collect();
         let write = LogWrite { entries, hard_state: Some(self.hard_state) };
@@ -135,7 +136,7 @@ impl LogWrites {
     pub fn note_durable(&mut self, cx: &mut Context, number: u64) -> Vec<Message> {
         assert!(number <= self.newest, "write {number} was never requested");
         self.durable = self.durable.max(number);
-        self.measure(cx.now.monotonic_ms, number);
+        self.measure(cx.now.instant(), number);
         let mut ready = 0;
         while self.writes.front().is_some_and(|write| write.number <= number) {
             let write = self.writes.pop_front().expect("the queue has a first element");
@@ -149,24 +150,24 @@ impl LogWrites {
 
     /// Records the latency of the writes up to `number`. They were one group, which began when the
     /// previous group had completed.
-    fn measure(&mut self, now_ms: u64, number: u64) {
+    fn measure(&mut self, now: Instant, number: u64) {
         let Some(first) = self.writes.front().filter(|first| first.number <= number) else {
             return;
         };
-        let began_ms = first.requested_ms.max(std::mem::replace(&mut self.durable_ms, now_ms));
+        let began_at = first.requested_at.max(std::mem::replace(&mut self.durable_at, now));
         let bytes = self
             .writes
             .iter()
             .take_while(|write| write.number <= number)
             .map(|write| write.bytes)
             .sum();
-        self.speed.note_write(now_ms, now_ms.saturating_sub(began_ms), bytes);
+        self.speed.note_write(now, now - began_at, bytes);
     }
 
     /// How long writes have recently taken, or how long a hung write has taken so far.
-    pub fn sync_ms(&self, cx: &Context) -> Option<u64> {
-        let hanging = self.writes.front().filter(|write| cx.is_hanging_since(write.requested_ms));
-        hanging.map(|write| cx.now.monotonic_ms - write.requested_ms).or(self.speed.sync_ms())
+    pub fn sync_latency(&self, cx: &Context) -> Option<Duration> {
+        let hanging = self.writes.front().filter(|write| cx.is_hanging_since(write.requested_at));
+        hanging.map(|write| cx.now.instant() - write.requested_at).or(self.speed.sync_latency())
     }
 
     /// Delays a message until the writes that it vouches for are durable. Returns the message

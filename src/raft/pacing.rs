@@ -9,19 +9,23 @@
 //! The wait lasts about as long as a round. Requests therefore only wait while the quorum is near,
 //! that is, its latency is low.
 
+use std::time::Duration;
+
+use ratoon_model::types::Instant;
+
 /// The quorum is near if a round takes no longer than this.
-const NEAR_MS: u64 = 5;
+const NEAR_ROUND_MAX: Duration = Duration::from_millis(5);
 /// After one fast round, the quorum counts as near for this time. Under load, nearly all rounds
 /// take longer than the network's round trip.
-const MEMORY_MS: u64 = 30_000;
+const MEMORY: Duration = Duration::from_secs(30);
 /// Requests do not wait for a round that is older than this: its messages may be lost.
-const ROUND_MS_MAX: u64 = 50;
+const ROUND_AGE_MAX: Duration = Duration::from_millis(50);
 
 /// Tracks whether the quorum is near. Even an idle node has a round of reads every second, so the
 /// latency is known before load arrives.
 #[derive(Default)]
 pub(super) struct Pacing {
-    near_until_ms: u64,
+    near_until: Instant,
 }
 
 /// The rounds of one kind that are in flight.
@@ -29,27 +33,27 @@ pub(super) struct Pacing {
 pub(super) struct UnderWay {
     pub requests: usize,
     /// When the newest of these rounds began.
-    pub begun_ms: u64,
+    pub begun_at: Instant,
 }
 
 impl UnderWay {
     /// When requests stop waiting for these rounds.
-    pub fn overdue_ms(self) -> u64 {
-        self.begun_ms + ROUND_MS_MAX
+    pub fn overdue_at(self) -> Instant {
+        self.begun_at + ROUND_AGE_MAX
     }
 }
 
 impl Pacing {
     /// Records the duration of a round that has just completed.
-    pub fn note_round(&mut self, begun_ms: u64, now_ms: u64) {
-        if now_ms <= begun_ms + NEAR_MS {
-            self.near_until_ms = now_ms + MEMORY_MS;
+    pub fn note_round(&mut self, begun_at: Instant, now: Instant) {
+        if now <= begun_at + NEAR_ROUND_MAX {
+            self.near_until = now + MEMORY;
         }
     }
 
     /// Whether the `waiting` requests are held back further.
-    pub fn holds(&self, now_ms: u64, waiting: usize, under_way: UnderWay) -> bool {
-        now_ms < self.near_until_ms.min(under_way.overdue_ms()) && waiting < under_way.requests
+    pub fn holds(&self, now: Instant, waiting: usize, under_way: UnderWay) -> bool {
+        now < self.near_until.min(under_way.overdue_at()) && waiting < under_way.requests
     }
 }
 
@@ -57,35 +61,41 @@ impl Pacing {
 mod tests {
     use super::*;
 
-    fn after_round_of(took_ms: u64) -> Pacing {
+    const START: Instant = Instant::from_millis(1_000);
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    /// After a round that began at `START`.
+    fn after_round_of(took: Duration) -> Pacing {
         let mut pacing = Pacing::default();
-        pacing.note_round(1_000 - took_ms, 1_000);
+        pacing.note_round(START, START + took);
         pacing
     }
 
-    fn ten_since(begun_ms: u64) -> UnderWay {
-        UnderWay { requests: 10, begun_ms }
+    fn ten_since(begun_at: Instant) -> UnderWay {
+        UnderWay { requests: 10, begun_at }
     }
 
     #[test]
     fn requests_wait_until_they_are_as_many_as_those_under_way() {
         let holds = |(waiting, requests)| {
-            after_round_of(NEAR_MS).holds(1_000, waiting, UnderWay { requests, begun_ms: 1_000 })
+            let under_way = UnderWay { requests, begun_at: START };
+            after_round_of(NEAR_ROUND_MAX).holds(START, waiting, under_way)
         };
         assert_eq!([(1, 0), (1, 1), (9, 10), (10, 10)].map(holds), [false, false, true, false]);
     }
 
     #[test]
     fn no_request_waits_for_a_distant_quorum_or_for_a_stalled_round() {
-        assert!(!after_round_of(NEAR_MS + 1).holds(1_000, 1, ten_since(1_000)));
-        assert!(!after_round_of(1).holds(1_000 + ROUND_MS_MAX, 1, ten_since(1_000)));
+        assert!(!after_round_of(NEAR_ROUND_MAX + MILLISECOND).holds(START, 1, ten_since(START)));
+        assert!(!after_round_of(Duration::ZERO).holds(START + ROUND_AGE_MAX, 1, ten_since(START)));
     }
 
     #[test]
     fn slow_rounds_end_the_waiting_only_if_no_fast_one_is_among_them() {
-        let mut pacing = after_round_of(1);
-        pacing.note_round(1_000, 1_100);
-        assert!(pacing.holds(1_100, 1, ten_since(1_100)));
-        assert!(!pacing.holds(1_000 + MEMORY_MS, 1, ten_since(1_000 + MEMORY_MS)));
+        let mut pacing = after_round_of(Duration::ZERO);
+        let later = START + Duration::from_millis(100);
+        pacing.note_round(START, later);
+        assert!(pacing.holds(later, 1, ten_since(later)));
+        assert!(!pacing.holds(START + MEMORY, 1, ten_since(START + MEMORY)));
     }
 }

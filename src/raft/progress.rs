@@ -1,7 +1,9 @@
 //! Whether the log is moving. A request times out only when it is not.
 
+use std::time::Duration;
+
 use ratoon_model::limits::REQUEST_BYTES_MAX;
-use ratoon_model::types::{NodeId, Term};
+use ratoon_model::types::{Instant, NodeId, Term};
 
 use super::core::Core;
 
@@ -9,18 +11,18 @@ use super::core::Core;
 /// this rate: 64 kbit/s.
 const BYTES_PER_MS_MIN: u64 = 8;
 /// Changes of the leader alone keep a request waiting for at most this long.
-const LEADER_CHANGES_MS_MAX: u64 = 30_000;
+const LEADER_CHANGES_WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Progress {
     position: Position,
     /// When the log last moved.
-    moved_ms: u64,
-    leader_changed_ms: u64,
+    moved_at: Instant,
+    leader_changed_at: Instant,
     /// The size of the largest append that the next step may be waiting for.
     append_bytes: u64,
-    /// The time that an election may take; 0 while a leader is known.
-    election_ms: u64,
+    /// The time that an election may take; zero while a leader is known.
+    election_time: Duration,
     /// The last term whose leader has shown that it hears this node.
     heard_in: Term,
 }
@@ -41,17 +43,18 @@ impl Progress {
         }
     }
 
-    /// When the log should have moved again at the latest, for a request of this size that has
-    /// waited since `since_ms`.
-    pub fn expected_ms(&self, since_ms: u64, bytes: u64) -> u64 {
-        let sending_ms = bytes.max(self.append_bytes) / BYTES_PER_MS_MIN;
-        self.settled_ms(since_ms) + sending_ms
+    /// When the log should have moved again at the latest, for a request of this size that began
+    /// to wait at `since`.
+    pub fn expected_at(&self, since: Instant, bytes: u64) -> Instant {
+        let sending_time = Duration::from_millis(bytes.max(self.append_bytes) / BYTES_PER_MS_MIN);
+        self.settled_at(since) + sending_time
     }
 
     /// The same without the time for appends: when elections no longer explain the wait.
-    pub fn settled_ms(&self, since_ms: u64) -> u64 {
-        let idle_ms = since_ms.max(self.moved_ms);
-        self.leader_changed_ms.clamp(idle_ms, idle_ms + LEADER_CHANGES_MS_MAX) + self.election_ms
+    pub fn settled_at(&self, since: Instant) -> Instant {
+        let idle_since = since.max(self.moved_at);
+        self.leader_changed_at.clamp(idle_since, idle_since + LEADER_CHANGES_WAIT_MAX)
+            + self.election_time
     }
 }
 
@@ -87,15 +90,16 @@ impl Core {
         let before = &progress.position;
         let has_new_leader = position.leader != before.leader;
         if has_new_leader {
-            progress.leader_changed_ms = cx.now.monotonic_ms;
+            progress.leader_changed_at = cx.now.instant();
         }
         if position.applied != before.applied
             || (position.replicated != before.replicated && !has_new_leader)
         {
-            progress.moved_ms = cx.now.monotonic_ms;
+            progress.moved_at = cx.now.instant();
         }
         progress.position = position;
         progress.append_bytes = append_bytes;
-        progress.election_ms = if leader.is_none() { 2 * cx.election_timeout_ms() } else { 0 };
+        progress.election_time =
+            if leader.is_none() { 2 * cx.election_timeout() } else { Duration::ZERO };
     }
 }

@@ -20,13 +20,14 @@
 //! is refused before it is sent; see `admission.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
 use ratoon_api::limits::MIB;
 use ratoon_model::codec;
 use ratoon_model::limits::{APPEND_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB};
-use ratoon_model::types::{Code, Failure, Index, NodeId, Term};
+use ratoon_model::types::{Code, Failure, Index, Instant, NodeId, Term};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::admission::{FairQueue, Queued, Slot, Window};
@@ -42,7 +43,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const RESULTS_KEPT: usize = 256;
 const RESULT_KEPT_FROM_BYTES: u64 = 4 * KIB as u64;
 /// Long enough for a client to notice a lost response, and to send a large value again over a slow link.
-const RESULT_KEPT_MS: u64 = 300_000;
+const RESULT_KEPT_FOR: Duration = Duration::from_mins(5);
 /// Changes of the membership or of the leader that may wait although commands fill the queue.
 const CONTROLS_RESERVED: usize = 64;
 /// Total size of the client requests on one node that wait for a leader or for its response.
@@ -72,7 +73,7 @@ pub(super) struct Proposals {
     window: Window,
     /// Whether the leader has declined a request, so that nothing is forwarded until the next tick.
     is_paused: bool,
-    leader_changed_ms: u64,
+    leader_changed_at: Instant,
 
     attempts: BTreeMap<AttemptId, Attempt>,
     last_attempt: u64,
@@ -82,11 +83,11 @@ pub(super) struct Proposals {
     committed_term: Term,
 
     /// When commands were last appended.
-    appended_ms: u64,
+    appended_at: Instant,
     /// While `pace` holds commands back: when it releases them at the latest.
-    pub held_until_ms: Option<u64>,
+    pub held_until: Option<Instant>,
     /// The last index of the group whose commit is being timed, and when it was appended.
-    timed: Option<(Index, u64)>,
+    timed: Option<(Index, Instant)>,
 }
 
 /// Hashes of a client's name and of its request. With the name, a client that constructs a collision
@@ -97,7 +98,7 @@ struct RecentResult {
     fingerprint: Fingerprint,
     answer: Answer,
     /// Later, the state decides, which may have forgotten the request.
-    expires_ms: u64,
+    expires_at: Instant,
 }
 
 struct Pending {
@@ -108,9 +109,9 @@ struct Pending {
     client: Option<u64>,
     fingerprint: Option<Fingerprint>,
     /// When it arrived.
-    since_ms: u64,
+    since: Instant,
     /// When the current leader first declined it.
-    declined_ms: Option<u64>,
+    declined_at: Option<Instant>,
     is_sent: bool,
 }
 
@@ -136,7 +137,7 @@ enum Path {
     Forwarded,
     /// The call to the leader ended without a result at this time. The log may still have one.
     Broken {
-        at_ms: u64,
+        at: Instant,
     },
 }
 
@@ -165,23 +166,15 @@ impl Route {
 }
 
 impl Pending {
-    fn new(request: ClientRequest, now_ms: u64) -> Pending {
+    fn new(request: ClientRequest, now: Instant) -> Pending {
         let command = request.command().map_or(&[][..], |command| command);
         let sender = codec::sender_of(command);
         let client = sender.client.map(XxHash3_64::oneshot);
         let fingerprint =
             sender.has_session.then(|| (client.unwrap_or(0), XxHash3_128::oneshot(command)));
         let callers = Vec::new();
-        let declined_ms = None;
-        Pending {
-            request,
-            callers,
-            client,
-            fingerprint,
-            since_ms: now_ms,
-            declined_ms,
-            is_sent: false,
-        }
+        let declined_at = None;
+        Pending { request, callers, client, fingerprint, since: now, declined_at, is_sent: false }
     }
 
     /// Whether it may be refused under overload. Jobs and other nodes limit their own requests, and
@@ -213,7 +206,7 @@ impl Proposals {
             return route.decline(cx, request_id, not_leader());
         }
 
-        let pending = Pending::new(request, cx.now.monotonic_ms);
+        let pending = Pending::new(request, cx.now.instant());
         if let Some(answer) = self.recent_result(&pending) {
             return cx.answer(request_id, Ok(answer));
         }
@@ -234,7 +227,7 @@ impl Proposals {
         let key = earlier.unwrap_or_else(|| self.insert(pending));
         let pending = self.pending(key);
         if pending.callers.is_empty() {
-            pending.since_ms = cx.now.monotonic_ms;
+            pending.since = cx.now.instant();
         }
         pending.callers.push(Caller { request_id, route, has_left: false });
         self.callers += 1;
@@ -282,22 +275,22 @@ impl Proposals {
     /// Group commit: whether the queued commands wait until earlier commands are applied, to become
     /// a larger batch. Call it after every input, because it times the commits.
     pub fn pace(&mut self, cx: &mut Context) -> bool {
-        let now_ms = cx.now.monotonic_ms;
-        if let Some((_, begun_ms)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
-            cx.pacing.note_round(begun_ms, now_ms);
+        let now = cx.now.instant();
+        if let Some((_, begun_at)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
+            cx.pacing.note_round(begun_at, now);
         }
 
-        let under_way = UnderWay { requests: self.attempts.len(), begun_ms: self.appended_ms };
+        let under_way = UnderWay { requests: self.attempts.len(), begun_at: self.appended_at };
         let holds = self.has_queued_commands()
             && self.commands.bytes() < APPEND_BYTES_MAX
-            && cx.pacing.holds(now_ms, self.commands.len(), under_way);
-        self.held_until_ms = holds.then(|| under_way.overdue_ms());
+            && cx.pacing.holds(now, self.commands.len(), under_way);
+        self.held_until = holds.then(|| under_way.overdue_at());
         holds
     }
 
     /// Begins an attempt for the next request that has room in the window. A leader must be known.
     pub fn admit_next(&mut self, cx: &mut Context, takes_commands: bool) -> Option<Admitted> {
-        let now_ms = cx.now.monotonic_ms;
+        let now = cx.now.instant();
         if self.is_paused && !cx.leads() {
             return None;
         }
@@ -305,7 +298,7 @@ impl Proposals {
             let key = match self.controls.pop_front() {
                 Some(key) => key,
                 None if !takes_commands => return None,
-                None => self.commands.pop_if(|bytes| self.window.has_room(now_ms, bytes))?.key,
+                None => self.commands.pop_if(|bytes| self.window.has_room(now, bytes))?.key,
             };
             if self.decline_misrouted(cx, key) {
                 break key;
@@ -326,7 +319,7 @@ impl Proposals {
         let attempt = Attempt {
             key,
             term: cx.raw.raft.term,
-            slot: self.window.take(now_ms, bytes_of(&request)),
+            slot: self.window.take(now, bytes_of(&request)),
             path: if cx.leads() { Path::Appended } else { Path::Forwarded },
             has_seen_log: true,
         };
@@ -378,8 +371,8 @@ impl Proposals {
             let entries = group.iter().map(|(id, command)| (Some(*id), &command[..]));
             match cx.propose_all(entries) {
                 Ok(last) => {
-                    self.appended_ms = cx.now.monotonic_ms;
-                    self.timed.get_or_insert((last, cx.now.monotonic_ms));
+                    self.appended_at = cx.now.instant();
+                    self.timed.get_or_insert((last, cx.now.instant()));
                 }
                 Err(failure) => {
                     group.iter().for_each(|(id, _)| self.finish(cx, *id, Err(failure.clone())));
@@ -409,9 +402,9 @@ impl Proposals {
             && bytes_of(&pending.request) >= RESULT_KEPT_FROM_BYTES
         {
             self.recent_results.truncate(RESULTS_KEPT - 1);
-            let expires_ms = cx.now.monotonic_ms + RESULT_KEPT_MS;
+            let expires_at = cx.now.instant() + RESULT_KEPT_FOR;
             let answer = answer.clone();
-            self.recent_results.push_front(RecentResult { fingerprint, answer, expires_ms });
+            self.recent_results.push_front(RecentResult { fingerprint, answer, expires_at });
         }
         answer_all(cx, &pending.callers, result);
     }
@@ -441,7 +434,7 @@ impl Proposals {
     /// Takes the result that the leader or the log has for an attempt.
     fn deliver(&mut self, cx: &mut Context, id: AttemptId, result: Result<Answer, Failure>) {
         if let Some(attempt) = self.attempts.get(&id) {
-            self.window.note_delivered(cx.now.monotonic_ms, &attempt.slot);
+            self.window.note_delivered(cx.now.instant(), &attempt.slot);
         }
         self.finish(cx, id, result);
     }
@@ -462,21 +455,21 @@ impl Proposals {
         id: AttemptId,
         result: Result<Answer, Failure>,
     ) {
-        let now_ms = cx.now.monotonic_ms;
+        let now = cx.now.instant();
         let Some(attempt) = self.attempts.get_mut(&id) else { return };
         match result {
             Ok(Answer::Declined) => {
                 let key = attempt.key;
                 self.is_paused |= attempt.term == cx.raw.raft.term;
-                let declined_ms = *self.pending(key).declined_ms.get_or_insert(now_ms);
-                if now_ms < declined_ms + cx.refusal_ms() {
+                let declined_at = *self.pending(key).declined_at.get_or_insert(now);
+                if now < declined_at + cx.refusal_timeout() {
                     self.repeat(cx, id);
                 } else {
                     self.finish(cx, id, Err(unavailable("the leader does not take requests")));
                 }
             }
             Err(failure) if failure.code == Code::OutcomeUnknown && attempt.has_seen_log => {
-                attempt.path = Path::Broken { at_ms: now_ms };
+                attempt.path = Path::Broken { at: now };
             }
             result => self.deliver(cx, id, result),
         }
@@ -544,9 +537,9 @@ impl Proposals {
     /// Notes that the leader was lost or replaced.
     pub fn note_leader(&mut self, cx: &mut Context, leader: Option<NodeId>) {
         self.is_paused = false;
-        self.leader_changed_ms = cx.now.monotonic_ms;
+        self.leader_changed_at = cx.now.instant();
         for pending in self.requests.values_mut() {
-            pending.declined_ms = None;
+            pending.declined_at = None;
         }
 
         if let Some(leader) = leader {
@@ -578,14 +571,13 @@ impl Proposals {
 impl Proposals {
     /// Fails the requests that wait in vain; all requests if there can be no leader.
     pub fn tick(&mut self, cx: &mut Context, progress: &Progress, lost_quorum: Option<&Failure>) {
-        let now_ms = cx.now.monotonic_ms;
+        let now = cx.now.instant();
         self.is_paused = false;
-        self.recent_results.retain(|result| now_ms < result.expires_ms);
+        self.recent_results.retain(|result| now < result.expires_at);
 
-        let timeout_ms = cx.outlasting_failover(cx.config.request_timeout_ms);
+        let timeout = cx.outlasting_failover(cx.config.request_timeout);
         let is_stalled = |pending: &Pending, bytes: u64| {
-            lost_quorum.is_some()
-                || now_ms >= progress.expected_ms(pending.since_ms, bytes) + timeout_ms
+            lost_quorum.is_some() || now >= progress.expected_at(pending.since, bytes) + timeout
         };
 
         // While the leader has a call, it watches the progress, and answers if there is none.
@@ -597,10 +589,10 @@ impl Proposals {
         };
         // A leader that has died would have been missed by now. So the call may never have arrived,
         // and only a client's session makes it safe to repeat in this term.
-        let missed_ms = 2 * cx.election_timeout_ms();
+        let missed_after = 2 * cx.election_timeout();
         let is_lost = |attempt: &Attempt| {
             Some(attempt.term) == current_term
-                && matches!(attempt.path, Path::Broken { at_ms } if now_ms > at_ms + missed_ms)
+                && matches!(attempt.path, Path::Broken { at } if now > at + missed_after)
         };
         let overdue = self.attempts_where(|attempt| {
             let pending = &self.requests[&attempt.key];
@@ -656,8 +648,8 @@ impl Proposals {
         }
         let is_late = |key: &Key| {
             let pending = &self.requests[key];
-            let queued_ms = pending.since_ms.max(self.leader_changed_ms);
-            pending.is_from_own_client() && cx.now.monotonic_ms >= queued_ms + cx.refusal_ms()
+            let queued_at = pending.since.max(self.leader_changed_at);
+            pending.is_from_own_client() && cx.now.instant() >= queued_at + cx.refusal_timeout()
         };
         let late = self.commands.backlog().filter(is_late).collect();
 

@@ -1,8 +1,8 @@
 //! Decides when this node builds a snapshot. Until the snapshot is offered, compaction keeps the
 //! log entries after it.
 
-use ratoon_model::limits::BUILD_RETRY_MS;
-use ratoon_model::types::{Code, Failure, Index, SnapshotId};
+use ratoon_model::limits::BUILD_RETRY_PAUSE;
+use ratoon_model::types::{Code, Failure, Index, Instant, SnapshotId};
 
 use super::compaction::Compaction;
 use super::context::Context;
@@ -16,10 +16,10 @@ pub(super) struct SnapshotBuild {
     /// Whether a follower needs a snapshot, and there is none to offer.
     is_needed: bool,
     /// After a failed build, none is started for a follower before this time.
-    retry_ms: u64,
+    retry_at: Instant,
     /// The index after which the log is kept, and until when. Once the snapshot is offered, a pin
     /// keeps the log.
-    kept: Option<(Index, u64)>,
+    kept: Option<(Index, Instant)>,
     is_doubted: bool,
 }
 
@@ -45,7 +45,7 @@ impl SnapshotBuild {
     pub fn start_if_needed(&mut self, cx: &mut Context, changed_at: Index) {
         self.is_needed |= cx.raw.store().take_snapshot_wanted();
         let may_start =
-            cx.leads() && cx.applied() >= changed_at && self.retry_ms <= cx.now.monotonic_ms;
+            cx.leads() && cx.applied() >= changed_at && self.retry_at <= cx.now.instant();
         if self.is_needed && may_start {
             self.is_needed = false;
             self.start(cx);
@@ -54,7 +54,7 @@ impl SnapshotBuild {
 
     fn start(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.is_running, true) {
-            self.kept = Some((cx.applied(), u64::MAX));
+            self.kept = Some((cx.applied(), Instant::MAX));
             cx.outputs.push_back(Output::BuildSnapshot);
         }
     }
@@ -64,9 +64,7 @@ impl SnapshotBuild {
     pub fn kept_index(&self, cx: &Context, compaction: &Compaction) -> Index {
         let budget = cx.config.pin_bytes_max.max(compaction.state_bytes);
         match self.kept {
-            Some((index, until_ms))
-                if cx.now.monotonic_ms < until_ms && compaction.log_bytes < budget =>
-            {
+            Some((index, until)) if cx.now.instant() < until && compaction.log_bytes < budget => {
                 index
             }
             _ => Index::MAX,
@@ -87,8 +85,8 @@ impl SnapshotBuild {
             return self.note_failed(cx, "the state of this node may be wrong");
         }
         self.is_running = false;
-        if let Some((_, until_ms)) = &mut self.kept {
-            *until_ms = cx.now.monotonic_ms + cx.config.lease_ms;
+        if let Some((_, until)) = &mut self.kept {
+            *until = cx.now.instant() + cx.config.lease;
         }
         let index = offer.meta.index;
         let current = &mut cx.raw.mut_store().offering.offer;
@@ -103,7 +101,7 @@ impl SnapshotBuild {
     pub fn note_failed(&mut self, cx: &mut Context, reason: &str) {
         self.is_running = false;
         self.kept = None;
-        self.retry_ms = cx.now.monotonic_ms + BUILD_RETRY_MS;
+        self.retry_at = cx.now.instant() + BUILD_RETRY_PAUSE;
         slog::error!(cx.logger, "no snapshot could be built"; "error" => reason);
         for request_id in std::mem::take(&mut self.requests) {
             let message = format!("no snapshot could be built: {reason}");

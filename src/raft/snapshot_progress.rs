@@ -6,10 +6,11 @@
 //! that it needs next).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::{ProgressState, SnapshotStatus};
-use ratoon_model::limits::OFFER_PAUSE_MS_MAX;
-use ratoon_model::types::{Command, Index, NodeId, Pin, SnapshotId};
+use ratoon_model::limits::OFFER_PAUSE_MAX;
+use ratoon_model::types::{Command, Index, Instant, NodeId, Pin, SnapshotId};
 
 use super::Output;
 use super::compaction::Compaction;
@@ -17,10 +18,10 @@ use super::context::Context;
 use crate::conf_changes::Membership;
 
 /// Minimum interval between proposals that change a receiver's pin. The interval for renewals is
-/// `Config::pin_renewal_ms`.
-const PIN_CHANGE_INTERVAL_MS: u64 = 1000;
+/// `Config::pin_renewal`.
+const PIN_CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before the next offer to a receiver whose pull failed; doubles with each further failure.
-const OFFER_PAUSE_MS_MIN: u64 = 200;
+const OFFER_PAUSE_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct SnapshotProgress {
@@ -32,21 +33,21 @@ pub(super) struct SnapshotProgress {
 #[derive(Default)]
 struct Receiver {
     /// Time of the last offer or progress report; `None` if the receiver has no offer.
-    heard_ms: Option<u64>,
+    heard_at: Option<Instant>,
     /// Whether the receiver has reported progress.
     is_pulling: bool,
     /// After a failure, the receiver gets no offer before this time.
-    paused_until_ms: u64,
+    paused_until: Instant,
     /// Length of the last pause.
-    pause_ms: u64,
+    pause: Duration,
     /// Time and index of the newest proposal about the receiver's pin; `None` if there was none, or
     /// it was refused.
-    pin_proposed: Option<(u64, Index)>,
+    pin_proposed: Option<(Instant, Index)>,
 }
 
 impl Receiver {
-    fn accepts_offers(&self, now_ms: u64) -> bool {
-        !self.is_pulling && self.paused_until_ms <= now_ms
+    fn accepts_offers(&self, now: Instant) -> bool {
+        !self.is_pulling && self.paused_until <= now
     }
 }
 
@@ -66,8 +67,8 @@ impl SnapshotProgress {
     /// every receiver that has a pin.
     pub fn begin_to_lead(&mut self, cx: &mut Context) {
         for pin in self.pins.iter().filter(|pin| pin.snapshot.is_some()) {
-            let heard_ms = Some(cx.now.monotonic_ms);
-            let receiver = Receiver { heard_ms, is_pulling: true, ..Receiver::default() };
+            let heard_at = Some(cx.now.instant());
+            let receiver = Receiver { heard_at, is_pulling: true, ..Receiver::default() };
             self.receivers.insert(pin.receiver, receiver);
         }
         self.update_offers(cx);
@@ -80,8 +81,8 @@ impl SnapshotProgress {
 
     /// Updates the receivers that get no offer when raft-rs asks the log for a snapshot.
     fn update_offers(&self, cx: &mut Context) {
-        let now_ms = cx.now.monotonic_ms;
-        let busy = self.receivers.iter().filter(|(_, receiver)| !receiver.accepts_offers(now_ms));
+        let now = cx.now.instant();
+        let busy = self.receivers.iter().filter(|(_, receiver)| !receiver.accepts_offers(now));
         cx.raw.mut_store().offering.busy = busy.map(|(node, _)| *node).collect();
     }
 
@@ -97,7 +98,7 @@ impl SnapshotProgress {
         let id = offer.filter(|offer| offer.meta.index == index).map(|offer| offer.meta.id);
         slog::info!(cx.logger, "offered a snapshot"; "receiver" => to.0, "index" => index,
             "snapshot" => id.map(|id| id.to_string()));
-        self.receivers.entry(to).or_default().heard_ms = Some(cx.now.monotonic_ms);
+        self.receivers.entry(to).or_default().heard_at = Some(cx.now.instant());
         // A pin that names a snapshot changes only when the receiver reports, because the receiver
         // may still pull that snapshot.
         let is_pinned = self.pins.iter().any(|pin| pin.receiver == to && pin.snapshot.is_some());
@@ -121,7 +122,7 @@ impl SnapshotProgress {
             return self.end_offer(cx, from, SnapshotStatus::Failure);
         }
         let receiver = self.receivers.entry(from).or_default();
-        receiver.heard_ms = Some(cx.now.monotonic_ms);
+        receiver.heard_at = Some(cx.now.instant());
         receiver.is_pulling = true;
         self.update_offers(cx);
         self.set_pin(cx, from, index, (id, source));
@@ -133,13 +134,12 @@ impl SnapshotProgress {
             "index" => index, "installed" => is_installed);
         let receiver = self.receivers.entry(from).or_default();
         if is_installed {
-            receiver.pause_ms = 0;
-            receiver.paused_until_ms = 0;
+            receiver.pause = Duration::ZERO;
+            receiver.paused_until = Instant::ZERO;
         } else {
             // The cause of the failure probably persists, so the backoff grows.
-            receiver.pause_ms =
-                (2 * receiver.pause_ms).clamp(OFFER_PAUSE_MS_MIN, OFFER_PAUSE_MS_MAX);
-            receiver.paused_until_ms = cx.now.monotonic_ms + receiver.pause_ms;
+            receiver.pause = (2 * receiver.pause).clamp(OFFER_PAUSE_MIN, OFFER_PAUSE_MAX);
+            receiver.paused_until = cx.now.instant() + receiver.pause;
         }
         // If the report is about a snapshot that raft-rs does not wait for, the receiver has
         // discarded the newer offer, and needs it again.
@@ -170,7 +170,7 @@ impl SnapshotProgress {
 
     fn end_offer(&mut self, cx: &mut Context, peer: NodeId, status: SnapshotStatus) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
-            receiver.heard_ms = None;
+            receiver.heard_at = None;
             receiver.is_pulling = false;
         }
         self.update_offers(cx);
@@ -181,8 +181,8 @@ impl SnapshotProgress {
 
     /// Ends offers whose receivers timed out, and releases pins that are not needed.
     pub fn tick(&mut self, cx: &mut Context, membership: &Membership, compaction: &Compaction) {
-        let is_silent = |heard_ms| heard_ms + cx.config.lease_ms <= cx.now.monotonic_ms;
-        let silent = self.receivers.iter().filter(|(_, peer)| peer.heard_ms.is_some_and(is_silent));
+        let is_silent = |heard_at| heard_at + cx.config.lease <= cx.now.instant();
+        let silent = self.receivers.iter().filter(|(_, peer)| peer.heard_at.is_some_and(is_silent));
         for node in silent.map(|(node, _)| *node).collect::<Vec<_>>() {
             slog::info!(cx.logger, "a receiver timed out"; "receiver" => node.0);
             self.end_offer(cx, node, SnapshotStatus::Failure);
@@ -204,27 +204,24 @@ impl SnapshotProgress {
             return;
         }
         let is_same = |pin: &Pin| pin.receiver == receiver && pin.snapshot == Some(snapshot);
-        let interval_ms = if self.pins.iter().any(is_same) {
-            cx.config.pin_renewal_ms
-        } else {
-            PIN_CHANGE_INTERVAL_MS
-        };
+        let interval =
+            if self.pins.iter().any(is_same) { cx.config.pin_renewal } else { PIN_CHANGE_INTERVAL };
         let command = Command::set_pin(receiver, index, Some(snapshot));
-        self.propose_pin(cx, receiver, interval_ms, command);
+        self.propose_pin(cx, receiver, interval, command);
     }
 
     /// Proposes a command about a pin, unless the last such command is not applied yet or is more
-    /// recent than `interval_ms`. Returns whether the command was proposed.
+    /// recent than `interval`. Returns whether the command was proposed.
     fn propose_pin(
         &mut self,
         cx: &mut Context,
         receiver: NodeId,
-        interval_ms: u64,
+        interval: Duration,
         command: Command,
     ) -> bool {
         let receiver = self.receivers.entry(receiver).or_default();
-        let now_ms = cx.now.monotonic_ms;
-        let is_too_early = |(at_ms, index)| at_ms + interval_ms > now_ms || index > cx.applied();
+        let now = cx.now.instant();
+        let is_too_early = |(at, index)| at + interval > now || index > cx.applied();
         if receiver.pin_proposed.is_some_and(is_too_early) {
             return false;
         }
@@ -233,7 +230,7 @@ impl SnapshotProgress {
             // The next report or tick proposes it again.
             slog::debug!(cx.logger, "a pin was not proposed"; "error" => %failure);
         }
-        receiver.pin_proposed = proposed.ok().map(|index| (now_ms, index));
+        receiver.pin_proposed = proposed.ok().map(|index| (now, index));
         receiver.pin_proposed.is_some()
     }
 
@@ -255,14 +252,16 @@ impl SnapshotProgress {
             let has_entries = cx.progress(node).is_some_and(|peer| peer.matched >= pin.index);
             let reason = if has_entries && membership.is_caught_up(cx, node) {
                 "its receiver caught up"
-            } else if !is_pulling && pin.renewed_ms + cx.config.pin_age_ms_max <= cx.commit_time() {
+            } else if !is_pulling
+                && pin.renewed_ms + cx.config.pin_age_max.as_millis() as u64 <= cx.commit_time()
+            {
                 "it was not renewed"
             } else if is_over_budget && Some(pin.index) == blocking {
                 "the log it keeps is over the budget"
             } else {
                 continue;
             };
-            if self.propose_pin(cx, node, PIN_CHANGE_INTERVAL_MS, Command::release_pin(node)) {
+            if self.propose_pin(cx, node, PIN_CHANGE_INTERVAL, Command::release_pin(node)) {
                 slog::info!(cx.logger, "releasing a pin"; "receiver" => node.0, "index" => pin.index,
                     "because" => reason);
             }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use ratoon_core::features::integrity::{OpenedState, open_state};
@@ -396,13 +397,13 @@ fn config(
         bulk_address: addresses(node, 0).bulk,
         seed: boot,
         boot,
-        tick_ms: settings.tick_ms,
+        tick: Duration::from_millis(settings.tick_ms),
         election_ticks: settings.election_ticks,
         heartbeat_ticks: settings.heartbeat_ticks,
-        request_timeout_ms: settings.request_timeout_ms,
-        lease_ms: settings.lease_ms,
-        pin_renewal_ms: settings.pin_age_ms_max / 4,
-        pin_age_ms_max: settings.pin_age_ms_max,
+        request_timeout: Duration::from_millis(settings.request_timeout_ms),
+        lease: Duration::from_millis(settings.lease_ms),
+        pin_renewal: Duration::from_millis(settings.pin_age_ms_max / 4),
+        pin_age_max: Duration::from_millis(settings.pin_age_ms_max),
         pin_bytes_max: settings.pin_bytes_max,
         log_bytes_soft: settings.log_bytes_soft,
         log_bytes_hard: settings.log_bytes_hard,

@@ -6,6 +6,7 @@ mod stalls;
 #[cfg(test)]
 mod tests;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_core::host::Host;
 use ratoon_core::replica::{ChannelSample, Dialled, PeerChannels, data_age_ms};
 use ratoon_core::store::read;
@@ -92,8 +93,8 @@ impl Cluster {
             last_index: core.log_range().1,
             commit_index: core.commit_index(),
             spare_disk_bytes: core.spare_disk_bytes(),
-            sync_ms: core.sync_ms(),
-            data_age_ms: last_unix_ms.map(|unix_ms| data_age_ms(core.caught_up_ms(), unix_ms, now)),
+            sync_ms: core.sync_latency().map(milliseconds),
+            data_age_ms: last_unix_ms.map(|unix_ms| data_age_ms(core.caught_up_at(), unix_ms, now)),
             clock_ahead_ms: core.clock_ahead_ms(),
             clock_unconfirmed_ms: view
                 .as_deref()

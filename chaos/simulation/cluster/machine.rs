@@ -11,7 +11,9 @@ use ratoon_core::replica::{
     Snapshots, Task,
 };
 use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
-use ratoon_model::types::{Index, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
+use ratoon_model::types::{
+    Index, Instant, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId,
+};
 use ratoon_raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_snapshot::manifest::Manifest;
 use ratoon_snapshot::proto::staging::DiskQueue;
@@ -170,7 +172,7 @@ pub enum MachineEvent {
     Tick,
     Wake,
     /// `Core::timeout_ms` is due, unless the core has changed it.
-    Timeout(u64),
+    Timeout(Instant),
     Step(Worker),
     Task(Task),
     BuildSnapshot,

@@ -310,7 +310,7 @@ impl Cluster {
         match event {
             MachineEvent::Tick => self.tick(node),
             MachineEvent::Wake => self.wake(node),
-            MachineEvent::Timeout(due_ms) => self.time_out(node, due_ms),
+            MachineEvent::Timeout(due_at) => self.time_out(node, due_at),
             MachineEvent::Step(worker) => self.step_worker(node, worker),
             MachineEvent::Task(task) => self.finish_task(node, &task),
             MachineEvent::Helped(request) => self.helped(node, request),

@@ -1,9 +1,10 @@
 //! The state that a cluster must reach by itself after all faults have ended.
 
 use anyhow::{Context, Result, ensure};
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::integrity::content_digest;
 use ratoon_core::replica::Readiness;
-use ratoon_model::limits::{BUILD_RETRY_MS, CLOCK_SKEW_MS_MAX, OFFER_PAUSE_MS_MAX};
+use ratoon_model::limits::{BUILD_RETRY_PAUSE, CLOCK_SKEW_MS_MAX, OFFER_PAUSE_MAX};
 use ratoon_model::storage::{Generations, StateStorage, Storage};
 use ratoon_model::types::{ConfState, NodeId, Role};
 use ratoon_raft::RaftStatus;
@@ -157,7 +158,7 @@ impl Cluster {
             has_lost_log: process.live.health.has_lost_log(),
             condition: process.live.health.condition(),
             raft_status: raft_status.clone(),
-            caught_up_ms: core.caught_up_ms(),
+            caught_up_at: core.caught_up_at(),
             has_state: process.live.current().is_some(),
             is_pulling: pull.is_some_and(|pull| !pull.state.is_final())
                 || process.live.transfer.is_pulling_ranges(),
@@ -213,7 +214,7 @@ impl Cluster {
     fn paused_ms_max(&self) -> u64 {
         let settings = &self.settings;
         let election_ms = settings.tick_ms * settings.election_ticks as u64;
-        OFFER_PAUSE_MS_MAX + BUILD_RETRY_MS + 2 * settings.lease_ms + 10 * election_ms
+        milliseconds(OFFER_PAUSE_MAX + BUILD_RETRY_PAUSE) + 2 * settings.lease_ms + 10 * election_ms
     }
 
     /// Checks the run as a whole, after the cluster has recovered.

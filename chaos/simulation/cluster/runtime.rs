@@ -9,7 +9,7 @@ use ratoon_model::log::LogWrite;
 use ratoon_model::proto::internal::v1::Envelope;
 use ratoon_model::storage::{LogStorage, StateStorage, Storage};
 use ratoon_model::types::{
-    Code, Failure, Index, Node, NodeId, Payload, Revision, Role, SnapshotId,
+    Code, Failure, Index, Instant, Node, NodeId, Payload, Revision, Role, SnapshotId,
 };
 use ratoon_raft::{Answer, Core, Input, InstalledState, Output, RaftStatus, RequestId};
 use ratoon_snapshot::SnapshotOffer;
@@ -37,15 +37,15 @@ impl Cluster {
         self.run_core(node, false)
     }
 
-    pub(super) fn time_out(&mut self, node: NodeId, due_ms: u64) -> Result<()> {
-        match self.machine_mut(node).alive().core.timeout_ms() == Some(due_ms) {
+    pub(super) fn time_out(&mut self, node: NodeId, due_at: Instant) -> Result<()> {
+        match self.machine_mut(node).alive().core.wake_at() == Some(due_at) {
             true => self.run_core(node, false),
             false => Ok(()),
         }
     }
 
     fn run_core(&mut self, node: NodeId, tick: bool) -> Result<()> {
-        let scheduled_ms = self.machine_mut(node).alive().core.timeout_ms();
+        let scheduled_at = self.machine_mut(node).alive().core.wake_at();
         let at_once = match self.random.chance(500) {
             true => 1 + self.random.below(3) as usize,
             false => INPUTS_PER_CYCLE_MAX,
@@ -74,13 +74,13 @@ impl Cluster {
             let delay = self.random.interval(self.settings.disk.wake_us);
             self.push_machine(node, delay, MachineEvent::Wake);
         }
-        let timeout_ms = self.machine_mut(node).alive().core.timeout_ms();
-        if timeout_ms != scheduled_ms
-            && let Some(due_ms) = timeout_ms
+        let wake_at = self.machine_mut(node).alive().core.wake_at();
+        if wake_at != scheduled_at
+            && let Some(due_at) = wake_at
         {
             // The server's timer rounds up to the next millisecond.
-            let delay_us = (due_ms + 1 - now.monotonic_ms) * 1000;
-            self.push_machine(node, delay_us, MachineEvent::Timeout(due_ms));
+            let delay_us = (due_at.as_millis() + 1 - now.monotonic_ms) * 1000;
+            self.push_machine(node, delay_us, MachineEvent::Timeout(due_at));
         }
         self.dispatch_outputs(node)
     }

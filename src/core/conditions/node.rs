@@ -1,7 +1,9 @@
 //! The health rules that read the status of one node. They also work on a node without a state, or
 //! with a corrupt one.
 
-use ratoon_model::limits::SLOW_SYNC_MS;
+use std::time::Duration;
+
+use ratoon_model::limits::SLOW_SYNC;
 use ratoon_model::proto::v1::peer_channel::{Kind, State};
 use ratoon_model::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
 use ratoon_model::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
@@ -245,7 +247,9 @@ impl Node<'_> {
             );
         }
 
-        if let Some(sync_ms @ SLOW_SYNC_MS..) = status.sync_ms {
+        if let Some(sync_ms) = status.sync_ms
+            && Duration::from_millis(sync_ms) >= SLOW_SYNC
+        {
             self.add(
                 Code::DiskSlow,
                 format!("has a slow disk: a write to its log takes {sync_ms} ms"),

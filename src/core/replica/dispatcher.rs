@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_model::proto::internal::v1::{Envelope, envelope};
 use ratoon_model::storage::Storage;
 use ratoon_model::types::{Failure, Index, Node, NodeId, Now, SnapshotId};
@@ -93,14 +94,14 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
                 bytes,
                 offers,
                 spare_disk_bytes,
-                sync_ms,
+                sync_latency,
                 needed_after,
                 clock_ahead_ms,
             } => {
                 let mark = self.snapshots.live.health.mark();
                 let frame = Envelope {
                     spare_disk_bytes,
-                    sync_ms,
+                    sync_ms: sync_latency.map(milliseconds),
                     needed_after,
                     clock_ahead_ms,
                     mark,

@@ -1,5 +1,7 @@
 //! Frames between nodes: Raft messages, and reports about snapshots. They may be lost.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_model::codec::DecodeError;
 use ratoon_model::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
@@ -37,7 +39,7 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
                 sent_unix_ms: frame.sent_unix_ms,
                 clock_ahead_ms: frame.clock_ahead_ms,
                 spare_disk_bytes: frame.spare_disk_bytes,
-                sync_ms: frame.sync_ms,
+                sync_latency: frame.sync_ms.map(Duration::from_millis),
                 needed_after: frame.needed_after,
                 is_intact,
             };

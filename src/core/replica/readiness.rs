@@ -4,12 +4,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ratoon_model::types::{Now, Role};
+use ratoon_api::parse::milliseconds;
+use ratoon_model::types::{Instant, Now, Role};
 use ratoon_raft::{Condition, RaftStatus};
 
 /// A node that was not up to date for this long is not ready. The time is longer than a usual
 /// election.
-const AGE_MS_MAX: u64 = 10_000;
+const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The time in which a load balancer with usual settings notices that a node is not ready. HAProxy
 /// needs three failed checks, two seconds apart.
@@ -44,8 +45,8 @@ impl Probes {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Readiness {
     pub raft_status: RaftStatus,
-    /// See `Core::caught_up_ms`.
-    pub caught_up_ms: Option<u64>,
+    /// See `Core::caught_up_at`.
+    pub caught_up_at: Option<Instant>,
     pub has_state: bool,
     pub is_pulling: bool,
     pub has_lost_log: bool,
@@ -61,12 +62,12 @@ impl Readiness {
     /// has lost its log waits until it has caught up, because its data can be of any age.
     pub fn is_starting(&self, uptime_ms: u64, wait_ms: u64) -> bool {
         let waits = wait_ms > 0 && (uptime_ms < wait_ms || self.raft_status.leader.is_some());
-        self.caught_up_ms.is_none() && (waits || self.has_lost_log)
+        self.caught_up_at.is_none() && (waits || self.has_lost_log)
     }
 
     /// Why the node is not ready; None when it is.
     pub fn problem(&self, now: Now) -> Option<String> {
-        let age_ms = self.caught_up_ms.map(|at| now.monotonic_ms.saturating_sub(at));
+        let age = self.caught_up_at.map(|at| now.instant() - at);
         let problem = if self.condition >= Condition::Quarantined {
             "quarantined, because its state is corrupt"
         } else if self.has_lost_log {
@@ -74,14 +75,14 @@ impl Readiness {
         } else if !self.has_state {
             "waiting for the first snapshot"
         } else if self.raft_status.leader.is_none() {
-            let age = age_ms.map(|age_ms| format!("; its data is {} s old", age_ms / 1000));
+            let age = age.map(|age| format!("; its data is {} s old", age.as_secs()));
             return Some(format!("no leader is known{}", age.unwrap_or_default()));
         } else if self.raft_status.role == Role::Enrolled {
             "not a member yet"
         } else if self.is_pulling {
             "pulling a snapshot, because the node is too far behind the log"
-        } else if let Some(age_ms) = age_ms {
-            return (age_ms > AGE_MS_MAX).then(|| format!("its data is {} s old", age_ms / 1000));
+        } else if let Some(age) = age {
+            return (age > AGE_MAX).then(|| format!("its data is {} s old", age.as_secs()));
         } else {
             "catching up with the cluster"
         };
@@ -93,9 +94,9 @@ impl Readiness {
 ///
 /// A restarted node that has not caught up yet only knows the commit time of the last entry in its
 /// state, `last_unix_ms`.
-pub fn data_age_ms(caught_up_ms: Option<u64>, last_unix_ms: u64, now: Now) -> u64 {
-    match caught_up_ms {
-        Some(caught_up_ms) => now.monotonic_ms.saturating_sub(caught_up_ms),
+pub fn data_age_ms(caught_up_at: Option<Instant>, last_unix_ms: u64, now: Now) -> u64 {
+    match caught_up_at {
+        Some(caught_up_at) => milliseconds(now.instant() - caught_up_at),
         None => now.unix_ms.saturating_sub(last_unix_ms),
     }
 }
@@ -130,7 +131,7 @@ mod tests {
         };
         let ready = Readiness {
             raft_status,
-            caught_up_ms: Some(5_000),
+            caught_up_at: Some(Instant::from_millis(5_000)),
             has_state: true,
             is_pulling: false,
             has_lost_log: false,
@@ -139,7 +140,7 @@ mod tests {
         let at = |monotonic_ms| Now { monotonic_ms, unix_ms: 0 };
         assert_eq!(ready.problem(at(15_000)), None);
         assert_eq!(ready.problem(at(70_000)).unwrap_or_default(), "its data is 65 s old");
-        let restarted = Readiness { caught_up_ms: None, ..ready.clone() };
+        let restarted = Readiness { caught_up_at: None, ..ready.clone() };
         assert!(restarted.problem(at(5_000)).is_some());
         let raft_status = RaftStatus { leader: None, ..ready.raft_status.clone() };
         let alone = Readiness { raft_status: raft_status.clone(), ..restarted.clone() };
@@ -154,6 +155,6 @@ mod tests {
     fn a_restarted_node_that_is_cut_off_reports_the_age_of_its_last_entry() {
         let now = Now { monotonic_ms: 3_000, unix_ms: 900_000 };
         assert_eq!(data_age_ms(None, 300_000, now), 600_000);
-        assert_eq!(data_age_ms(Some(1_000), 300_000, now), 2_000);
+        assert_eq!(data_age_ms(Some(Instant::from_millis(1_000)), 300_000, now), 2_000);
     }
 }

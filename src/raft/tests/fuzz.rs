@@ -1,5 +1,7 @@
 //! Fuzz targets: messages of peers, and entries of the log.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType,
@@ -176,7 +178,7 @@ fn conversations_with_a_node() {
                 sent_unix_ms: from,
                 clock_ahead_ms: from.cast_signed(),
                 spare_disk_bytes: from,
-                sync_ms: Some(from),
+                sync_latency: Some(Duration::from_millis(from)),
                 needed_after: Some(from),
                 is_intact: true,
             };

@@ -5,8 +5,8 @@ use ratoon_model::codec::encode_request;
 use ratoon_model::log::HardState;
 use ratoon_model::types::{Code, Command, MembershipChange, Name, NodeId, Role};
 
-use super::{ELECTION_TICKS, TICK_MS, Tester, boot, entry, message};
-use crate::conf_changes::FIRST_ANSWER_MS_MAX;
+use super::{ELECTION_TICKS, TICK_MS, Tester, boot, entry, message, ticks_in};
+use crate::conf_changes::FIRST_ANSWER_DELAY_MAX;
 use crate::io::{CheckedClient, ClientRequest, Input};
 
 #[test]
@@ -84,7 +84,7 @@ fn a_new_leader_refuses_no_change_for_the_silence_of_a_node_that_had_no_time_to_
         while leader.core.status().role != Role::Leader {
             leader.ticks(1);
         }
-        for _ in 0..FIRST_ANSWER_MS_MAX / TICK_MS {
+        for _ in 0..ticks_in(FIRST_ANSWER_DELAY_MAX) {
             let early = leader.request(ClientRequest::Membership(change, None));
             assert_eq!(leader.refusal(early), Some(Code::Unavailable));
             leader.ticks(1);

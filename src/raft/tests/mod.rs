@@ -19,6 +19,8 @@ mod refill;
 mod requests;
 mod snapshots;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{
@@ -44,7 +46,7 @@ use crate::io::Condition;
 
 const TICK_MS: u64 = 100;
 const ELECTION_TICKS: usize = 10;
-const LEASE_MS: u64 = 5_000;
+const LEASE: Duration = Duration::from_secs(5);
 const APPEND_WINDOW_BYTES: u64 = 4 << 20;
 /// The entry before the first entry of each log.
 const START: LogStart = LogStart { index: 5, term: 1 };
@@ -77,6 +79,10 @@ struct Tester {
     last_request: RequestId,
 }
 
+const fn ticks_in(duration: Duration) -> usize {
+    (duration.as_millis() as u64 / TICK_MS) as usize
+}
+
 fn config(node: u64) -> Config {
     Config {
         node: NodeId(node),
@@ -84,13 +90,13 @@ fn config(node: u64) -> Config {
         bulk_address: format!("node{node}:7002"),
         seed: 11,
         boot: 1,
-        tick_ms: TICK_MS,
+        tick: Duration::from_millis(TICK_MS),
         election_ticks: ELECTION_TICKS,
         heartbeat_ticks: 2,
-        request_timeout_ms: 10_000,
-        lease_ms: LEASE_MS,
-        pin_renewal_ms: 2_000,
-        pin_age_ms_max: 60_000,
+        request_timeout: Duration::from_secs(10),
+        lease: LEASE,
+        pin_renewal: Duration::from_secs(2),
+        pin_age_max: Duration::from_secs(60),
         pin_bytes_max: 4 << 20,
         log_bytes_soft: 1 << 20,
         log_bytes_hard: 2 << 20,
@@ -190,7 +196,7 @@ impl Tester {
 
     /// Lets the time pass until the core asks to be called, and calls it.
     fn time_out(&mut self) {
-        self.now.monotonic_ms = self.core.timeout_ms().unwrap();
+        self.now.monotonic_ms = self.core.wake_at().unwrap().as_millis();
         self.run_until_idle().unwrap();
     }
 
@@ -327,7 +333,7 @@ impl Tester {
             sent_unix_ms,
             clock_ahead_ms: 0,
             spare_disk_bytes: self.peer_disk_bytes,
-            sync_ms: None,
+            sync_latency: None,
             needed_after: self.needed_after,
             is_intact: true,
         };

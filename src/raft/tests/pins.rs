@@ -4,7 +4,7 @@ use ratoon_model::codec::encode_request;
 use ratoon_model::types::{Command, Index, NodeId, Pin, Request, Role};
 
 use super::snapshots::LEASE_TICKS;
-use super::{ELECTION_TICKS, START, TICK_MS, Tester, offer_at, snapshot_at};
+use super::{ELECTION_TICKS, START, Tester, offer_at, snapshot_at, ticks_in};
 use crate::io::{Answer, ClientRequest, Input, SnapshotMeta};
 
 impl Tester {
@@ -31,7 +31,7 @@ impl Tester {
     }
 
     fn age_ticks(&self) -> usize {
-        (self.core.cx.config.pin_age_ms_max / TICK_MS) as usize
+        ticks_in(self.core.cx.config.pin_age_max)
     }
 }
 
@@ -39,7 +39,7 @@ impl Tester {
 fn the_log_is_kept_for_a_receiver_until_it_has_caught_up() {
     let (mut leader, meta) = Tester::with_an_offer();
     (0..30).for_each(|_| _ = leader.write(1000));
-    // For `LEASE_MS` after a build, the leader keeps the entries after the snapshot even without a
+    // For `LEASE` after a build, the leader keeps the entries after the snapshot even without a
     // pin. The reports continue for longer, so that only the pin can keep these entries.
     for _ in 0..2 {
         leader.report_progress(&meta);

@@ -1,5 +1,7 @@
 //! Commands under retries, overload, and changes of the leader.
 
+use std::time::Duration;
+
 use raft::eraftpb::{Entry, MessageType};
 use ratoon_model::codec;
 use ratoon_model::limits::KIB;
@@ -172,7 +174,7 @@ fn commands_and_reads_wait_while_a_new_leader_brings_its_quorum_up_to_date() {
 #[test]
 fn no_request_times_out_before_its_node_can_miss_a_dead_leader() {
     let mut node = Tester::up_to_date();
-    node.core.cx.config.request_timeout_ms = 500;
+    node.core.cx.config.request_timeout = Duration::from_millis(500);
     let requests = [node.read(), node.request(put("a", 1, 100))];
     node.ticks(2 * ELECTION_TICKS);
     assert_eq!(requests.map(|id| node.refusal(id)), [None, None]);

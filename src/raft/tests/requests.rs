@@ -121,15 +121,15 @@ fn an_answer_to_a_read_before_a_restart_is_ignored() {
 #[test]
 fn a_learner_that_is_cut_off_knows_no_leader_and_is_not_up_to_date() {
     let mut learner = Tester::follower(4);
-    let begun_ms = learner.now.monotonic_ms;
-    assert_eq!(learner.core.caught_up_ms(), None);
+    let begun_at = learner.now.instant();
+    assert_eq!(learner.core.caught_up_at(), None);
     let probe = learner.take_sent(MessageType::MsgReadIndex).pop().unwrap();
     learner.ticks(2);
     learner.confirm(&probe);
-    assert_eq!(learner.core.caught_up_ms(), Some(begun_ms));
+    assert_eq!(learner.core.caught_up_at(), Some(begun_at));
     learner.ticks(3 * ELECTION_TICKS);
     assert_eq!(learner.core.status().leader, None);
-    assert_eq!(learner.core.caught_up_ms(), Some(begun_ms));
+    assert_eq!(learner.core.caught_up_at(), Some(begun_at));
     learner.deliver(message(MessageType::MsgHeartbeat, 1, 4, 2));
     assert_eq!(learner.core.status().leader, Some(NodeId(1)));
 }
@@ -284,7 +284,7 @@ fn a_series_of_writes_sends_its_commit_index_alone_only_after_the_last() {
     node.request(command(10));
     assert_eq!(appends(&mut node), [(1, before), (1, before + 1)]);
     node.time_out();
-    assert_eq!((appends(&mut node), node.core.timeout_ms()), (vec![(0, before + 2)], None));
+    assert_eq!((appends(&mut node), node.core.wake_at()), (vec![(0, before + 2)], None));
 }
 
 #[test]

@@ -2,17 +2,17 @@
 
 use raft::eraftpb::MessageType;
 use raft::{ProgressState, Storage as _};
-use ratoon_model::limits::{BUILD_RETRY_MS, OFFER_PAUSE_MS_MAX};
+use ratoon_model::limits::{BUILD_RETRY_PAUSE, OFFER_PAUSE_MAX};
 use ratoon_model::log::HardState;
 use ratoon_model::storage::memory::MemoryLog;
 use ratoon_model::types::{ClusterId, MembershipChange, NodeId};
 use ratoon_snapshot::SnapshotSource;
 
-use super::{LEASE_MS, START, TICK_MS, Tester, message, offer_at, snapshot_at};
+use super::{LEASE, START, TICK_MS, Tester, message, offer_at, snapshot_at, ticks_in};
 use crate::io::{Answer, ClientRequest, Condition, Input, Output, SnapshotMeta};
 use crate::log_view::LogView;
 
-pub(super) const LEASE_TICKS: usize = (LEASE_MS / TICK_MS) as usize;
+pub(super) const LEASE_TICKS: usize = ticks_in(LEASE);
 
 impl Tester {
     /// A leader with an empty learner, node 4, to which it cannot offer a snapshot yet.
@@ -58,7 +58,7 @@ fn a_leader_whose_state_is_doubted_offers_no_snapshot() {
     leader.report(index, false);
     for is_doubted in [true, false] {
         leader.input(doubt(is_doubted));
-        leader.ticks(((OFFER_PAUSE_MS_MAX + BUILD_RETRY_MS) / TICK_MS) as usize);
+        leader.ticks(ticks_in(OFFER_PAUSE_MAX + BUILD_RETRY_PAUSE));
         assert_eq!((leader.offers(), leader.builds()), (0, 1));
         leader.input(Input::SnapshotBuilt(offer_at(leader.core.applied_index())));
         leader.ticks(5);
@@ -136,7 +136,7 @@ fn offers_to_a_failing_receiver_become_less_frequent() {
         }
     }
     assert!((5..=12).contains(&offers), "{offers} offers in 100 s");
-    leader.ticks((OFFER_PAUSE_MS_MAX / TICK_MS) as usize + 5);
+    leader.ticks(ticks_in(OFFER_PAUSE_MAX) + 5);
     assert!(leader.offers() > 0, "the leader never gives up");
 }
 
@@ -157,7 +157,7 @@ fn builds_do_not_overlap_and_pause_after_a_failure() {
     leader.input(Input::SnapshotFailed { reason: "a file cannot be read".to_owned() });
     assert!(leader.answer(request).unwrap().is_err());
     let mut builds = 0;
-    for _ in 0..3 * BUILD_RETRY_MS / TICK_MS {
+    for _ in 0..ticks_in(3 * BUILD_RETRY_PAUSE) {
         leader.ticks(1);
         if leader.builds() > 0 {
             builds += 1;

@@ -63,9 +63,9 @@ use ratoon_storage::DataDir;
 use crate::config::{Config, FILE_NAME, SnapshotMethod, SnapshotMode};
 
 /// A client's request fails if the Raft log makes no progress for this time.
-const REQUEST_TIMEOUT_MS: u64 = 10_000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A snapshot receiver that is silent for this long gets another offer.
-const LEASE_MS: u64 = 30_000;
+const LEASE: Duration = Duration::from_secs(30);
 /// Timeout of the join request to one endpoint of a join token. After a timeout the join fails,
 /// because the request may have consumed the token. A node without a leader responds with
 /// `Unavailable`, and the next endpoint is tried. The timeout must leave enough time for this
@@ -534,12 +534,12 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             .filter(|path| !path.is_empty())
             .map(PathBuf::from),
         raft: RaftOptions {
-            tick_ms: raft.tick_ms,
+            tick: Duration::from_millis(raft.tick_ms),
             election_ticks: raft.election_ticks as usize,
             heartbeat_ticks: raft.heartbeat_ticks as usize,
-            request_timeout_ms: REQUEST_TIMEOUT_MS,
-            lease_ms: LEASE_MS,
-            pin_age_ms_max: raft.pin_ms_max,
+            request_timeout: REQUEST_TIMEOUT,
+            lease: LEASE,
+            pin_age_max: Duration::from_millis(raft.pin_ms_max),
             pin_bytes_max: raft.pinned_log_bytes_max,
             log_bytes_soft: raft.log_bytes_kept,
             log_bytes_hard: raft.log_bytes_kept.saturating_mul(LOG_HARD_FACTOR),
