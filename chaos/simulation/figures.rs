@@ -141,10 +141,6 @@ figures! {
     Rare installs_redone "installs redone at boot",
     /// Pulls that continued with a source that had crashed in the meantime.
     Rare sources_back "sources back from a crash",
-    /// Chunks served by a member other than the source, and requests that waited for such a member
-    /// without result.
-    Rare chunks_from_helpers "chunks from helpers",
-    Rare helpers_abandoned "helpers abandoned",
     /// Pulls abandoned for another snapshot.
     Rare pulls_switched "pulls switched",
     /// Pulls that requested another snapshot from their leader.

@@ -14,7 +14,7 @@ const PART_NAME_BYTES_MAX: usize = 32;
 
 pub fn receiver_options(receiver: NodeId, cluster: ClusterId, seed: u64) -> ReceiverOptions {
     let options = ReceiverOptions::new(receiver.0, cluster_id(cluster), seed);
-    ReceiverOptions { check_manifest: check, helpers: members, ..options }
+    ReceiverOptions { check_manifest: check, ..options }
 }
 
 pub fn cluster_id(cluster: ClusterId) -> ratoon_snapshot::ClusterId {
@@ -56,13 +56,6 @@ pub fn decode_reference(bytes: &[u8]) -> Result<SnapshotReference, ManifestError
         return Err(ManifestError::Malformed("a source has no node id".to_owned()));
     }
     Ok(reference)
-}
-
-/// Returns the nodes that may have files of this snapshot: all members, because a node that began
-/// with a snapshot still has some of its files.
-fn members(manifest: &Manifest) -> Vec<u64> {
-    let ConfState { voters, learners, .. } = conf_state(manifest).unwrap_or_default();
-    [voters, learners].concat()
 }
 
 /// Whether a file never changes, which holds only for SST files. RocksDB appends to its other
@@ -121,7 +114,6 @@ mod tests {
     fn a_manifest_that_is_not_of_a_checkpoint_is_refused() {
         let good = Content::random(40, &[100], 1).manifest;
         assert_eq!(check(&good), Ok(()));
-        assert_eq!(members(&good), [1, 9]);
         let breaks: [fn(&mut Manifest); 5] = [
             |m| m.index = 0,
             |m| m.parts.clear(),

@@ -1,7 +1,6 @@
 //! The packs of any node as `Objects`, and the content of this node for the bulk transport.
 
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use prost::Message;
@@ -105,17 +104,6 @@ impl Holder for Handle {
             own.put(&id.to_string(), pack.pieces, PutMode::Overwrite).await
         })
         .await
-    }
-
-    async fn read_state(&self, name: String, range: Range<u64>, crc: u32) -> Option<Bytes> {
-        let shared = &self.shared;
-        let path = shared.storage.data.generation(shared.live.current()?.0).join(name);
-        let reading = tokio::task::spawn_blocking(move || {
-            let mut bytes = vec![0; (range.end - range.start) as usize];
-            std::fs::File::open(path).ok()?.read_exact_at(&mut bytes, range.start).ok()?;
-            (crc32c::crc32c(&bytes) == crc).then(|| bytes.into())
-        });
-        reading.await.ok()?
     }
 
     async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure> {

@@ -38,7 +38,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits::{MANIFEST_BYTES_MAX, MIB};
 use crate::manifest::{Manifest, ManifestError, bounded, decode_manifest};
-use crate::proto::receiver::HelpRequest;
 use crate::proto::sender::cut_frame;
 use crate::proto::{ByteRange, ChunkHeader, PullRequest, PullResponse, RefusalReason, wire};
 use crate::store::{PartReader, StoredManifest};
@@ -240,10 +239,6 @@ impl<P: Connector> Connector for WithPeers<P> {
             BUCKET_NODE => self.bucket.connect(local, source).await,
             _ => self.peers.connect(local, source).await,
         }
-    }
-
-    async fn ask_helper(&self, helper: NodeId, chunk: HelpRequest) -> io::Result<Option<Bytes>> {
-        self.peers.ask_helper(helper, chunk).await
     }
 }
 

@@ -1,9 +1,5 @@
 //! An interrupted transfer of a snapshot resumes instead of starting again.
 
-use std::time::{Duration, Instant};
-
-use ratoon_harness::files::directory_bytes;
-
 use crate::support::{Cluster, tree};
 
 const MIB: u64 = 1 << 20;
@@ -60,41 +56,4 @@ fn a_transfer_continues_when_the_leader_changes() {
     assert_eq!(done.number("source"), before.number("source"));
     assert_eq!(done.number("discarded_bytes"), 0, "{done:?}");
     cluster.wait_until_equal();
-}
-
-#[test]
-fn a_member_with_the_same_files_serves_a_snapshot_together_with_the_leader() {
-    let mut cluster = Cluster::of_one(&[]);
-    let input = tree::create_random(cluster.directory(), 80 * MIB, "helpers");
-    cluster.import(&input, "lab/files");
-    wait_for_compactions(&mut cluster);
-    let second = cluster.join(&[]);
-    cluster.wait_until_installed(second);
-    let leader = cluster.node(1).id.to_string();
-    cluster.ok(&["cluster", "transfer", "limit", "16MiB", "--node", &leader]);
-
-    let third = cluster.join(&[FILES]);
-    let done = cluster.wait_until_installed(third);
-    let log = cluster.node(third).log_since_start();
-    let (_, rest) = log.split_once("bytes_from_helpers").expect("the node logs the pull");
-    let helped = rest.split(|it: char| !it.is_ascii_digit()).find_map(|it| it.parse::<u64>().ok());
-    assert!(helped >= Some(16 * MIB) && done.number("resent_bytes") == 0, "{helped:?} {done:?}");
-    cluster.wait_until_equal();
-    tree::assert_equal(&input, &cluster.export_stale(third, "lab/files"));
-}
-
-/// Flushes the state of the only node, and waits until its files stop changing. The flush can start a compaction,
-/// and a member that joined before its end would have other files than the leader.
-fn wait_for_compactions(cluster: &mut Cluster) {
-    const QUIET: Duration = Duration::from_secs(2);
-    cluster.ok(&["cluster", "snapshot", "create"]);
-    let state = cluster.node(1).data.join("state");
-    let (mut bytes, mut since) = (0, Instant::now());
-    cluster.wait_for("the end of compactions", |_| {
-        let current = directory_bytes(&state);
-        if current != bytes {
-            (bytes, since) = (current, Instant::now());
-        }
-        (since.elapsed() >= QUIET).then_some(())
-    });
 }

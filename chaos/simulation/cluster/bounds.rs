@@ -47,14 +47,10 @@ impl Cluster {
         let transfer = &self.settings.transfer;
         let chunk_bytes = u64::from(self.settings.chunk_bytes);
         // The receiver stops reading when half a chunk per stream waits for the disk. It may exceed
-        // this limit by one piece, or by the chunk of a helper.
-        let last_bytes = match self.figures.chunks_from_helpers {
-            0 => BULK_PIECE_BYTES_MAX as u64,
-            _ => chunk_bytes,
-        };
+        // this limit by one piece.
         let unwritten_max = (chunk_bytes * transfer.streams as u64 / 2)
             .min(transfer.unwritten_bytes_max)
-            + last_bytes;
+            + BULK_PIECE_BYTES_MAX as u64;
         let unwritten = process.bulk.unwritten_bytes().into_values().sum();
         let (read_ahead, receivers) = self.bytes_read_ahead(node);
         let stored = machine.disk.store.list();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use anyhow::{Context, Result};
 use ratoon_model::types::{NodeId, Now, SnapshotId};
 use ratoon_snapshot::proto::receiver::{
-    DiskOperation, DiskResult, Event, HelpRequest, Input, Output, Receiver, ReceiverOptions,
+    DiskOperation, DiskResult, Event, Input, Output, Receiver, ReceiverOptions,
 };
 use ratoon_snapshot::proto::staging::DiskQueue;
 use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
@@ -19,8 +19,6 @@ pub struct BulkReceiver {
     /// Operations that found the disk full.
     full: BTreeMap<DiskQueue, u64>,
     timer_us: Option<u64>,
-    /// Requests to helpers.
-    asked: BTreeMap<u64, (NodeId, HelpRequest)>,
     /// The source of the last connection, with the boot number of that source.
     pub last_source: Option<(NodeId, u64)>,
 }
@@ -32,7 +30,6 @@ impl BulkReceiver {
             queues: DiskQueue::ALL.map(|queue| (queue, VecDeque::new())).into(),
             full: BTreeMap::new(),
             timer_us: None,
-            asked: BTreeMap::new(),
             last_source: None,
         }
     }
@@ -115,22 +112,7 @@ impl Cluster {
                 Output::Request { attempt, request, body } => {
                     self.request(node, attempt, request, body)?;
                 }
-                Output::AskHelper { helper, request, body } => {
-                    // Some helpers are very slow.
-                    let delay = self.random.magnitude(1_000, 60_000_000);
-                    self.machine_mut(node)
-                        .alive()
-                        .bulk
-                        .asked
-                        .insert(request, (NodeId(helper), body));
-                    self.push_machine(node, delay, MachineEvent::Helped(request));
-                }
-                Output::Abandon { request } => {
-                    match self.machine_mut(node).alive().bulk.asked.remove(&request) {
-                        Some(_) => self.figures.helpers_abandoned += 1,
-                        None => self.abandon(node, request),
-                    }
-                }
+                Output::Abandon { request } => self.abandon(node, request),
                 Output::Disk { ticket, operation } => self.queue_disk(node, ticket, operation),
                 Output::RetryDisk { ticket } => self.decide_full(node, ticket, true),
                 Output::DropDisk { ticket } => self.decide_full(node, ticket, false),
@@ -148,36 +130,6 @@ impl Cluster {
             self.push_machine(node, delay, MachineEvent::ReceiverTimer);
         }
         Ok(())
-    }
-
-    /// Called when a helper answers. Simulated states have no files, so each node has about half of
-    /// all parts.
-    pub(super) fn helped(&mut self, node: NodeId, request: u64) -> Result<()> {
-        let now = self.machine(node).now(self.now_us);
-        let bulk = &mut self.machine_mut(node).alive().bulk;
-        if bulk.receiver.reads_at_ms(now).is_none() {
-            self.push_machine(node, 15_000, MachineEvent::Helped(request));
-            return Ok(());
-        }
-        let Some((helper, body)) = bulk.asked.remove(&request) else { return Ok(()) };
-        let HelpRequest { snapshot, range, .. } = body;
-        let stored = self.contents[&snapshot].clone();
-        let part = range.part as usize;
-        let bytes = stored.parts[part].slice(range.offset as usize..).slice(..range.bytes as usize);
-        let is_up = self.machines.get(&helper).is_some_and(|it| it.process.is_some());
-        let answer = if !is_up || !self.network.is_connected(node, helper) {
-            Err("no answer".to_owned())
-        } else if stored.manifest.parts[part].digest.0[helper.0 as usize % 32].is_multiple_of(2) {
-            Ok(None)
-        } else if !self.calm && self.random.chance(self.settings.network.corruption) {
-            Ok(Some(bytes.iter().map(|byte| byte ^ 1).collect()))
-        } else {
-            self.figures.chunks_from_helpers += 1;
-            let chunk = (range.part, stored.manifest.chunk_at(range.offset));
-            self.checks.resent.arrives(node, snapshot, chunk, 0, bytes.len() as u32)?;
-            Ok(Some(bytes))
-        };
-        self.handle_receiver(node, Input::Helped { request, answer })
     }
 
     fn pull_event(&mut self, node: NodeId, event: Event) -> Result<()> {

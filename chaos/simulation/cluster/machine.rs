@@ -178,7 +178,6 @@ pub enum MachineEvent {
     CallTimeout(u64),
     WatchMembership,
     ReceiverTimer,
-    Helped(u64),
     SenderTimer,
     StagingDone(DiskQueue),
     OpenStored(SnapshotId),

@@ -313,7 +313,6 @@ impl Cluster {
             MachineEvent::Timeout(due_ms) => self.time_out(node, due_ms),
             MachineEvent::Step(worker) => self.step_worker(node, worker),
             MachineEvent::Task(task) => self.finish_task(node, &task),
-            MachineEvent::Helped(request) => self.helped(node, request),
             MachineEvent::BuildSnapshot => self.build_snapshot(node),
             MachineEvent::PrepareSnapshot(id) => self.prepare_snapshot(node, id),
             MachineEvent::CallTimeout(call) => {

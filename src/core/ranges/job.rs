@@ -308,11 +308,9 @@ impl Running {
         progress.come_to_rest(&TransferState::Durable);
         progress.publish(&self.host);
         progress.save(&self.host);
-        let sent = progress.by_source.values();
-        let helped_bytes = sent.clone().sum::<u64>() - sent.max().unwrap_or(&0);
         info!(self.host.logger(), "a pulled snapshot is durable"; "snapshot" => %meta.id,
             "index" => meta.index, "bytes" => progress.transfer.total_bytes,
-            "received_bytes" => progress.transfer.received_bytes, "bytes_from_helpers" => helped_bytes);
+            "received_bytes" => progress.transfer.received_bytes);
         self.host.live().transfer().notes().durable = Some((meta.clone(), staged));
         self.host.report(Input::SnapshotDurable(meta));
         Ok(())

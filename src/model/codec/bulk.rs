@@ -10,8 +10,7 @@ use prost::Message;
 use ratoon_snapshot::proto::PullRequest;
 use ratoon_snapshot::proto::wire::{self as snapshot_wire, WireError};
 
-use crate::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, CHUNK_BYTES_MAX, NODES_MAX};
-use crate::manifest::is_part_name;
+use crate::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, NODES_MAX};
 use crate::pack::PackId;
 use crate::proto::internal::v1 as wire;
 use crate::proto::{failure_from_proto, failure_to_proto};
@@ -40,11 +39,6 @@ pub struct ReadRequest {
 #[derive(Clone, PartialEq, Debug)]
 pub enum BulkFile {
     Pack(PackId),
-    /// A file of the live state. It counts as missing unless the range has this CRC.
-    State {
-        name: String,
-        crc32c: u32,
-    },
     /// The encoded response to this encoded `RangeCall`.
     RangeAnswer(Bytes),
 }
@@ -94,9 +88,6 @@ fn read_to_wire(read: &ReadRequest) -> wire::ReadRequest {
     let file = match &read.file {
         BulkFile::Pack(id) => File::PackId(id.to_bytes()),
         BulkFile::RangeAnswer(call) => File::RangeCall(call.clone()),
-        BulkFile::State { name, crc32c } => {
-            File::State(wire::StateFile { name: name.clone(), crc32c: *crc32c })
-        }
     };
     wire::ReadRequest {
         file: Some(file),
@@ -125,15 +116,12 @@ pub fn decode_bulk_request(bytes: &[u8]) -> Result<BulkRequest, WireError> {
 fn read_from_wire(request: wire::ReadRequest) -> Result<ReadRequest, WireError> {
     use wire::read_request::File;
     let wire::ReadRequest { file, start, end, kept_bytes, kept_crc32c } = request;
-    let (file, bytes_max) = match file {
-        Some(File::PackId(id)) => (BulkFile::Pack(pack_id(&id)?), BULK_CONTENT_BYTES_MAX as u64),
-        Some(File::State(wire::StateFile { name, crc32c })) if is_part_name(&name) => {
-            (BulkFile::State { name, crc32c }, CHUNK_BYTES_MAX.into())
-        }
-        Some(File::RangeCall(call)) => (BulkFile::RangeAnswer(call), BULK_CONTENT_BYTES_MAX as u64),
-        _ => return Err(bad_request("it names no file")),
+    let file = match file {
+        Some(File::PackId(id)) => BulkFile::Pack(pack_id(&id)?),
+        Some(File::RangeCall(call)) => BulkFile::RangeAnswer(call),
+        None => return Err(bad_request("it names no file")),
     };
-    if end.checked_sub(start).is_none_or(|bytes| bytes > bytes_max) {
+    if end.checked_sub(start).is_none_or(|bytes| bytes > BULK_CONTENT_BYTES_MAX as u64) {
         return Err(bad_request("the length of the range is out of bounds"));
     }
     Ok(ReadRequest { file, range: start..end, kept_bytes, kept_crc32c })
@@ -224,10 +212,6 @@ mod tests {
         BulkRequest::Read(ReadRequest { file, range, kept_bytes: 3, kept_crc32c: 4 })
     }
 
-    fn state(name: &str) -> BulkFile {
-        BulkFile::State { name: name.to_owned(), crc32c: 9 }
-    }
-
     fn write(size: usize, offset: usize, nodes: usize) -> BulkRequest {
         let pipeline = vec![NodeId(2); nodes];
         BulkRequest::Write(WriteRequest { pack: PACK, size, offset, pipeline })
@@ -236,8 +220,7 @@ mod tests {
     #[test]
     fn requests_for_content_round_trip() {
         let rows = BulkRequest::Rows(wire::RowsRequest { index: 8, is_stale: true, range: None });
-        let reads = [read(BulkFile::Pack(PACK), 1..9), read(state("000012.sst"), 0..7)];
-        for request in reads.into_iter().chain([write(9, 9, 2), rows]) {
+        for request in [read(BulkFile::Pack(PACK), 1..9), write(9, 9, 2), rows] {
             assert_eq!(decode_bulk_request(&encode_bulk_request(&request)), Ok(request));
         }
     }
@@ -247,8 +230,6 @@ mod tests {
         for request in [
             read(BulkFile::Pack(PACK), 0..u64::MAX),
             read(BulkFile::Pack(PACK), Range { start: 2, end: 1 }),
-            read(state("000012.sst"), 0..u64::from(CHUNK_BYTES_MAX) + 1),
-            read(state("../identity"), 0..1),
             write(0, 0, 0),
             write(5, 6, 0),
             write(BULK_CONTENT_BYTES_MAX + 1, 0, 0),

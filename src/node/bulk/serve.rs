@@ -35,9 +35,6 @@ pub trait Holder: Send + Sync {
     /// Verifies a pack, and stores it durably.
     async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure>;
 
-    /// Reads a range of a file of the live state. Returns `None` unless the range has this CRC.
-    async fn read_state(&self, name: String, range: Range<u64>, crc32c: u32) -> Option<Bytes>;
-
     /// Reads rows of the state. Returns an encoded `PeerResponse`.
     async fn read_rows(&self, request: RowsRequest) -> Bytes;
 
@@ -136,9 +133,6 @@ impl Server {
         let content = match file {
             BulkFile::Pack(id) => self.holder.read_pack(id, range).await,
             BulkFile::RangeAnswer(call) => self.holder.read_ranges(call).await.map(Some),
-            BulkFile::State { name, crc32c } => {
-                Ok(self.holder.read_state(name, range, crc32c).await)
-            }
         };
         match content {
             Ok(Some(content)) => {

@@ -91,10 +91,6 @@ impl Holder for MemoryPacks {
         Ok(())
     }
 
-    async fn read_state(&self, _: String, _: Range<u64>, _: u32) -> Option<Bytes> {
-        None
-    }
-
     async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure> {
         Ok(call)
     }

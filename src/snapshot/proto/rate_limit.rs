@@ -91,10 +91,6 @@ impl Throttle {
         self.ready_ms = now_ms;
     }
 
-    pub(super) fn is_limited(&self) -> bool {
-        self.limit.bytes_per_second() > 0
-    }
-
     pub(super) fn piece_bytes(&self) -> u64 {
         self.limit.piece_bytes()
     }

@@ -42,12 +42,6 @@ impl Content {
         Content { id, manifest, encoded, parts }
     }
 
-    pub fn with_metadata(mut self, metadata: &[u8]) -> Self {
-        self.manifest.metadata = Bytes::copy_from_slice(metadata);
-        (self.id, self.encoded) = encode_manifest(&self.manifest).expect("a valid manifest");
-        self
-    }
-
     /// The reference that a leader offers.
     pub fn reference(&self, nodes: &[u64]) -> SnapshotReference {
         let source = |node: &u64| SnapshotSource { node: *node, address: format!("node-{node}:1") };

@@ -17,7 +17,7 @@ use super::clock::Clock;
 use super::disk::{Disk, LocalFiles};
 use super::{Limiter, request};
 use crate::limits::QUEUE_MAX;
-use crate::proto::receiver::{DiskResult, Event, HelpRequest, Input, Output, ReceiverOptions};
+use crate::proto::receiver::{DiskResult, Event, Input, Output, ReceiverOptions};
 use crate::proto::{Now, PullRequest, Receiver};
 use crate::store::{SnapshotStore, Staging};
 use crate::transport::{Connection, Connector};
@@ -95,7 +95,6 @@ impl ReceiverHandle {
             clock,
             connector,
             limiter: limiter.clone(),
-            helped_bytes: 0,
             disk,
             links: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -155,8 +154,6 @@ struct Driver {
     clock: Clock,
     connector: Arc<dyn Connector>,
     limiter: Limiter,
-    /// The bytes received from helpers since the last durable snapshot.
-    helped_bytes: usize,
     disk: Disk,
     links: BTreeMap<u64, Link>,
     requests: BTreeMap<u64, AbortHandle>,
@@ -248,10 +245,6 @@ impl Driver {
                 debug!(self.logger, "a pull request failed"; "reason" => failure);
             }
         }
-        if let Input::Helped { request, answer } = &input {
-            self.requests.remove(request);
-            self.helped_bytes += answer.iter().flatten().map(|it| it.len()).sum::<usize>();
-        }
         if let Input::Disconnected { attempt, .. } = &input {
             self.links.remove(attempt);
         }
@@ -269,7 +262,6 @@ impl Driver {
                 Output::Request { attempt, request, body } => {
                     self.request(attempt, request, body);
                 }
-                Output::AskHelper { helper, request, body } => self.ask(helper, request, body),
                 Output::Abandon { request } => {
                     if let Some(task) = self.requests.remove(&request) {
                         task.abort();
@@ -344,25 +336,12 @@ impl Driver {
         self.requests.insert(request, link.readers.spawn(task).abort_handle());
     }
 
-    fn ask(&mut self, helper: NodeId, request: u64, body: HelpRequest) {
-        let connector = self.connector.clone();
-        let data = self.data.clone();
-        let task = tokio::spawn(async move {
-            let answer =
-                connector.ask_helper(helper, body).await.map_err(|error| error.to_string());
-            // This fails only if the driver has stopped, because the node is shutting down.
-            let _ = data.send(Input::Helped { request, answer }).await;
-        });
-        self.requests.insert(request, task.abort_handle());
-    }
-
     fn report(&mut self, event: Event) {
         match &event {
             Event::Progress(_) if self.unsent_events.len() >= EVENTS_MAX => return,
             Event::Progress(_) => {}
             Event::Durable { id, .. } => {
-                info!(self.logger, "a pulled snapshot is durable"; "snapshot" => %id,
-                    "bytes_from_helpers" => std::mem::take(&mut self.helped_bytes));
+                info!(self.logger, "a pulled snapshot is durable"; "snapshot" => %id);
             }
             Event::Failed { id, reason, .. } => {
                 error!(self.logger, "a pull failed"; "snapshot" => %id, "reason" => reason);

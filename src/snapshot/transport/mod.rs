@@ -21,7 +21,6 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::proto::receiver::HelpRequest;
 use crate::{NodeId, SnapshotSource};
 
 pub use framing::fill_piece;
@@ -41,12 +40,6 @@ pub trait Connector: Send + Sync + 'static {
         local: NodeId,
         source: &SnapshotSource,
     ) -> io::Result<Arc<dyn Connection>>;
-
-    /// Reads a chunk from a node that is not a source. None: it lacks that file. Called only with
-    /// [`ReceiverOptions::helpers`](crate::proto::receiver::ReceiverOptions::helpers).
-    async fn ask_helper(&self, _helper: NodeId, _chunk: HelpRequest) -> io::Result<Option<Bytes>> {
-        Ok(None)
-    }
 }
 
 /// A connection from a receiver to a source, at either end.

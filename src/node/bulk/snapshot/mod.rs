@@ -9,11 +9,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use ratoon_core::replica::Dialled;
-use ratoon_model::codec::bulk::BulkFile;
 use ratoon_model::types::NodeId;
 use ratoon_snapshot::SnapshotSource;
-use ratoon_snapshot::proto::ByteRange;
-use ratoon_snapshot::proto::receiver::HelpRequest;
 use ratoon_snapshot::transport::{Connection, Connector, RecvStream, Stream};
 
 use super::Transport;
@@ -35,13 +32,6 @@ impl Connector for Transport {
             Ok(connection) => Ok(Arc::new(Pooled { connection, peer: self.peer(node) })),
             Err(error) => Err(io::Error::other(format!("UDP {address}: {error}"))),
         }
-    }
-
-    async fn ask_helper(&self, helper: u64, chunk: HelpRequest) -> io::Result<Option<Bytes>> {
-        let HelpRequest { name, range: ByteRange { offset, bytes, .. }, crc32c, .. } = chunk;
-        let file = BulkFile::State { name, crc32c };
-        let answer = self.read(NodeId(helper), file, offset..offset + bytes, drop).await;
-        answer.map_err(|failure| io::Error::other(failure.message))
     }
 }
 

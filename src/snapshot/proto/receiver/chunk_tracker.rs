@@ -262,32 +262,6 @@ impl ChunkTracker {
         taken
     }
 
-    /// Removes and returns the last chunk that is wholly missing, and whose part is accepted.
-    pub(super) fn take_last_chunk(&mut self, accepts: impl Fn(u32) -> bool) -> Option<ByteRange> {
-        let last_chunk = |range: &ByteRange| {
-            let chunk = self.manifest.chunk_at(range.offset + range.bytes - 1);
-            let (offset, bytes) = self.manifest.chunk_bounds(range.part, chunk);
-            ByteRange { part: range.part, offset, bytes: u64::from(bytes) }
-        };
-        let fits = |it: &ByteRange| accepts(it.part) && last_chunk(it).offset >= it.offset;
-        let position = self.wanted.iter().rposition(fits)?;
-        let chunk = last_chunk(&self.wanted[position]);
-        self.wanted_bytes -= chunk.bytes;
-        self.wanted[position].bytes -= chunk.bytes;
-        if self.wanted[position].bytes == 0 {
-            self.wanted.remove(position);
-        }
-        Some(chunk)
-    }
-
-    /// Queues a chunk again that a helper did not deliver. It returns to its old place in the
-    /// queue, so that its part is completed and verified while the later parts arrive.
-    pub(super) fn put_back(&mut self, chunk: ByteRange) {
-        let position = self.wanted.iter().rposition(|it| *it < chunk).map_or(0, |it| it + 1);
-        self.wanted_bytes += chunk.bytes;
-        self.wanted.insert(position, chunk);
-    }
-
     /// Puts ranges that a request did not deliver back at the front of the queue.
     pub(super) fn give_back(&mut self, ranges: VecDeque<ByteRange>) {
         for range in ranges.into_iter().rev().filter(|range| range.bytes > 0) {

@@ -310,7 +310,7 @@ impl Pull {
     /// Advances the state: pulling ends when no byte is missing, and verifying ends when every
     /// digest matches.
     fn finish_if_complete(&mut self, context: &mut Context) {
-        let has_requests = self.has_requests();
+        let has_requests = !self.requests.is_empty();
         let tracker = self.tracker();
         let is_staged = tracker.wanted_bytes() == 0 && tracker.unwritten_bytes() == 0;
         let is_verified = tracker.is_verified();

@@ -312,7 +312,6 @@ impl Receiver {
         self.update(now, |pull, context| {
             pull.advance_disk(context, now);
             pull.advance_source(context, now);
-            pull.advance_helpers(context, now);
             Ok(())
         });
     }

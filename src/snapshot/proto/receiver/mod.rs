@@ -8,7 +8,6 @@
 
 mod chunk_tracker;
 mod disk;
-mod helpers;
 mod machine;
 mod pull;
 mod requests;
@@ -28,8 +27,8 @@ use crate::limits::{
 };
 use crate::manifest::{Manifest, ManifestError};
 use crate::proto::{
-    ByteRange, ChunkHeader, ChunkSet, PartialChunk, PullRecord, PullRequest, PullResponse,
-    RateLimit, RefusalReason,
+    ChunkHeader, ChunkSet, PartialChunk, PullRecord, PullRequest, PullResponse, RateLimit,
+    RefusalReason,
 };
 use crate::{
     ClusterId, Digest, FailureKind, Index, NodeId, SnapshotId, SnapshotOffer, SnapshotSource,
@@ -70,8 +69,6 @@ pub struct ReceiverOptions {
     pub seed: u64,
     /// The application's own rules. A manifest that fails them is refused before anything is staged.
     pub check_manifest: fn(&Manifest) -> Result<(), ManifestError>,
-    /// The nodes that may have some of the files, and are asked with [`Output::AskHelper`].
-    pub helpers: fn(&Manifest) -> Vec<NodeId>,
 }
 
 impl ReceiverOptions {
@@ -92,7 +89,6 @@ impl ReceiverOptions {
             run_bytes_max: RUN_BYTES_MAX,
             seed,
             check_manifest: |_| Ok(()),
-            helpers: |_| Vec::new(),
         }
     }
 }
@@ -157,11 +153,6 @@ pub enum Input {
         request: u64,
         failure: Option<String>,
     },
-    /// The response to `AskHelper`. None: the helper does not have these bytes.
-    Helped {
-        request: u64,
-        answer: Result<Option<Bytes>, String>,
-    },
     Disk {
         ticket: u64,
         result: DiskResult,
@@ -223,9 +214,7 @@ pub enum Output {
     Disconnect { attempt: u64 },
     /// Open a stream on a connection and send the request.
     Request { attempt: u64, request: u64, body: PullRequest },
-    /// Request a chunk from another member. Answered by `Helped`.
-    AskHelper { helper: NodeId, request: u64, body: HelpRequest },
-    /// Stop reading a stream, or waiting for a helper; no response.
+    /// Stop reading a stream; no response.
     Abandon { request: u64 },
     /// Execute a disk operation. Answered by `Input::Disk`.
     Disk { ticket: u64, operation: DiskOperation },
@@ -235,15 +224,6 @@ pub enum Output {
     DropDisk { ticket: u64 },
     /// Report to the node.
     Event(Event),
-}
-
-/// A whole chunk. A helper looks for it in the file of its live state that has the name of the part.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HelpRequest {
-    pub snapshot: SnapshotId,
-    pub name: String,
-    pub range: ByteRange,
-    pub crc32c: u32,
 }
 
 /// An operation on the staging area. Answered by `Done` unless noted otherwise. Writes are executed

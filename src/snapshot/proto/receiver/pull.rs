@@ -14,7 +14,6 @@ use crate::{
 
 use super::chunk_tracker::ChunkTracker;
 use super::disk::{DiskWork, Purpose};
-use super::helpers::Helpers;
 use super::machine::Context;
 use super::requests::Requests;
 use super::source::{Connection, SourceLink};
@@ -34,7 +33,6 @@ pub(super) struct Pull {
     pub(super) embedded: Option<Vec<Bytes>>,
     pub(super) source: SourceLink,
     pub(super) requests: Requests,
-    pub(super) helpers: Helpers,
     pub(super) disk: DiskWork,
     pub(super) progress: Progress,
 }
@@ -68,7 +66,6 @@ impl Pull {
             tracker: None,
             embedded: None,
             requests: Requests::default(),
-            helpers: Helpers::default(),
             disk: DiskWork::default(),
             progress: Progress {
                 counters,
@@ -92,7 +89,6 @@ impl Pull {
                 self.handle_disconnected(context, now, attempt, reason);
             }
             Input::Disk { ticket, result } => self.handle_disk(context, now, ticket, result)?,
-            Input::Helped { request, answer } => self.handle_helped(context, now, request, answer),
             Input::Stepped(id) => {
                 if self.offer.reference.id == id && self.state == TransferState::Durable {
                     self.enter(TransferState::Stepped);
@@ -180,7 +176,6 @@ impl Pull {
         if offered != found || reference.parts as usize != manifest.parts.len() {
             return Err(format!("the manifest says {found:?}, but the offer said {offered:?}"));
         }
-        self.helpers = Helpers::of(&manifest, &context.options);
         let manifest = Arc::new(manifest);
         self.enter(TransferState::Planning);
         self.manifest = Some(Arc::clone(&manifest));
@@ -199,7 +194,6 @@ impl Pull {
         remove: bool,
     ) {
         self.close_connection(context);
-        self.drop_helpers(context, now);
         self.enter(state);
         self.progress.finished_unix_ms = now.unix_ms;
         self.disk.forget_pending(context);
@@ -217,7 +211,6 @@ impl Pull {
         let timers = [
             Some(self.progress.report_due_ms),
             self.disk.next_timer_ms(),
-            self.helpers.due_ms(),
             self.source_timer_ms(context, now),
         ];
         timers.into_iter().flatten().min()
@@ -225,9 +218,6 @@ impl Pull {
 
     pub(super) fn handle_timer(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         self.disk.retry_full(context, now);
-        if self.helpers.due_ms().is_some_and(|due_ms| due_ms <= now.monotonic_ms) {
-            self.drop_helpers(context, now);
-        }
         self.handle_source_timer(context, now)?;
         if self.progress.report_due_ms <= now.monotonic_ms {
             self.progress.report_due_ms = now.monotonic_ms + PROGRESS_MS;
@@ -363,13 +353,9 @@ impl Pull {
             TransferState::Offered | TransferState::FetchingManifest => true,
             TransferState::Planning | TransferState::Pulling if self.embedded.is_some() => false,
             TransferState::Planning => true,
-            TransferState::Pulling => self.has_requests() || self.wanted_bytes() > 0,
+            TransferState::Pulling => !self.requests.is_empty() || self.wanted_bytes() > 0,
             _ => false,
         }
-    }
-
-    pub(super) fn has_requests(&self) -> bool {
-        !self.requests.is_empty() || !self.helpers.is_idle()
     }
 
     pub(super) fn has_all_bytes(&self) -> bool {

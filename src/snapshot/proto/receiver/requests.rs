@@ -141,7 +141,6 @@ impl Pull {
     /// Removes all requests, and queues the ranges that they did not deliver.
     pub(super) fn drop_requests(&mut self, context: &mut Context) {
         self.source.queued_ahead = None;
-        self.helpers.reconsider();
         let ranges = std::mem::take(&mut self.requests.ranges);
         let checks = std::mem::take(&mut self.requests.checks);
         let requests = ranges.iter().map(|range| range.request);
@@ -253,8 +252,7 @@ impl Pull {
         while self.requests.ranges.len() < streams {
             // Requests get smaller towards the end, so that all streams finish at about the same
             // time.
-            let servers = self.helpers.servers(self.source.node());
-            let share = self.tracker().wanted_bytes() / (2 * servers * streams as u64);
+            let share = self.tracker().wanted_bytes() / (2 * streams as u64);
             let ranges = self.tracker().take(share.clamp(smallest, largest));
             if ranges.is_empty() {
                 return;

@@ -28,33 +28,17 @@ struct Script {
     requested: VecDeque<(u64, SnapshotId, VecDeque<ByteRange>)>,
     /// All other requests, newest last.
     other: Vec<u64>,
-    /// Requests to helpers, oldest first.
-    asked: VecDeque<(u64, HelpRequest)>,
     disk: VecDeque<(u64, DiskOperation)>,
     /// Ids that the receiver chose, by order of appearance. Scripts show this order, not the ids.
     seen: Vec<u64>,
 }
 
-/// The metadata of a manifest: a protobuf list of the nodes that may help.
-fn members(nodes: &[u8]) -> Vec<u8> {
-    [&[0x0a, nodes.len() as u8], nodes].concat()
-}
-
 impl Script {
     fn new() -> Self {
-        Script::with_runs(RUN_BYTES_MIN)
-    }
-
-    fn with_runs(run_bytes_min: u64) -> Self {
-        let helpers = |manifest: &crate::manifest::Manifest| {
-            manifest.metadata[2..].iter().copied().map(u64::from).collect()
-        };
-        let options = ReceiverOptions::new(9, CLUSTER, 1);
-        let options = ReceiverOptions { streams: 2, run_bytes_min, helpers, ..options };
-        // Without other members, there are no helpers.
+        let options = ReceiverOptions { streams: 2, ..ReceiverOptions::new(9, CLUSTER, 1) };
         let contents = vec![
-            ("s1", Content::random(40, &[2 * CHUNK + 100, 600], 1).with_metadata(&members(&[9]))),
-            ("s2", Content::random(50, &[CHUNK, 600], 2).with_metadata(&members(&[9]))),
+            ("s1", Content::random(40, &[2 * CHUNK + 100, 600], 1)),
+            ("s2", Content::random(50, &[CHUNK, 600], 2)),
         ];
         Script {
             receiver: Receiver::new(options, None, Now { monotonic_ms: 0, unix_ms: 0 }),
@@ -63,7 +47,6 @@ impl Script {
             attempt: 0,
             requested: VecDeque::new(),
             other: Vec::new(),
-            asked: VecDeque::new(),
             disk: VecDeque::new(),
             seen: Vec::new(),
         }
@@ -108,13 +91,7 @@ impl Script {
                 }
                 Output::Disconnect { attempt } => format!("disconnect #{}", self.nick(attempt)),
                 Output::Request { request, body, .. } => self.show_request(request, body),
-                Output::AskHelper { helper, request, body } => {
-                    let ByteRange { part, offset, bytes } = body.range;
-                    self.asked.push_back((request, body));
-                    format!("ask #{} node {helper}: {part}:{offset}+{bytes}", self.nick(request))
-                }
                 Output::Abandon { request } => {
-                    self.asked.retain(|(other, _)| *other != request);
                     self.requested.retain(|(other, ..)| *other != request);
                     format!("abandon #{}", self.nick(request))
                 }
@@ -294,20 +271,6 @@ impl Script {
         Ok(text)
     }
 
-    /// Answers the oldest request to a helper.
-    fn help(&mut self, how: Option<&str>) -> Result<String, Box<dyn StdError>> {
-        let (request, body) = self.asked.pop_front().ok_or("there is no request")?;
-        let ByteRange { part, offset, bytes } = body.range;
-        let part = &self.by_id(body.snapshot).1.parts[part as usize];
-        let answer = match how {
-            None => Ok(Some(part.slice(offset as usize..(offset + bytes) as usize))),
-            Some("bad") => Ok(Some(vec![0; bytes as usize].into())),
-            Some("lacks") => Ok(None),
-            Some(other) => Err(other.to_owned()),
-        };
-        Ok(self.send(Input::Helped { request, answer }))
-    }
-
     fn status(&self) -> String {
         let Some(status) = self.receiver.status(self.now()) else { return "idle".to_owned() };
         let s = &status;
@@ -365,7 +328,6 @@ impl Runner for Script {
                 self.chunk(bytes, name == Some("bad"))?
             }
             "disk" => self.run_disk(name),
-            "help" => self.help(name)?,
             "queued" => {
                 let request = self.requested.front().ok_or("there is no request")?.0;
                 self.send(Input::Queued { request, ahead: name.ok_or("missing number")?.parse()? })
@@ -452,16 +414,6 @@ fn script_offers() {
 #[test]
 fn script_reuse() {
     run("reuse");
-}
-
-#[test]
-fn script_helpers() {
-    let mut script = Script::with_runs(1);
-    let content =
-        Content::random(40, &[6 * CHUNK, 2 * CHUNK], 1).with_metadata(&members(&[1, 2, 3, 9]));
-    script.contents = vec![("s1", content)];
-    let path = "proto/testscripts/receiver/helpers";
-    goldenscript::run(&mut script, path).expect("the script runs");
 }
 
 #[test]
