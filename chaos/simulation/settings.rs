@@ -4,6 +4,8 @@
 //! Swarm testing: each kind of fault is enabled independently, because one kind can hide bugs
 //! that another reveals.
 
+use std::time::Duration;
+
 use ratoon_core::host::{FileOptions, PackSizes, ReplicationOptions};
 use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::store::StepSizes;
@@ -211,8 +213,8 @@ pub struct FaultSettings {
 impl Settings {
     /// Retention policy of a node's snapshots.
     pub fn pin_policy(&self) -> PinPolicy {
-        let pin_idle_ms_max = self.pin_age_ms_max;
-        PinPolicy { keep: self.snapshots_kept, pin_idle_ms_max, ..PinPolicy::default() }
+        let pin_idle_max = Duration::from_millis(self.pin_age_ms_max);
+        PinPolicy { keep: self.snapshots_kept, pin_idle_max, ..PinPolicy::default() }
     }
 
     /// Draws the settings of a run.

@@ -166,8 +166,8 @@ impl Shared {
     /// Runs a task for the core and reports its result. Blocks.
     pub fn run(&self, task: &Task) {
         let replica = &self.snapshots.replica;
-        let now_ms = self.clock.now().monotonic_ms;
-        match task.run(&self.storage, &self.live, replica, now_ms) {
+        let now = self.clock.now().instant();
+        match task.run(&self.storage, &self.live, replica, now) {
             Ok(Some(input)) => self.inbox.report(input),
             Ok(None) => {}
             Err(error) => self.fail(error),

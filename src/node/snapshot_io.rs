@@ -67,7 +67,7 @@ pub struct Options {
     /// Limit of the sending and of the receiving rate, in bytes per second; 0 for none.
     pub bytes_per_second: u64,
     /// The pin of a stored snapshot expires when it is not renewed for this long.
-    pub pin_age_ms_max: u64,
+    pub pin_age_max: Duration,
     /// Disk space that pulls and snapshots must leave free.
     pub disk_reserve_bytes: u64,
 }
@@ -101,7 +101,7 @@ impl Snapshots {
         let chosen = options.snapshots.clone();
         let policy = PinPolicy {
             keep: chosen.keep,
-            pin_idle_ms_max: chosen.pin_age_ms_max,
+            pin_idle_max: chosen.pin_age_max,
             ..PinPolicy::default()
         };
         let staging_options = StagingOptions {
@@ -388,7 +388,7 @@ fn build_in(
 
     let meta = snapshots
         .store
-        .save(directory, &manifest, shared.clock.now().monotonic_ms)
+        .save(directory, &manifest, shared.clock.now().instant())
         .map_err(|e| text(&e))?;
     slog::info!(shared.logger, "built a snapshot"; "snapshot" => %meta.id, "index" => meta.index,
         "bytes" => meta.bytes, "parts" => meta.parts);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use slog::{Discard, Logger, o};
 
 use crate::limits::{
-    CHUNK_BYTES_DEFAULT, DISK_RESERVE_BYTES_DEFAULT, PULL_NO_PROGRESS_MS, PULL_STREAMS_DEFAULT,
-    SOURCE_GRACE_MS,
+    CHUNK_BYTES_DEFAULT, DISK_RESERVE_BYTES_DEFAULT, PULL_STALL_TIMEOUT, PULL_STREAMS_DEFAULT,
+    SOURCE_GRACE,
 };
 use crate::store::PinPolicy;
 use crate::{ClusterId, Limiter, NodeId};
@@ -82,8 +82,8 @@ impl Config {
             reserve_bytes: DISK_RESERVE_BYTES_DEFAULT,
             chunk_bytes: CHUNK_BYTES_DEFAULT,
             streams: PULL_STREAMS_DEFAULT,
-            stall_timeout: Duration::from_millis(PULL_NO_PROGRESS_MS),
-            source_timeout: Duration::from_millis(SOURCE_GRACE_MS),
+            stall_timeout: PULL_STALL_TIMEOUT,
+            source_timeout: SOURCE_GRACE,
             logger: Logger::root(Discard, o!()),
         }
     }

@@ -1,5 +1,7 @@
 //! The bounds of everything that a peer can make this node allocate, and the defaults of settings.
 
+use std::time::Duration;
+
 pub(crate) const KIB: usize = 1 << 10;
 pub(crate) const MIB: usize = 1 << 20;
 pub(crate) const GIB: usize = 1 << 30;
@@ -13,7 +15,7 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 /// Maximum number of sources in one offer.
 pub const SOURCES_MAX: usize = 64;
 /// Lowest rate limit, bytes per second. Even then, each receiver gets data from its source well
-/// within `PULL_NO_PROGRESS_MS`.
+/// within `PULL_STALL_TIMEOUT`.
 pub const RATE_MIN: u64 = 16 * KIB as u64;
 /// Smallest size of a chunk, the unit of checksums and of resuming.
 pub const CHUNK_BYTES_MIN: u32 = MIB as u32;
@@ -31,13 +33,13 @@ pub const SNAPSHOT_REFERENCE_BYTES_MAX: usize = 4 * KIB;
 pub const PULL_STREAMS_DEFAULT: usize = 4;
 /// Maximum number of parallel streams of one pull.
 pub const PULL_STREAMS_MAX: usize = 16;
-/// The bitmap of staged chunks is persisted after this many bytes, or after `BITMAP_MS_INTERVAL`.
+/// The bitmap of staged chunks is persisted after this many bytes, or after `BITMAP_INTERVAL`.
 pub const BITMAP_BYTES_INTERVAL: u64 = 32 * MIB as u64;
 /// The bitmap of staged chunks is persisted after this time, or after `BITMAP_BYTES_INTERVAL`.
-pub const BITMAP_MS_INTERVAL: u64 = 1000;
+pub const BITMAP_INTERVAL: Duration = Duration::from_secs(1);
 /// If a source is unreachable for longer than this, the receiver pulls another offered snapshot, or
 /// requests another offer.
-pub const SOURCE_GRACE_MS: u64 = 60_000;
+pub const SOURCE_GRACE: Duration = Duration::from_secs(60);
 /// Maximum number of receivers that a source serves concurrently; more wait in a queue.
 pub const PULLS_SERVED_MAX: usize = 4;
 /// Maximum size of a snapshot, with its manifest, that travels inside its offer.
@@ -61,15 +63,15 @@ pub const SENDER_FRAMES_AHEAD_MAX: usize = 3;
 pub const REQUESTS_PER_RECEIVER_MAX: usize = PULL_STREAMS_MAX + 8;
 /// A connected source that sends nothing for longer than this is dialled again. There is no limit
 /// on the whole pull.
-pub const PULL_NO_PROGRESS_MS: u64 = 15_000;
+pub const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shortest pause before a source is dialled again.
-pub const PULL_BACKOFF_MS_MIN: u64 = 100;
+pub const PULL_BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Longest pause before a source is dialled again.
-pub const PULL_BACKOFF_MS_MAX: u64 = 5_000;
+pub const PULL_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Pause before an operation that found the disk full is retried.
-pub const DISK_RETRY_MS: u64 = 2_000;
+pub const DISK_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// A receiver removes the staged data of earlier pulls if no pull runs for this time.
-pub const STAGED_LEFTOVERS_MS: u64 = 10 * 60 * 1000;
+pub const LEFTOVERS_KEPT_FOR: Duration = Duration::from_mins(10);
 /// Maximum length of the record of a pull on disk.
 pub const PULL_RECORD_BYTES_MAX: usize = 16 * MIB;
 /// Default number of newest snapshots that a store keeps, besides the pinned snapshots.
@@ -77,7 +79,7 @@ pub const SNAPSHOTS_KEPT_DEFAULT: usize = 2;
 /// Default limit for the total size of the snapshots that are kept only because of pins.
 pub const PINNED_BYTES_DEFAULT: u64 = 64 * GIB as u64;
 /// A pin that was not renewed for this time is released.
-pub const PIN_IDLE_MS_MAX: u64 = 10 * 60 * 1000;
+pub const PIN_IDLE_MAX: Duration = Duration::from_mins(10);
 /// Bytes of a chunk that are sent or received in one piece.
 pub const PIECE_BYTES_MAX: usize = 256 * KIB;
 /// Smallest piece, under a low rate limit.
@@ -99,8 +101,10 @@ const _: () = assert!(PULL_STREAMS_DEFAULT <= PULL_STREAMS_MAX);
 const _: () = assert!(PULL_STREAMS_MAX < REQUESTS_PER_RECEIVER_MAX);
 const _: () = assert!(RUN_BYTES_MIN >= CHUNK_BYTES_MAX as u64 && RUN_BYTES_MIN <= RUN_BYTES_MAX);
 const _: () = assert!(SENDER_BUFFER_BYTES_MAX >= 2 * CHUNK_BYTES_MAX as u64);
-const _: () =
-    assert!(PIECE_BYTES_MIN * PULLS_SERVED_MAX as u64 * 1000 <= RATE_MIN * PULL_NO_PROGRESS_MS / 2);
+const _: () = assert!(
+    PIECE_BYTES_MIN * PULLS_SERVED_MAX as u64 * 1000
+        <= RATE_MIN * PULL_STALL_TIMEOUT.as_millis() as u64 / 2
+);
 const _: () = assert!(UNWRITTEN_BYTES_MAX >= 2 * CHUNK_BYTES_MAX as u64);
 // The queues hold at most one chunk per stream. A disconnect discards them, and the source sends
 // their bytes again.

@@ -5,10 +5,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use ratoon_model::kv::{Family, VERSION_BYTES};
-use ratoon_model::limits::{DISK_RETRY_MS, KIB, MIB, RAFT_MEMTABLE_BYTES_MAX};
+use ratoon_model::limits::{DISK_RETRY_PAUSE, KIB, MIB, RAFT_MEMTABLE_BYTES_MAX};
 use ratoon_model::storage::StorageError;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
@@ -173,7 +172,7 @@ impl Shared {
                         error!(self.inner.logger, "the disk is full: this node waits for space";
                             "attempted" => attempted, "error" => cause);
                     }
-                    std::thread::sleep(Duration::from_millis(DISK_RETRY_MS));
+                    std::thread::sleep(DISK_RETRY_PAUSE);
                 }
                 result => {
                     if is_waiting && result.is_ok() {

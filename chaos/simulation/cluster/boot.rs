@@ -275,8 +275,8 @@ impl Cluster {
         let options = receiver::ReceiverOptions {
             streams: settings.streams,
             rate_limit: RateLimit::new(settings.bytes_per_second),
-            grace_ms: settings.grace_ms,
-            leftovers_ms: settings.leftovers_ms,
+            grace: Duration::from_millis(settings.grace_ms),
+            leftovers_kept_for: Duration::from_millis(settings.leftovers_ms),
             unwritten_bytes_max: settings.unwritten_bytes_max,
             run_bytes_min: settings.run_bytes,
             run_bytes_max: settings.run_bytes,

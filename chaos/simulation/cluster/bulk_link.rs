@@ -450,8 +450,8 @@ impl Cluster {
             return Ok(());
         }
         let now = self.machine(receiver).now(self.now_us);
-        let reads = self.machine_mut(receiver).alive().bulk.receiver.reads_at_ms(now);
-        if reads.is_none_or(|at| at > now.monotonic_ms) {
+        let reads = self.machine_mut(receiver).alive().bulk.receiver.reads_at(now);
+        if reads.is_none_or(|at| at > now.instant()) {
             self.push(STALL_US / 10, Event::Link(name, LinkEvent::Pump(stream)));
             return Ok(());
         }

@@ -121,8 +121,8 @@ impl Cluster {
         }
         let now = self.machine(node).now(self.now_us);
         let bulk = &mut self.machine_mut(node).alive().bulk;
-        let due_ms = bulk.receiver.next_timer_ms(now);
-        if let Some(due_us) = due_ms.map(|due| due * 1000)
+        let due_at = bulk.receiver.next_timer(now);
+        if let Some(due_us) = due_at.map(|due| due.as_millis() * 1000)
             && bulk.timer_us.is_none_or(|planned| planned > due_us)
         {
             bulk.timer_us = Some(due_us);

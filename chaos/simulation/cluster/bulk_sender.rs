@@ -27,8 +27,8 @@ impl BulkSender {
 
 impl Cluster {
     pub(super) fn handle_sender(&mut self, node: NodeId, input: Input) -> Result<()> {
-        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
-        self.machine_mut(node).alive().source.sender.handle(now_ms, input);
+        let now = self.machine(node).now(self.now_us).instant();
+        self.machine_mut(node).alive().source.sender.handle(now, input);
         self.execute_sender_outputs(node)
     }
 
@@ -37,7 +37,7 @@ impl Cluster {
         let now = self.machine(node).now(self.now_us);
         let source = &mut self.machine_mut(node).alive().source;
         if source.timer_us.take_if(|at| *at <= now_us).is_some() {
-            source.sender.handle_timer(now.monotonic_ms);
+            source.sender.handle_timer(now.instant());
         }
         self.execute_sender_outputs(node)
     }
@@ -82,10 +82,10 @@ impl Cluster {
                 }
             }
         }
-        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
+        let now = self.machine(node).now(self.now_us).instant();
         let source = &mut self.machine_mut(node).alive().source;
-        let due_ms = source.sender.next_timer_ms(now_ms);
-        if let Some(due_us) = due_ms.map(|due| due * 1000)
+        let due_at = source.sender.next_timer(now);
+        if let Some(due_us) = due_at.map(|due| due.as_millis() * 1000)
             && source.timer_us.is_none_or(|planned| planned > due_us)
         {
             source.timer_us = Some(due_us);

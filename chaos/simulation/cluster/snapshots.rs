@@ -83,7 +83,7 @@ impl Cluster {
             created_unix_ms: now.unix_ms,
         };
         let (id, encoded) = encode_manifest(&manifest)?;
-        let stored = machine.disk.store.insert(&manifest, parts.clone(), now.monotonic_ms);
+        let stored = machine.disk.store.insert(&manifest, parts.clone(), now.instant());
         let offer = stored.ok().and_then(|stored| machine.alive().snapshots.offer(stored.id));
         machine.disk.forget_removed();
         let Some(offer) = offer else {

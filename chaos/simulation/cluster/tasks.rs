@@ -34,11 +34,11 @@ impl Cluster {
 
     pub(super) fn finish_task(&mut self, node: NodeId, task: &Task) -> Result<()> {
         self.maybe_break_disk(node, 1);
-        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
+        let now = self.machine(node).now(self.now_us).instant();
         let machine = self.machine_mut(node);
         let data = machine.disk.data.clone();
         let process = machine.alive();
-        let done = task.run(&data, &process.live, &process.snapshots, now_ms);
+        let done = task.run(&data, &process.live, &process.snapshots, now);
         if self.halts_by_disk(node)? {
             return Ok(());
         }

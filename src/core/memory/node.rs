@@ -26,7 +26,7 @@ use ratoon_model::storage::{
 };
 use ratoon_model::types::{
     Addresses, BackupTraffic, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index,
-    Keyring, Node, NodeId, Now, Payload, RegisteredClient, Release,
+    Instant, Keyring, Node, NodeId, Now, Payload, RegisteredClient, Release,
 };
 use ratoon_raft::{Answer, ClientRequest, Input, Route, normal_entry};
 use ratoon_snapshot::manifest::{Manifest, Part};
@@ -283,7 +283,11 @@ impl MemoryHost {
             parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
             created_unix_ms: self.now().unix_ms,
         };
-        let stored = self.snapshots.insert(&manifest, vec![content], self.elapsed_ms());
+        let stored = self.snapshots.insert(
+            &manifest,
+            vec![content],
+            Instant::from_millis(self.elapsed_ms()),
+        );
         stored.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         Ok(Answer::Snapshot(manifest.index))
     }

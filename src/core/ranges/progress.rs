@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ratoon_model::proto::internal::v1::{RangePullRecord, SourceView};
 use ratoon_model::proto::v1::Transfer;
-use ratoon_model::types::NodeId;
+use ratoon_model::types::{Instant, NodeId};
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::RateMeter;
 use slog::warn;
@@ -99,7 +99,7 @@ impl Progress {
 
     pub fn follow_download(&mut self, now_ms: u64) {
         let transfer = &mut self.transfer;
-        transfer.bytes_per_second = self.arrivals.bytes_per_second(now_ms);
+        transfer.bytes_per_second = self.arrivals.bytes_per_second(Instant::from_millis(now_ms));
         let left = transfer.total_bytes - transfer.done_bytes;
         transfer.eta_ms =
             left.saturating_mul(1_000).checked_div(transfer.bytes_per_second).unwrap_or(0);
@@ -133,7 +133,7 @@ impl Progress {
     pub fn note_arrival(&mut self, now_ms: u64, bytes: u64) {
         if bytes > 0 {
             self.transfer.received_bytes += bytes;
-            self.arrivals.add(now_ms, bytes);
+            self.arrivals.add(Instant::from_millis(now_ms), bytes);
             self.note_work(now_ms);
         }
     }
@@ -176,7 +176,8 @@ impl Progress {
     /// them.
     pub fn note_durable(&mut self, plan: &Plan, now_ms: u64) {
         let transfer = &mut self.transfer;
-        self.completions.add(now_ms, plan.done_bytes.saturating_sub(transfer.done_bytes));
+        self.completions
+            .add(Instant::from_millis(now_ms), plan.done_bytes.saturating_sub(transfer.done_bytes));
         transfer.done_bytes = transfer.done_bytes.max(plan.done_bytes);
         self.follow(plan, now_ms);
         let transfer = &mut self.transfer;
@@ -189,8 +190,8 @@ impl Progress {
     /// too, by the compression ratio so far.
     fn row_bytes_per_second(&self, now_ms: u64) -> u64 {
         let ratio = (self.fetched_bytes as f64 / self.used_bytes.max(1) as f64).max(1.0);
-        let arriving = self.arrivals.bytes_per_second(now_ms) as f64 * ratio;
-        self.completions.bytes_per_second(now_ms).max(arriving as u64)
+        let arriving = self.arrivals.bytes_per_second(Instant::from_millis(now_ms)) as f64 * ratio;
+        self.completions.bytes_per_second(Instant::from_millis(now_ms)).max(arriving as u64)
     }
 
     pub fn follow(&mut self, plan: &Plan, now_ms: u64) {

@@ -161,7 +161,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             }
             Output::Refilled => runtime.start(Task::EndRefill),
             Output::Pins(pins) => {
-                self.snapshots.set_pins(&pins, now.monotonic_ms);
+                self.snapshots.set_pins(&pins, now.instant());
                 runtime.start(Task::RetainSnapshots)
             }
             Output::Nodes(nodes) => self.take_nodes(nodes, runtime),

@@ -117,7 +117,7 @@ impl PackProgress {
                 self.counters.resumed_from = self.done_bytes;
             }
             self.counters.received += bytes;
-            self.rate.add(now.monotonic_ms, bytes);
+            self.rate.add(now.instant(), bytes);
             self.stall_reason.clear();
         }
     }
@@ -149,7 +149,7 @@ impl PackProgress {
                 transfer.finished_unix_ms = 0;
                 // Packs may have been deleted since they were fetched.
                 transfer.done_bytes += self.done_bytes.min(self.total_bytes);
-                transfer.bytes_per_second = self.rate.bytes_per_second(now.monotonic_ms);
+                transfer.bytes_per_second = self.rate.bytes_per_second(now.instant());
                 transfer.stall_reason.clone_from(&self.stall_reason);
             }
             Phase::Finished { unix_ms } if transfer.started_unix_ms <= unix_ms => {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use ratoon_model::manifest;
 use ratoon_model::proto::internal::v1::{EmbeddedSnapshot, Envelope};
 use ratoon_model::storage::{Generations, StateStorage, Storage, StorageError};
-use ratoon_model::types::{ClusterId, Index, NodeId, Pin, SnapshotId};
+use ratoon_model::types::{ClusterId, Index, Instant, NodeId, Pin, SnapshotId};
 use ratoon_raft::{Offer, SnapshotMeta};
 use ratoon_snapshot::store::{Retained, SnapshotStore, StoreError};
 use slog::{Logger, debug, info};
@@ -76,7 +76,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
 
     /// Applies the replicated pins to the store. Ignores pins of snapshots on other nodes. A receiver of key ranges
     /// names itself as the source, because only it has that snapshot.
-    pub fn set_pins(&self, pins: &[Pin], now_ms: u64) {
+    pub fn set_pins(&self, pins: &[Pin], now: Instant) {
         let mut wanted = BTreeMap::new();
         for pin in pins {
             if let Some((id, source)) = pin.snapshot
@@ -93,7 +93,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
             }
         }
         for (receiver, id) in wanted {
-            match self.store.pin(id, receiver.0, now_ms) {
+            match self.store.pin(id, receiver.0, now) {
                 Ok(()) => {
                     pinned.insert(receiver);
                 }
@@ -110,8 +110,8 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
     }
 
     /// Removes snapshots that are no longer needed. Call it only after the pins are known.
-    pub fn retain(&self, now_ms: u64) -> Retained {
-        self.store.retain(now_ms)
+    pub fn retain(&self, now: Instant) -> Retained {
+        self.store.retain(now)
     }
 
     /// Turns a pulled snapshot into the next generation, which is not live yet. Everything that can
@@ -224,7 +224,8 @@ mod tests {
                 parts: vec![Part { name, bytes, digest, chunk_crc32c }],
                 created_unix_ms: 1,
             };
-            let meta = store.insert(&manifest, vec![content.clone()], 1).unwrap();
+            let meta =
+                store.insert(&manifest, vec![content.clone()], Instant::from_millis(1)).unwrap();
             let mut frame = Envelope::default();
             assert_eq!(snapshots.embed(meta.id, &mut frame).is_ok(), is_small);
             let parts = frame.embedded.map(|embedded| embedded.parts);

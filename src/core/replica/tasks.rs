@@ -2,7 +2,7 @@
 
 use ratoon_model::log::{LogError, LogStore};
 use ratoon_model::storage::{Generations, Storage};
-use ratoon_model::types::{Index, SnapshotId};
+use ratoon_model::types::{Index, Instant, SnapshotId};
 use ratoon_raft::Input;
 use ratoon_snapshot::store::SnapshotStore;
 
@@ -40,7 +40,7 @@ impl Task {
         storage: &S,
         live: &Live<S::State>,
         snapshots: &Snapshots<S, T>,
-        now_ms: u64,
+        now: Instant,
     ) -> Result<Option<Input>, ReplicaError> {
         match *self {
             Task::Flush { beyond } => flush_beyond(live, beyond).map(Some),
@@ -58,7 +58,7 @@ impl Task {
                 Ok(None)
             }
             Task::RetainSnapshots => {
-                snapshots.retain(now_ms);
+                snapshots.retain(now);
                 Ok(None)
             }
         }

@@ -584,7 +584,7 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             keep: config.snapshot.keep,
             streams: config.snapshot.streams,
             bytes_per_second: config.bulk.bytes_per_second_max,
-            pin_age_ms_max: raft.pin_ms_max,
+            pin_age_max: Duration::from_millis(raft.pin_ms_max),
             disk_reserve_bytes: config.storage.disk_reserve_bytes,
         },
     })

@@ -13,6 +13,7 @@
 
 use bytes::{BufMut, Bytes};
 
+use crate::Instant;
 use crate::limits::KIB;
 use crate::proto::wire::WireError;
 
@@ -35,18 +36,19 @@ const CREDIT_US_MAX: i64 = 1_000_000;
 #[derive(Debug)]
 pub struct CompressionBudget {
     credit_us: i64,
-    updated_ms: u64,
+    updated_at: Instant,
 }
 
 impl CompressionBudget {
-    pub fn new(now_ms: u64) -> Self {
-        CompressionBudget { credit_us: CREDIT_US_MAX, updated_ms: now_ms }
+    pub fn new(now: Instant) -> Self {
+        CompressionBudget { credit_us: CREDIT_US_MAX, updated_at: now }
     }
 
-    pub fn has_time(&mut self, now_ms: u64) -> bool {
-        let earned_us = now_ms.saturating_sub(self.updated_ms).saturating_mul(1_000) / TIME_SHARE;
+    pub fn has_time(&mut self, now: Instant) -> bool {
+        let elapsed_us = u64::try_from((now - self.updated_at).as_micros()).unwrap_or(u64::MAX);
+        let earned_us = elapsed_us / TIME_SHARE;
         self.credit_us = self.credit_us.saturating_add_unsigned(earned_us).min(CREDIT_US_MAX);
-        self.updated_ms = self.updated_ms.max(now_ms);
+        self.updated_at = self.updated_at.max(now);
         self.credit_us > 0
     }
 
@@ -146,10 +148,10 @@ mod tests {
     #[test]
     fn a_slow_link_gets_every_chunk_compressed_and_a_fast_one_a_share() {
         let compressed_chunks = |link_ms_per_chunk: u64| {
-            let mut budget = CompressionBudget::new(0);
+            let mut budget = CompressionBudget::new(Instant::ZERO);
             let mut count = 0;
             for chunk in 0..10_000 {
-                if budget.has_time(chunk * link_ms_per_chunk) {
+                if budget.has_time(Instant::from_millis(chunk * link_ms_per_chunk)) {
                     budget.spend(4_000);
                     count += 1;
                 }

@@ -5,13 +5,15 @@
 //! and none can starve another. All users of a limit must read the same clock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::Instant;
 use crate::limits::{PIECE_BYTES_MAX, PIECE_BYTES_MIN};
 
 /// Burst size: an idle limit accumulates tokens for at most this time.
-const BURST_MS: i128 = 100;
+const BURST: Duration = Duration::from_millis(100);
 
 /// A token bucket. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -24,14 +26,14 @@ struct Bucket {
     /// The tokens, in thousandths of a byte, so that one millisecond adds `bytes_per_second`. A
     /// negative value is a debt, which lets pieces pass that are larger than the bucket.
     tokens: i128,
-    filled_at_ms: u64,
+    filled_at: Instant,
 }
 
 /// One user of a [`RateLimit`].
 #[derive(Debug)]
 pub struct Throttle {
     limit: RateLimit,
-    ready_ms: u64,
+    ready_at: Instant,
 }
 
 impl RateLimit {
@@ -46,8 +48,8 @@ impl RateLimit {
 
     /// Changes the rate, and drops the old debt: at a lower rate, that would take too long to
     /// repay.
-    pub fn set_rate(&self, now_ms: u64, bytes_per_second: u64) {
-        *self.bucket() = Bucket { bytes_per_second, tokens: 0, filled_at_ms: now_ms };
+    pub fn set_rate(&self, now: Instant, bytes_per_second: u64) {
+        *self.bucket() = Bucket { bytes_per_second, tokens: 0, filled_at: now };
     }
 
     /// A reasonable size for one piece: a quarter of a second's bytes, within limits.
@@ -59,7 +61,7 @@ impl RateLimit {
     }
 
     pub fn throttle(&self) -> Throttle {
-        Throttle { limit: self.clone(), ready_ms: 0 }
+        Throttle { limit: self.clone(), ready_at: Instant::ZERO }
     }
 
     fn bucket(&self) -> MutexGuard<'_, Bucket> {
@@ -70,38 +72,39 @@ impl RateLimit {
 impl Bucket {
     /// Takes tokens for these bytes, and returns the time at which the bucket will have covered
     /// them.
-    fn take(&mut self, now_ms: u64, bytes: u64) -> u64 {
+    fn take(&mut self, now: Instant, bytes: u64) -> Instant {
         let rate = i128::from(self.bytes_per_second);
         if rate == 0 {
-            return now_ms;
+            return now;
         }
-        let elapsed_ms = i128::from(now_ms.saturating_sub(self.filled_at_ms));
-        self.filled_at_ms = self.filled_at_ms.max(now_ms);
-        self.tokens = (self.tokens + rate * elapsed_ms).min(rate * BURST_MS);
+        let tokens_in = |time: Duration| rate * time.as_millis().cast_signed();
+        let earned = tokens_in(now - self.filled_at);
+        self.filled_at = self.filled_at.max(now);
+        self.tokens = (self.tokens + earned).min(tokens_in(BURST));
         self.tokens -= i128::from(bytes) * 1000;
         let debt = (-self.tokens).max(0);
-        now_ms.saturating_add(((debt + rate - 1) / rate) as u64)
+        now + Duration::from_millis(((debt + rate - 1) / rate) as u64)
     }
 }
 
 impl Throttle {
     /// Changes the limit for all its users.
-    pub(super) fn set_rate(&mut self, now_ms: u64, bytes_per_second: u64) {
-        self.limit.set_rate(now_ms, bytes_per_second);
-        self.ready_ms = now_ms;
+    pub(super) fn set_rate(&mut self, now: Instant, bytes_per_second: u64) {
+        self.limit.set_rate(now, bytes_per_second);
+        self.ready_at = now;
     }
 
     pub(super) fn piece_bytes(&self) -> u64 {
         self.limit.piece_bytes()
     }
 
-    pub fn take(&mut self, now_ms: u64, bytes: u64) {
-        self.ready_ms = self.limit.bucket().take(now_ms, bytes);
+    pub fn take(&mut self, now: Instant, bytes: u64) {
+        self.ready_at = self.limit.bucket().take(now, bytes);
     }
 
     /// When this user may move its next piece; None: now.
-    pub fn ready_at_ms(&self, now_ms: u64) -> Option<u64> {
-        (self.ready_ms > now_ms).then_some(self.ready_ms)
+    pub fn ready_at(&self, now: Instant) -> Option<Instant> {
+        (self.ready_at > now).then_some(self.ready_at)
     }
 }
 
@@ -113,10 +116,10 @@ mod tests {
     fn moved<const USERS: usize>(limit: &RateLimit, start_ms: u64) -> [u64; USERS] {
         let mut throttles = [(); USERS].map(|()| limit.throttle());
         let mut moved = [0; USERS];
-        for now_ms in start_ms..start_ms + 10_000 {
+        for now in (start_ms..start_ms + 10_000).map(Instant::from_millis) {
             for (throttle, moved) in throttles.iter_mut().zip(&mut moved) {
-                while throttle.ready_at_ms(now_ms).is_none() {
-                    throttle.take(now_ms, 50_000);
+                while throttle.ready_at(now).is_none() {
+                    throttle.take(now, 50_000);
                     *moved += 50_000;
                 }
             }
@@ -148,17 +151,17 @@ mod tests {
     #[test]
     fn a_new_rate_drops_the_old_debt() {
         let limit = RateLimit::new(1_000_000);
-        limit.throttle().take(0, 250_000);
-        limit.set_rate(0, 1_000);
+        limit.throttle().take(Instant::ZERO, 250_000);
+        limit.set_rate(Instant::ZERO, 1_000);
         let mut throttle = limit.throttle();
-        throttle.take(0, 100);
-        assert_eq!(throttle.ready_at_ms(0), Some(100));
+        throttle.take(Instant::ZERO, 100);
+        assert_eq!(throttle.ready_at(Instant::ZERO), Some(Instant::from_millis(100)));
     }
 
     #[test]
     fn no_limit_never_waits() {
         let mut throttle = RateLimit::new(0).throttle();
-        throttle.take(0, u64::MAX);
-        assert_eq!(throttle.ready_at_ms(0), None);
+        throttle.take(Instant::ZERO, u64::MAX);
+        assert_eq!(throttle.ready_at(Instant::ZERO), None);
     }
 }

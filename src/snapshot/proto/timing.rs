@@ -1,8 +1,11 @@
 //! Rate measurement, and jitter.
 //!
-//! Nothing here reads a clock: times are arguments, in monotonic milliseconds.
+//! Nothing here reads a clock: times are arguments.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::Instant;
 
 /// Pseudo-random numbers from a seed (SplitMix64). For jitter, never for secrets.
 #[derive(Clone, Debug)]
@@ -31,36 +34,37 @@ impl Random {
 
 /// Backoff with jitter: a random time from the upper half of this pause, so that receivers do not
 /// retry together.
-pub(super) fn jittered_ms(pause_ms: u64, random: &mut Random) -> u64 {
-    pause_ms / 2 + random.below(pause_ms.div_ceil(2) + 1)
+pub(super) fn jittered(pause: Duration, random: &mut Random) -> Duration {
+    let millis = pause.as_millis() as u64;
+    Duration::from_millis(millis / 2 + random.below(millis.div_ceil(2) + 1))
 }
 
 /// Average bytes per second over the last few seconds.
 #[derive(Clone, Debug, Default)]
 pub struct RateMeter {
     /// (start of a time slice, bytes in it), oldest first.
-    slices: VecDeque<(u64, u64)>,
+    slices: VecDeque<(Instant, u64)>,
 }
 
 impl RateMeter {
-    const SLICE_MS: u64 = 250;
-    const WINDOW_MS: u64 = 3_000;
+    const SLICE: Duration = Duration::from_millis(250);
+    const WINDOW: Duration = Duration::from_secs(3);
 
-    pub fn add(&mut self, now_ms: u64, bytes: u64) {
+    pub fn add(&mut self, now: Instant, bytes: u64) {
         match self.slices.back_mut() {
-            Some((start, sum)) if now_ms < *start + Self::SLICE_MS => *sum += bytes,
-            _ => self.slices.push_back((now_ms, bytes)),
+            Some((start, sum)) if now < *start + Self::SLICE => *sum += bytes,
+            _ => self.slices.push_back((now, bytes)),
         }
-        while self.slices.front().is_some_and(|(start, _)| start + Self::WINDOW_MS < now_ms) {
+        while self.slices.front().is_some_and(|(start, _)| *start + Self::WINDOW < now) {
             self.slices.pop_front();
         }
     }
 
-    pub fn bytes_per_second(&self, now_ms: u64) -> u64 {
-        let recent = || self.slices.iter().filter(|(start, _)| start + Self::WINDOW_MS >= now_ms);
+    pub fn bytes_per_second(&self, now: Instant) -> u64 {
+        let recent = || self.slices.iter().filter(|(start, _)| *start + Self::WINDOW >= now);
         let Some((first, _)) = recent().next() else { return 0 };
-        let span_ms = now_ms.saturating_sub(*first).max(Self::SLICE_MS);
-        recent().map(|(_, bytes)| bytes).sum::<u64>() * 1000 / span_ms
+        let span = (now - *first).max(Self::SLICE);
+        recent().map(|(_, bytes)| bytes).sum::<u64>() * 1000 / span.as_millis() as u64
     }
 }
 
@@ -71,7 +75,8 @@ mod tests {
     #[test]
     fn jitter_takes_up_to_half_of_a_pause() {
         let mut random = Random::new(1);
-        let pauses: Vec<u64> = (0..100).map(|_| jittered_ms(100, &mut random)).collect();
+        let pause = Duration::from_millis(100);
+        let pauses: Vec<_> = (0..100).map(|_| jittered(pause, &mut random).as_millis()).collect();
         assert!(pauses.iter().all(|pause| (50..=101).contains(pause)), "{pauses:?}");
         assert!(pauses.iter().any(|pause| *pause != pauses[0]));
     }
@@ -79,9 +84,9 @@ mod tests {
     #[test]
     fn the_rate_covers_only_the_last_seconds() {
         let mut meter = RateMeter::default();
-        (0..20).for_each(|slice| meter.add(slice * 100, 1_000));
-        let rate = meter.bytes_per_second(2_000);
+        (0..20).for_each(|slice| meter.add(Instant::from_millis(slice * 100), 1_000));
+        let rate = meter.bytes_per_second(Instant::from_millis(2_000));
         assert!((9_000..=11_000).contains(&rate), "{rate}");
-        assert_eq!(meter.bytes_per_second(10_000), 0);
+        assert_eq!(meter.bytes_per_second(Instant::from_millis(10_000)), 0);
     }
 }

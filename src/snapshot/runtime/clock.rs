@@ -2,18 +2,19 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tokio::time::Instant;
+use tokio::time;
 
+use crate::Instant;
 use crate::proto::Now;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    start: Instant,
+    start: time::Instant,
 }
 
 impl Clock {
     pub fn new() -> Self {
-        Clock { start: Instant::now() }
+        Clock { start: time::Instant::now() }
     }
 
     pub fn now(&self) -> Now {
@@ -25,9 +26,9 @@ impl Clock {
         }
     }
 
-    /// The instant at which the clock shows `monotonic_ms`, or slightly later.
-    pub fn instant(&self, monotonic_ms: u64) -> Instant {
+    /// The deadline for a timer that fires when the clock shows `due`, or slightly later.
+    pub fn deadline(&self, due: Instant) -> time::Instant {
         // Add a margin: if the timer fired slightly too early, nothing would be due yet.
-        self.start + Duration::from_millis(monotonic_ms) + Duration::from_micros(200)
+        self.start + (due - Instant::ZERO) + Duration::from_micros(200)
     }
 }

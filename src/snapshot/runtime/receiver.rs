@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use crate::proto::receiver::{DiskResult, Event, Input, Output, ReceiverOptions};
 use crate::proto::{Now, PullRequest, Receiver};
 use crate::store::{SnapshotStore, Staging};
 use crate::transport::{Connection, Connector};
-use crate::{NodeId, SnapshotSource, TransferStatus};
+use crate::{Instant, NodeId, SnapshotSource, TransferStatus};
 
 type Connected = (u64, io::Result<Arc<dyn Connection>>);
 
@@ -30,8 +31,8 @@ const COMMANDS_MAX: usize = 1_024;
 /// Queued events for the node. When the queue is full, progress events are dropped; all others
 /// wait.
 const EVENTS_MAX: usize = 256;
-/// How often the published status is updated, ms.
-const STATUS_MS: u64 = 100;
+/// How often the published status is updated.
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a receiver works with.
 pub struct ReceiverParts {
@@ -103,7 +104,7 @@ impl ReceiverHandle {
             events,
             unsent_events: VecDeque::new(),
             status: Arc::clone(&status),
-            status_due_ms: 0,
+            status_due_at: Instant::ZERO,
             is_status_old: false,
             logger,
         };
@@ -162,7 +163,7 @@ struct Driver {
     events: mpsc::Sender<Event>,
     unsent_events: VecDeque<Event>,
     status: Arc<Mutex<Option<TransferStatus>>>,
-    status_due_ms: u64,
+    status_due_at: Instant,
     /// The status may have changed since it was published.
     is_status_old: bool,
     logger: Logger,
@@ -190,22 +191,23 @@ impl Driver {
 
         loop {
             let now = self.clock.now();
-            let reads_at_ms = self.receiver.reads_at_ms(now);
-            let may_read = reads_at_ms.is_some_and(|at| at <= now.monotonic_ms);
+            let reads_at = self.receiver.reads_at(now);
+            let may_read = reads_at.is_some_and(|at| at <= now.instant());
             let timers = [
-                self.receiver.next_timer_ms(now),
-                if may_read { None } else { reads_at_ms },
-                self.is_status_old.then_some(self.status_due_ms),
+                self.receiver.next_timer(now),
+                if may_read { None } else { reads_at },
+                self.is_status_old.then_some(self.status_due_at),
             ];
-            let due_ms = timers.into_iter().flatten().min();
-            let wake = self.clock.instant(due_ms.unwrap_or(now.monotonic_ms + 60_000));
+            let due_at = timers.into_iter().flatten().min();
+            let wake =
+                self.clock.deadline(due_at.unwrap_or(now.instant() + Duration::from_secs(60)));
 
             select! {
                             biased;
                             command = queues.commands.recv() => match command {
                                 Some(input) => {
              // Publish the effect of the command immediately.
-             self.status_due_ms = 0;
+             self.status_due_at = Instant::ZERO;
              self.handle(input);
             }
                                 // The last handle was dropped: the node is shutting down.
@@ -279,9 +281,9 @@ impl Driver {
 
         // Publish at most once per interval, unless there are events. A change in between is
         // published when the interval ends, even if no other change follows.
-        self.is_status_old = !has_events && self.status_due_ms > now.monotonic_ms;
+        self.is_status_old = !has_events && self.status_due_at > now.instant();
         if !self.is_status_old {
-            self.status_due_ms = now.monotonic_ms + STATUS_MS;
+            self.status_due_at = now.instant() + STATUS_INTERVAL;
             let status = self.receiver.status(now);
             *self.status.lock() = status;
         }

@@ -5,7 +5,7 @@ use futures::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use crate::proto::{ByteRange, ChunkHeader, PullResponse, Sender};
 use crate::store::{PartReader, SnapshotStore, StoreError, StoredManifest, is_exhaustion};
 use crate::transport::framing::write_frame;
 use crate::transport::{Connection, SendStream};
-use crate::{Digest, SnapshotId};
+use crate::{Digest, Instant, SnapshotId};
 
 /// Maximum number of quarantined snapshots in the report to the node. When it is reached, a new
 /// snapshot replaces another, which the node has normally handled already.
@@ -67,7 +67,7 @@ impl SenderHandle {
         let (messages, message_queue) = mpsc::channel(QUEUE_MAX);
         let (report_quarantined, quarantined) = watch::channel(BTreeSet::new());
         let clock = limiter.clock();
-        let budget = Mutex::new(CompressionBudget::new(clock.now().monotonic_ms));
+        let budget = Mutex::new(CompressionBudget::new(clock.now().instant()));
         let driver = Driver {
             sender: Sender::new(options),
             clock,
@@ -192,9 +192,9 @@ impl Driver {
     async fn run(mut self, handles: watch::Sender<()>, mut messages: mpsc::Receiver<Message>) {
         let mut rates = self.limiter.changes();
         loop {
-            let now_ms = self.clock.now().monotonic_ms;
-            let due_ms = self.sender.next_timer_ms(now_ms).unwrap_or(u64::MAX);
-            let due_ms = due_ms.min(now_ms + 60_000);
+            let now = self.clock.now().instant();
+            let due_at = self.sender.next_timer(now).unwrap_or(Instant::MAX);
+            let due_at = due_at.min(now + Duration::from_secs(60));
             select! {
                 biased;
                 () = handles.closed() => return self.handle(Input::Shutdown),
@@ -205,8 +205,8 @@ impl Driver {
                     }
                     Message::Input(input) => self.handle(input),
                 },
-                () = sleep_until(self.clock.instant(due_ms)) => {
-                    self.sender.handle_timer(self.clock.now().monotonic_ms);
+                () = sleep_until(self.clock.deadline(due_at)) => {
+                    self.sender.handle_timer(self.clock.now().instant());
                     self.execute_outputs();
                 }
             }
@@ -230,7 +230,7 @@ impl Driver {
             }
             _ => {}
         }
-        self.sender.handle(self.clock.now().monotonic_ms, input);
+        self.sender.handle(self.clock.now().instant(), input);
         self.execute_outputs();
     }
 
@@ -503,10 +503,10 @@ struct Compressor {
 impl Compressor {
     /// Compresses a frame; `None` if compression does not pay, or the CPU budget is spent. Blocks.
     fn compress(&self, content: &[u8]) -> Option<Bytes> {
-        if !self.budget.lock().has_time(self.clock.now().monotonic_ms) {
+        if !self.budget.lock().has_time(self.clock.now().instant()) {
             return None;
         }
-        let began = Instant::now();
+        let began = std::time::Instant::now();
         let blocks = encode_blocks(content);
         self.budget.lock().spend(began.elapsed().as_micros() as u64);
         blocks

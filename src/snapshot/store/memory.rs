@@ -13,7 +13,7 @@ use super::{
     VerifyReport, compare, describe, newest_first,
 };
 use crate::manifest::{Manifest, encode_manifest};
-use crate::{Digest, Index, NodeId, SnapshotId};
+use crate::{Digest, Index, Instant, NodeId, SnapshotId};
 
 /// Keeps snapshots in memory: for a state that is in memory anyway, and for tests.
 #[derive(Default, Debug)]
@@ -45,7 +45,7 @@ impl MemorySnapshotStore {
         &self,
         manifest: &Manifest,
         parts: Vec<Bytes>,
-        now_ms: u64,
+        now: Instant,
     ) -> Result<SnapshotMeta, StoreError> {
         let (id, encoded) = encode_manifest(manifest)?;
         for (part, bytes) in manifest.parts.iter().zip(&parts) {
@@ -56,7 +56,7 @@ impl MemorySnapshotStore {
         assert_eq!(parts.len(), manifest.parts.len(), "one part for each in the manifest");
         let stored = StoredManifest { manifest: Arc::new(manifest.clone()), encoded };
         self.lock().stored.insert(id, (stored, parts));
-        self.retain(now_ms);
+        self.retain(now);
         self.metadata(id).ok_or(StoreError::Unknown(id))
     }
 
@@ -123,12 +123,12 @@ impl SnapshotStore for MemorySnapshotStore {
         })
     }
 
-    fn pin(&self, id: SnapshotId, receiver: NodeId, now_ms: u64) -> Result<(), StoreError> {
+    fn pin(&self, id: SnapshotId, receiver: NodeId, now: Instant) -> Result<(), StoreError> {
         let mut inner = self.lock();
         if !inner.stored.contains_key(&id) {
             return Err(StoreError::Unknown(id));
         }
-        inner.pins.pin(id, receiver, now_ms);
+        inner.pins.pin(id, receiver, now);
         Ok(())
     }
 
@@ -140,10 +140,10 @@ impl SnapshotStore for MemorySnapshotStore {
         self.lock().pins.log_starts_at(index);
     }
 
-    fn retain(&self, now_ms: u64) -> Retained {
+    fn retain(&self, now: Instant) -> Retained {
         let mut inner = self.lock();
         let stored = inner.newest_first();
-        let retained = inner.pins.retain(&self.policy, &stored, now_ms);
+        let retained = inner.pins.retain(&self.policy, &stored, now);
         for id in &retained.removed {
             inner.stored.remove(id);
             inner.pins.forget(*id);

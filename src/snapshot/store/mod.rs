@@ -20,7 +20,8 @@ use thiserror::Error;
 use crate::limits::EMBEDDED_BYTES_MAX;
 use crate::manifest::{Manifest, ManifestError, Part};
 use crate::{
-    Digest, EmbeddedSnapshot, Index, NodeId, SnapshotId, SnapshotReference, SnapshotSource, Term,
+    Digest, EmbeddedSnapshot, Index, Instant, NodeId, SnapshotId, SnapshotReference,
+    SnapshotSource, Term,
 };
 
 pub use digest_cache::{DigestCache, FileIdentity};
@@ -180,7 +181,7 @@ pub trait PartReader: Send + Sync {
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes>;
 }
 
-/// Stores finished snapshots. `now_ms` is the time of a monotonic clock, so that a change of the
+/// Stores finished snapshots. `now` is a reading of a monotonic clock, so that a change of the
 /// wall clock does not break the pins of active receivers.
 pub trait SnapshotStore: Send + Sync {
     /// All snapshots, newest first.
@@ -199,7 +200,7 @@ pub trait SnapshotStore: Send + Sync {
     fn find_part(&self, digest: Digest, bytes: u64) -> Option<PartSource>;
 
     /// Pins a snapshot for a receiver, in place of the receiver's previous pin, or renews the pin.
-    fn pin(&self, id: SnapshotId, receiver: NodeId, now_ms: u64) -> Result<(), StoreError>;
+    fn pin(&self, id: SnapshotId, receiver: NodeId, now: Instant) -> Result<(), StoreError>;
 
     /// Releases the pin of a receiver, if it has one.
     fn unpin(&self, receiver: NodeId);
@@ -209,7 +210,7 @@ pub trait SnapshotStore: Send + Sync {
     fn log_starts_at(&self, index: Index);
 
     /// Breaks pins that exceed their budgets, then removes old snapshots without a pin.
-    fn retain(&self, now_ms: u64) -> Retained;
+    fn retain(&self, now: Instant) -> Retained;
 
     /// Removes a snapshot, even if it is pinned.
     fn remove(&self, id: SnapshotId) -> Result<(), StoreError>;

@@ -4,9 +4,10 @@
 //! The stores on disk and in memory execute the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::limits::{PIN_IDLE_MS_MAX, PINNED_BYTES_DEFAULT, SNAPSHOTS_KEPT_DEFAULT};
-use crate::{Index, NodeId, SnapshotId};
+use crate::limits::{PIN_IDLE_MAX, PINNED_BYTES_DEFAULT, SNAPSHOTS_KEPT_DEFAULT};
+use crate::{Index, Instant, NodeId, SnapshotId};
 
 /// Which snapshots a store keeps. A *pin* keeps a snapshot for a receiver that is pulling it.
 #[derive(Clone, Debug)]
@@ -18,7 +19,7 @@ pub struct PinPolicy {
     /// broken.
     pub pinned_bytes_max: u64,
     /// A pin that was not renewed for this time is broken.
-    pub pin_idle_ms_max: u64,
+    pub pin_idle_max: Duration,
 }
 
 impl Default for PinPolicy {
@@ -26,7 +27,7 @@ impl Default for PinPolicy {
         PinPolicy {
             keep: SNAPSHOTS_KEPT_DEFAULT,
             pinned_bytes_max: PINNED_BYTES_DEFAULT,
-            pin_idle_ms_max: PIN_IDLE_MS_MAX,
+            pin_idle_max: PIN_IDLE_MAX,
         }
     }
 }
@@ -43,7 +44,7 @@ pub struct Retained {
 #[derive(Clone, Copy, Debug)]
 struct Pin {
     snapshot: SnapshotId,
-    renewed_ms: u64,
+    renewed_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -56,8 +57,8 @@ pub(super) struct Pins {
 }
 
 impl Pins {
-    pub fn pin(&mut self, snapshot: SnapshotId, receiver: NodeId, now_ms: u64) {
-        self.by_receiver.insert(receiver, Pin { snapshot, renewed_ms: now_ms });
+    pub fn pin(&mut self, snapshot: SnapshotId, receiver: NodeId, now: Instant) {
+        self.by_receiver.insert(receiver, Pin { snapshot, renewed_at: now });
     }
 
     pub fn log_starts_at(&mut self, index: Index) {
@@ -83,10 +84,10 @@ impl Pins {
         &mut self,
         policy: &PinPolicy,
         stored: &[(SnapshotId, Index, u64)],
-        now_ms: u64,
+        now: Instant,
     ) -> Retained {
         let mut broken = Vec::new();
-        let idle = |pin: &Pin| now_ms.saturating_sub(pin.renewed_ms) > policy.pin_idle_ms_max;
+        let idle = |pin: &Pin| now - pin.renewed_at > policy.pin_idle_max;
         self.by_receiver.retain(|receiver, pin| {
             let keeps = !idle(pin);
             if !keeps {
@@ -114,7 +115,7 @@ impl Pins {
                 .by_receiver
                 .iter()
                 .filter(|(_, pin)| only_pinned(&pin.snapshot))
-                .min_by_key(|(receiver, pin)| (pin.renewed_ms, **receiver))
+                .min_by_key(|(receiver, pin)| (pin.renewed_at, **receiver))
                 .map(|(receiver, pin)| (*receiver, pin.snapshot));
 
             match stalest {
@@ -146,13 +147,14 @@ mod tests {
 
     #[test]
     fn idle_pins_and_pins_over_the_budget_are_broken() {
-        let policy = PinPolicy { keep: 1, pinned_bytes_max: 150, pin_idle_ms_max: 1_000 };
+        let policy =
+            PinPolicy { keep: 1, pinned_bytes_max: 150, pin_idle_max: Duration::from_secs(1) };
         let stored = [(id(1), 1, 100), (id(2), 2, 100), (id(3), 3, 100), (id(4), 4, 100)];
         let mut pins = Pins::default();
-        pins.pin(id(1), 1, 0);
-        pins.pin(id(2), 2, 900);
-        pins.pin(id(3), 3, 950);
-        let retained = pins.retain(&policy, &stored, 1_001);
+        pins.pin(id(1), 1, Instant::ZERO);
+        pins.pin(id(2), 2, Instant::from_millis(900));
+        pins.pin(id(3), 3, Instant::from_millis(950));
+        let retained = pins.retain(&policy, &stored, Instant::from_millis(1_001));
         // Node 1 was idle for too long. Nodes 2 and 3 together exceed the budget, and 2 was renewed
         // earlier.
         assert_eq!(retained.broken, [(1, id(1)), (2, id(2))]);
@@ -162,13 +164,14 @@ mod tests {
 
     #[test]
     fn an_idle_pin_is_broken_even_within_the_budget() {
-        let policy = PinPolicy { keep: 1, pinned_bytes_max: u64::MAX, pin_idle_ms_max: 1_000 };
+        let policy =
+            PinPolicy { keep: 1, pinned_bytes_max: u64::MAX, pin_idle_max: Duration::from_secs(1) };
         let stored = [(id(1), 1, 100), (id(2), 2, 100), (id(3), 3, 100)];
         let mut pins = Pins::default();
-        pins.pin(id(1), 1, 0);
-        pins.pin(id(2), 2, 0);
-        pins.pin(id(2), 2, 500);
-        let retained = pins.retain(&policy, &stored, 1_001);
+        pins.pin(id(1), 1, Instant::ZERO);
+        pins.pin(id(2), 2, Instant::ZERO);
+        pins.pin(id(2), 2, Instant::from_millis(500));
+        let retained = pins.retain(&policy, &stored, Instant::from_millis(1_001));
         assert_eq!(retained.broken, [(1, id(1))]);
         assert_eq!(retained.removed, [id(1)]);
     }
@@ -178,21 +181,22 @@ mod tests {
         let policy = PinPolicy { keep: 3, ..PinPolicy::default() };
         let stored = [(id(1), 1, 9), (id(2), 2, 9), (id(3), 3, 9)];
         let mut pins = Pins::default();
-        pins.pin(id(1), 1, 0);
-        assert_eq!(pins.retain(&policy, &stored, 1).removed, []);
+        pins.pin(id(1), 1, Instant::ZERO);
+        assert_eq!(pins.retain(&policy, &stored, Instant::from_millis(1)).removed, []);
         pins.log_starts_at(3);
-        assert_eq!(pins.retain(&policy, &stored, 1).removed, [id(2)]);
+        assert_eq!(pins.retain(&policy, &stored, Instant::from_millis(1)).removed, [id(2)]);
         pins.unpin(1);
-        assert_eq!(pins.retain(&policy, &stored, 1).removed, [id(1), id(2)]);
+        assert_eq!(pins.retain(&policy, &stored, Instant::from_millis(1)).removed, [id(1), id(2)]);
     }
 
     #[test]
     fn the_newest_snapshots_need_no_pin_and_no_budget() {
-        let policy = PinPolicy { keep: 2, pinned_bytes_max: 0, pin_idle_ms_max: 1_000 };
+        let policy =
+            PinPolicy { keep: 2, pinned_bytes_max: 0, pin_idle_max: Duration::from_secs(1) };
         let mut pins = Pins::default();
-        pins.pin(id(3), 1, 0);
+        pins.pin(id(3), 1, Instant::ZERO);
         let stored = [(id(1), 1, 9), (id(2), 2, 9), (id(3), 3, 9)];
-        let retained = pins.retain(&policy, &stored, 1);
+        let retained = pins.retain(&policy, &stored, Instant::from_millis(1));
         assert_eq!(retained, Retained { removed: vec![id(1)], broken: vec![] });
     }
 }

@@ -86,8 +86,8 @@ impl Transfers {
         let seed = RandomState::new().hash_one(node);
         let options = ReceiverOptions {
             streams: config.streams,
-            grace_ms: config.source_timeout.as_millis() as u64,
-            no_progress_ms: config.stall_timeout.as_millis() as u64,
+            grace: config.source_timeout,
+            stall_timeout: config.stall_timeout,
             ..ReceiverOptions::new(node, config.cluster, seed)
         };
         let parts = ReceiverParts {
@@ -233,7 +233,7 @@ impl Transfers {
     }
 
     fn pin(&self, id: SnapshotId, receiver: NodeId) -> Result<(), StoreError> {
-        self.store().pin(id, receiver, self.0.clock.now().monotonic_ms)
+        self.store().pin(id, receiver, self.0.clock.now().instant())
     }
 }
 

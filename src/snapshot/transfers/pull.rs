@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, interval_at, sleep};
 
 use super::Transfers;
-use crate::limits::DISK_RETRY_MS;
+use crate::limits::DISK_RETRY_PAUSE;
 use crate::proto::receiver::{Event, Input, check_offer};
 use crate::runtime::{Clock, ReceiverHandle};
 use crate::{
@@ -195,7 +195,7 @@ impl Finisher {
             let store = self.store.clone();
             match spawn_blocking(move || store.adopt(id)).await {
                 Ok(Err(error)) if error.is_disk_full() => {
-                    sleep(Duration::from_millis(DISK_RETRY_MS)).await;
+                    sleep(DISK_RETRY_PAUSE).await;
                 }
                 Ok(adopted) => break adopted.map_err(|error| error.to_string()),
                 Err(error) => break Err(error.to_string()),
@@ -211,8 +211,8 @@ impl Finisher {
 
     async fn retain(&self) {
         let store = self.store.clone();
-        let now_ms = self.clock.now().monotonic_ms;
+        let now = self.clock.now().instant();
         // The store logs its failures, and the next call retries.
-        let _ = spawn_blocking(move || store.retain(now_ms)).await;
+        let _ = spawn_blocking(move || store.retain(now)).await;
     }
 }

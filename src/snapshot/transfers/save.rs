@@ -69,7 +69,7 @@ impl Transfers {
         let store = self.store();
         let manifest = build_manifest(directory, list_files(directory)?, options, store.digests())?;
         let snapshot = store.add_built(directory, &manifest)?;
-        store.retain(now.monotonic_ms);
+        store.retain(now.instant());
         Ok(snapshot)
     }
 

@@ -1,13 +1,12 @@
 //! The first bytes of a connection, with which a receiver says who it is.
 
 use std::io;
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
 use crate::NodeId;
-use crate::limits::PULL_NO_PROGRESS_MS;
+use crate::limits::PULL_STALL_TIMEOUT;
 
 /// The first bytes of a greeting. The last of them is the version of the protocol.
 const MAGIC: &[u8; 8] = b"ratsnap1";
@@ -27,5 +26,5 @@ pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<NodeId> {
 
 /// Reads a greeting with a timeout, because a peer that stays silent must not keep its connection.
 pub async fn in_time(reading: impl Future<Output = io::Result<NodeId>>) -> io::Result<NodeId> {
-    timeout(Duration::from_millis(PULL_NO_PROGRESS_MS), reading).await?
+    timeout(PULL_STALL_TIMEOUT, reading).await?
 }

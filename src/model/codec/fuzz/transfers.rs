@@ -10,7 +10,6 @@ use crate::codec::bulk::{BulkRequest, decode_bulk_request};
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::types::Now;
 use ratoon_fuzz::{Target, Verdict};
-use ratoon_snapshot::SnapshotOffer;
 use ratoon_snapshot::proto::record::{decode_pull_record, encode_pull_record};
 use ratoon_snapshot::proto::sample::{CLUSTER, Content};
 use ratoon_snapshot::proto::wire::{
@@ -20,6 +19,7 @@ use ratoon_snapshot::proto::wire::{
 use ratoon_snapshot::proto::{
     ByteRange, ChunkHeader, ChunkSet, PullRecord, PullRequest, PullResponse, receiver, sender,
 };
+use ratoon_snapshot::{Instant, SnapshotOffer};
 
 const CHUNK: usize = CHUNK_BYTES_MIN as usize;
 /// The step limit. A state machine that still has outputs after this many steps is in an endless
@@ -83,7 +83,7 @@ fn serve(machine: &mut sender::Sender, content: &Content) {
                 frames[0] -= bytes;
                 if frames[0] == 0 {
                     frames.pop_front();
-                    machine.handle(0, Input::FrameSent { stream });
+                    machine.handle(Instant::ZERO, Input::FrameSent { stream });
                 }
                 let Some(bytes) = frames.front().copied() else { continue };
                 Input::PieceReady { stream, bytes }
@@ -98,7 +98,7 @@ fn serve(machine: &mut sender::Sender, content: &Content) {
             | Output::Release { .. }
             | Output::Quarantined { .. } => continue,
         };
-        machine.handle(0, input);
+        machine.handle(Instant::ZERO, input);
     }
     panic!("the source is in an endless loop");
 }
@@ -130,7 +130,7 @@ fn requests_to_a_source() {
     ];
     Target::new("source", examples).run(|input| {
         let mut machine = sender::Sender::new(sender::SenderOptions::default());
-        machine.handle(0, sender::Input::Connected { connection: 1, receiver: 9 });
+        machine.handle(Instant::ZERO, sender::Input::Connected { connection: 1, receiver: 9 });
         let mut verdict = Verdict::Refused;
         for (stream, frame) in (1..).zip(parse_frames(input).into_iter().take(32)) {
             let request = match decode_bulk_request(frame) {
@@ -139,7 +139,8 @@ fn requests_to_a_source() {
                 Err(error) => Err(error.to_string()),
             };
             verdict = verdict.or(Verdict::of(&request));
-            machine.handle(0, sender::Input::Request { connection: 1, stream, request });
+            machine
+                .handle(Instant::ZERO, sender::Input::Request { connection: 1, stream, request });
             serve(&mut machine, &content);
         }
         verdict
@@ -329,7 +330,7 @@ fn records_and_answers_at_a_receiver() {
         puller.run();
         // Reading the status and the timer must not panic.
         puller.machine.status(Puller::now());
-        puller.machine.next_timer_ms(Puller::now());
+        puller.machine.next_timer(Puller::now());
         match found.is_ok() || first.is_empty() {
             true => Verdict::Accepted,
             false => Verdict::Refused,

@@ -62,7 +62,7 @@ impl Source {
             created_unix_ms: 1,
         };
         let manifest = build_manifest(&directory, options, store.digests()).unwrap();
-        let id = store.save(&directory, &manifest, 0).unwrap().id;
+        let id = store.save(&directory, &manifest, ratoon_snapshot::Instant::ZERO).unwrap().id;
         Source { _root: root, node, id, content }
     }
 
@@ -100,7 +100,7 @@ fn start_sink(founder: &Identity, root: &Path) -> Sink {
     let staging = Staging::open(&incoming, options, logger()).unwrap();
     let node = TestNode::start(founder, 9, &root.join("snapshots"));
     let mut options = manifest::receiver_options(NodeId(9), CLUSTER, 1);
-    options.disk_retry_ms = 50;
+    options.disk_retry_pause = Duration::from_millis(50);
     let live = root.join("live");
     let parts = ReceiverParts {
         connector: node.transport.clone(),

@@ -11,9 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::limits::{BITMAP_BYTES_INTERVAL, BITMAP_MS_INTERVAL, PIECE_BYTES_MAX};
+use crate::limits::{BITMAP_BYTES_INTERVAL, BITMAP_INTERVAL, PIECE_BYTES_MAX};
 use crate::proto::{ByteRange, Now, PullRecord};
-use crate::{FailureKind, TransferState};
+use crate::{FailureKind, Instant, TransferState};
 
 use super::chunk_tracker::{ChunkOutcome, ChunkTracker};
 use super::machine::Context;
@@ -33,11 +33,11 @@ pub(super) struct DiskWork {
     /// Operations that found the disk full.
     full: BTreeSet<u64>,
     full_reason: String,
-    retry_due_ms: u64,
+    retry_due_at: Instant,
     /// The pull record in the staging directory; None once the pull is planned.
     record: Option<Box<PullRecord>>,
     pub(super) next_inspect: u32,
-    persist_due_ms: Option<u64>,
+    persist_due_at: Option<Instant>,
     /// Whether a counter has changed that must survive a crash.
     pub(super) persist_soon: bool,
 }
@@ -91,15 +91,15 @@ impl DiskWork {
         self.is_full().then_some(self.full_reason.as_str())
     }
 
-    pub(super) fn next_timer_ms(&self) -> Option<u64> {
-        let persist = if self.is_busy_with(Purpose::Persist) { None } else { self.persist_due_ms };
-        let retry = self.is_full().then_some(self.retry_due_ms);
+    pub(super) fn next_timer(&self) -> Option<Instant> {
+        let persist = if self.is_busy_with(Purpose::Persist) { None } else { self.persist_due_at };
+        let retry = self.is_full().then_some(self.retry_due_at);
         persist.into_iter().chain(retry).min()
     }
 
     pub(super) fn retry_full(&mut self, context: &mut Context, now: Now) {
-        if self.is_full() && self.retry_due_ms <= now.monotonic_ms {
-            self.retry_due_ms = now.monotonic_ms + context.options.disk_retry_ms;
+        if self.is_full() && self.retry_due_at <= now.instant() {
+            self.retry_due_at = now.instant() + context.options.disk_retry_pause;
             let retries = self.full.iter().map(|ticket| Output::RetryDisk { ticket: *ticket });
             context.outputs.extend(retries);
         }
@@ -118,7 +118,7 @@ impl Pull {
         if let DiskResult::Full { reason } = result {
             self.disk.full.insert(ticket);
             self.disk.full_reason = reason;
-            self.disk.retry_due_ms = now.monotonic_ms + context.options.disk_retry_ms;
+            self.disk.retry_due_at = now.instant() + context.options.disk_retry_pause;
             return Ok(());
         }
 
@@ -140,7 +140,7 @@ impl Pull {
                 self.end_planning_if_inspected(context);
             }
             (Purpose::Inspect(part), DiskResult::Inspected(finding)) => {
-                self.source.last_progress_ms = now.monotonic_ms;
+                self.source.last_progress_at = now.instant();
                 self.handle_inspected(context, part, finding);
             }
             (Purpose::CheckSpace, DiskResult::Done) => self.begin_pulling(context),
@@ -338,9 +338,9 @@ impl Pull {
         if !is_dirty && !disk.persist_soon {
             return;
         }
-        let due_ms = *disk.persist_due_ms.get_or_insert(now.monotonic_ms + BITMAP_MS_INTERVAL);
+        let due_at = *disk.persist_due_at.get_or_insert(now.instant() + BITMAP_INTERVAL);
         let is_due =
-            disk.persist_soon || due_ms <= now.monotonic_ms || dirty_bytes >= BITMAP_BYTES_INTERVAL;
+            disk.persist_soon || due_at <= now.instant() || dirty_bytes >= BITMAP_BYTES_INTERVAL;
         if is_due && !disk.is_busy_with(Purpose::Persist) && !disk.is_busy_with(Purpose::Finish) {
             self.persist(context, Purpose::Persist);
         }
@@ -348,7 +348,7 @@ impl Pull {
 
     /// Syncs all writes since the last pull record, and then replaces that record.
     pub(super) fn persist(&mut self, context: &mut Context, purpose: Purpose) {
-        self.disk.persist_due_ms = None;
+        self.disk.persist_due_at = None;
         self.disk.persist_soon = false;
         let record = Box::new(self.record());
         let snapshot = record.reference.id;

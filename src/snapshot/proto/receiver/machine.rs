@@ -7,7 +7,7 @@ use crate::manifest::{Manifest, ManifestError, decode_manifest};
 use crate::proto::timing::Random;
 use crate::proto::{Now, PullCounters, PullRequest, Throttle};
 use crate::{
-    ClusterId, FailureKind, SnapshotId, SnapshotOffer, SnapshotReference, TransferState,
+    ClusterId, FailureKind, Instant, SnapshotId, SnapshotOffer, SnapshotReference, TransferState,
     TransferStatus,
 };
 
@@ -25,7 +25,7 @@ pub struct Receiver {
     /// Status of the last pull before this boot.
     last: Option<TransferStatus>,
     /// Start of the time without a pull, if earlier pulls may have left staged data.
-    leftovers_since_ms: Option<u64>,
+    leftovers_since: Option<Instant>,
 }
 
 /// State that all pulls share.
@@ -92,7 +92,7 @@ impl Receiver {
             last_id: 0,
             options,
         };
-        Receiver { context, pull: None, last, leftovers_since_ms: Some(now.monotonic_ms) }
+        Receiver { context, pull: None, last, leftovers_since: Some(now.instant()) }
     }
 
     /// Returns the next output. After every input and timer, call this until it returns `None`.
@@ -105,7 +105,7 @@ impl Receiver {
             Input::Offer(offer) => self.handle_offer(now, offer, Pull::has_nothing_to_lose),
             Input::Demand(offer) => self.handle_offer(now, offer, |pull, _| !pull.has_all_bytes()),
             Input::Resume(staged) => self.resume(now, *staged),
-            Input::Limit(rate) => self.context.throttle.set_rate(now.monotonic_ms, rate),
+            Input::Limit(rate) => self.context.throttle.set_rate(now.instant(), rate),
             Input::Pause(paused) => self.context.paused = paused,
             Input::Cancel => self.cancel(now),
             Input::GiveWay => self.give_way(now),
@@ -124,10 +124,12 @@ impl Receiver {
     }
 
     /// When to call `handle_timer`, by the monotonic clock.
-    pub fn next_timer_ms(&self, now: Now) -> Option<u64> {
+    pub fn next_timer(&self, now: Now) -> Option<Instant> {
         match self.active() {
-            Some(pull) => pull.next_timer_ms(&self.context, now),
-            None => self.leftovers_since_ms.map(|since| since + self.context.options.leftovers_ms),
+            Some(pull) => pull.next_timer(&self.context, now),
+            None => {
+                self.leftovers_since.map(|since| since + self.context.options.leftovers_kept_for)
+            }
         }
     }
 
@@ -142,9 +144,9 @@ impl Receiver {
     /// Removes staged data that belongs to no pull, once it is old enough. It is kept for a while,
     /// because the next offer may share parts.
     fn remove_leftovers(&mut self, now: Now) {
-        let leftovers_ms = self.context.options.leftovers_ms;
-        let is_due = |since: &mut u64| *since + leftovers_ms <= now.monotonic_ms;
-        if self.leftovers_since_ms.take_if(is_due).is_some() {
+        let leftovers_kept_for = self.context.options.leftovers_kept_for;
+        let is_due = |since: &mut Instant| *since + leftovers_kept_for <= now.instant();
+        if self.leftovers_since.take_if(is_due).is_some() {
             let ticket = self.context.next_id();
             let operation = DiskOperation::RemoveOthers { keep: None };
             self.context.outputs.push_back(Output::Disk { ticket, operation });
@@ -154,10 +156,10 @@ impl Receiver {
     /// When to read from the streams. A time that is not in the future means now. None means that
     /// nothing may be read before the next input. Reading too early is safe, but exceeds the rate
     /// and memory limits.
-    pub fn reads_at_ms(&self, now: Now) -> Option<u64> {
+    pub fn reads_at(&self, now: Now) -> Option<Instant> {
         match self.active() {
-            Some(pull) => pull.reads_at_ms(&self.context, now),
-            None => Some(now.monotonic_ms),
+            Some(pull) => pull.reads_at(&self.context, now),
+            None => Some(now.instant()),
         }
     }
 
@@ -287,7 +289,7 @@ impl Receiver {
         let ticket = self.context.next_id();
         let operation = DiskOperation::SaveStatus(Box::new(status));
         self.context.outputs.push_back(Output::Disk { ticket, operation });
-        self.leftovers_since_ms = Some(now.monotonic_ms);
+        self.leftovers_since = Some(now.instant());
     }
 
     fn active(&self) -> Option<&Pull> {

@@ -17,13 +17,13 @@ mod table;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::limits::{
-    DISK_RETRY_MS, PULL_BACKOFF_MS_MAX, PULL_BACKOFF_MS_MIN, PULL_NO_PROGRESS_MS,
-    PULL_STREAMS_DEFAULT, RUN_BYTES_MAX, RUN_BYTES_MIN, SOURCE_GRACE_MS, STAGED_LEFTOVERS_MS,
-    UNWRITTEN_BYTES_MAX,
+    DISK_RETRY_PAUSE, LEFTOVERS_KEPT_FOR, PULL_BACKOFF_MAX, PULL_BACKOFF_MIN, PULL_STALL_TIMEOUT,
+    PULL_STREAMS_DEFAULT, RUN_BYTES_MAX, RUN_BYTES_MIN, SOURCE_GRACE, UNWRITTEN_BYTES_MAX,
 };
 use crate::manifest::{Manifest, ManifestError};
 use crate::proto::{
@@ -51,15 +51,15 @@ pub struct ReceiverOptions {
     pub rate_limit: RateLimit,
     /// If the source is unreachable for longer than this, the receiver pulls another offered
     /// snapshot, or requests another offer.
-    pub grace_ms: u64,
+    pub grace: Duration,
     /// A connection without progress for longer than this is replaced.
-    pub no_progress_ms: u64,
-    pub backoff_ms_min: u64,
-    pub backoff_ms_max: u64,
+    pub stall_timeout: Duration,
+    pub backoff_min: Duration,
+    pub backoff_max: Duration,
     /// Pause before an operation that found the disk full is retried.
-    pub disk_retry_ms: u64,
+    pub disk_retry_pause: Duration,
     /// Staged data without a pull is removed after this time.
-    pub leftovers_ms: u64,
+    pub leftovers_kept_for: Duration,
     /// Received bytes that may wait for the disk.
     pub unwritten_bytes_max: u64,
     /// Minimum bytes per request, unless fewer are missing.
@@ -78,12 +78,12 @@ impl ReceiverOptions {
             cluster,
             streams: PULL_STREAMS_DEFAULT,
             rate_limit: RateLimit::default(),
-            grace_ms: SOURCE_GRACE_MS,
-            no_progress_ms: PULL_NO_PROGRESS_MS,
-            backoff_ms_min: PULL_BACKOFF_MS_MIN,
-            backoff_ms_max: PULL_BACKOFF_MS_MAX,
-            disk_retry_ms: DISK_RETRY_MS,
-            leftovers_ms: STAGED_LEFTOVERS_MS,
+            grace: SOURCE_GRACE,
+            stall_timeout: PULL_STALL_TIMEOUT,
+            backoff_min: PULL_BACKOFF_MIN,
+            backoff_max: PULL_BACKOFF_MAX,
+            disk_retry_pause: DISK_RETRY_PAUSE,
+            leftovers_kept_for: LEFTOVERS_KEPT_FOR,
             unwritten_bytes_max: UNWRITTEN_BYTES_MAX,
             run_bytes_min: RUN_BYTES_MIN,
             run_bytes_max: RUN_BYTES_MAX,

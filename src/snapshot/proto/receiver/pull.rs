@@ -1,6 +1,7 @@
 //! A single pull: state, counters and status.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -8,8 +9,8 @@ use crate::manifest::Manifest;
 use crate::proto::timing::RateMeter;
 use crate::proto::{Now, PullCounters};
 use crate::{
-    EmbeddedSnapshot, FailureKind, NodeId, SnapshotOffer, SnapshotReference, TransferState,
-    TransferStatus,
+    EmbeddedSnapshot, FailureKind, Instant, NodeId, SnapshotOffer, SnapshotReference,
+    TransferState, TransferStatus,
 };
 
 use super::chunk_tracker::ChunkTracker;
@@ -19,8 +20,8 @@ use super::requests::Requests;
 use super::source::{Connection, SourceLink};
 use super::{DiskOperation, Event, Input, may_follow};
 
-/// Interval of progress reports to the node, ms.
-const PROGRESS_MS: u64 = 1_000;
+/// Interval of progress reports to the node.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Pull {
@@ -42,7 +43,7 @@ pub(super) struct Progress {
     pub(super) counters: PullCounters,
     pub(super) rate: RateMeter,
     pub(super) finished_unix_ms: u64,
-    report_due_ms: u64,
+    report_due_at: Instant,
     /// Bytes received and parts inspected at the last report.
     reported: (u64, u32),
 }
@@ -71,7 +72,7 @@ impl Pull {
                 counters,
                 rate: RateMeter::default(),
                 finished_unix_ms: 0,
-                report_due_ms: now.monotonic_ms + PROGRESS_MS,
+                report_due_at: now.instant() + PROGRESS_INTERVAL,
                 reported: (0, 0),
             },
         }
@@ -207,11 +208,11 @@ impl Pull {
 
     // ---- Time.
 
-    pub(super) fn next_timer_ms(&self, context: &Context, now: Now) -> Option<u64> {
+    pub(super) fn next_timer(&self, context: &Context, now: Now) -> Option<Instant> {
         let timers = [
-            Some(self.progress.report_due_ms),
-            self.disk.next_timer_ms(),
-            self.source_timer_ms(context, now),
+            Some(self.progress.report_due_at),
+            self.disk.next_timer(),
+            self.source_timer(context, now),
         ];
         timers.into_iter().flatten().min()
     }
@@ -219,8 +220,8 @@ impl Pull {
     pub(super) fn handle_timer(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         self.disk.retry_full(context, now);
         self.handle_source_timer(context, now)?;
-        if self.progress.report_due_ms <= now.monotonic_ms {
-            self.progress.report_due_ms = now.monotonic_ms + PROGRESS_MS;
+        if self.progress.report_due_at <= now.instant() {
+            self.progress.report_due_at = now.instant() + PROGRESS_INTERVAL;
             if self.is_alive(context, now) {
                 context.emit(Event::Progress(Box::new(self.status(context, now))));
             }
@@ -235,17 +236,17 @@ impl Pull {
         let done = (self.progress.counters.received, self.disk.next_inspect);
         let has_moved = std::mem::replace(&mut self.progress.reported, done) != done;
         // At a low rate limit, the next read may be far in the future.
-        let waits_for_rate = context.throttle.ready_at_ms(now.monotonic_ms).is_some();
+        let waits_for_rate = context.throttle.ready_at(now.instant()).is_some();
         has_moved || self.has_all_bytes() || self.source.queued_ahead.is_some() || waits_for_rate
     }
 
-    /// See `Receiver::reads_at_ms`.
-    pub(super) fn reads_at_ms(&self, context: &Context, now: Now) -> Option<u64> {
+    /// See `Receiver::reads_at`.
+    pub(super) fn reads_at(&self, context: &Context, now: Now) -> Option<Instant> {
         let unwritten = self.tracker.as_ref().map_or(0, ChunkTracker::unwritten_bytes);
         if context.paused || self.disk.is_full() || unwritten >= self.unwritten_max(context) {
             return None;
         }
-        Some(context.throttle.ready_at_ms(now.monotonic_ms).unwrap_or(now.monotonic_ms))
+        Some(context.throttle.ready_at(now.instant()).unwrap_or(now.instant()))
     }
 
     /// Maximum of received bytes that wait for the disk: up to half a chunk per stream. The queue
@@ -274,7 +275,7 @@ impl Pull {
             state: self.state.clone(),
             total_bytes: reference.total_bytes,
             done_bytes: if is_whole { reference.total_bytes } else { self.staged_bytes() },
-            bytes_per_second: self.progress.rate.bytes_per_second(now.monotonic_ms),
+            bytes_per_second: self.progress.rate.bytes_per_second(now.instant()),
             resumed_from_bytes: counters.resumed_from,
             resumes: counters.resumes,
             resent_bytes: counters.resent,
@@ -311,11 +312,11 @@ impl Pull {
                     format!("waiting for source {node}, which serves {ahead} other receivers first")
                 }
                 None => {
-                    let silent_ms = now.monotonic_ms.saturating_sub(self.source.last_progress_ms);
-                    if silent_ms < 2_000 {
+                    let silence = now.instant() - self.source.last_progress_at;
+                    if silence < Duration::from_secs(2) {
                         return String::new();
                     }
-                    format!("no data from source {node} for {} s", silent_ms / 1000)
+                    format!("no data from source {node} for {} s", silence.as_secs())
                 }
             },
             _ if error.is_empty() => format!("connecting to source {node}"),
@@ -377,7 +378,7 @@ impl Pull {
         let has_begun =
             !matches!(self.state, TransferState::Offered | TransferState::FetchingManifest);
         let is_stuck = matches!(self.source.connection, Connection::Unavailable)
-            || (self.source.gone_since_ms.is_some() && !has_begun)
+            || (self.source.gone_since.is_some() && !has_begun)
             || (waits && self.staged_bytes() == 0);
         is_stuck && !self.has_all_bytes()
     }

@@ -6,9 +6,11 @@
 //! corrupt snapshot from a faulty network path.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::Instant;
 use crate::proto::{ByteRange, ChunkHeader, Now, PullRequest, RefusalReason};
 
 use super::chunk_tracker::ChunkOutcome;
@@ -27,8 +29,8 @@ const WRONG_MANIFESTS_MAX: u8 = 2;
 /// After this many requests have broken without any data in between, the receiver replaces the
 /// connection.
 const BROKEN_REQUESTS_MAX: u8 = 8;
-/// Backoff of all requests after one has failed on an open connection, ms.
-const PAUSE_MS: u64 = 200;
+/// Backoff of all requests after one has failed on an open connection.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Open requests on the current connection.
 #[derive(Debug, Default)]
@@ -37,7 +39,7 @@ pub(super) struct Requests {
     ranges: Vec<RangeRequest>,
     /// Requests to check a part, with the part and the wrong chunk.
     checks: BTreeMap<u64, (u32, u32)>,
-    paused_until_ms: u64,
+    paused_until: Instant,
 }
 
 #[derive(Debug)]
@@ -63,8 +65,8 @@ impl Requests {
         self.manifest.is_none() && self.ranges.is_empty() && self.checks.is_empty()
     }
 
-    pub(super) fn paused_until_ms(&self) -> u64 {
-        self.paused_until_ms
+    pub(super) fn paused_until(&self) -> Instant {
+        self.paused_until
     }
 
     fn contains(&self, request: u64) -> bool {
@@ -173,7 +175,7 @@ impl Pull {
         } else {
             requests.manifest = None;
         }
-        self.requests.paused_until_ms = now.monotonic_ms + PAUSE_MS;
+        self.requests.paused_until = now.instant() + PAUSE;
         self.source.complaints.broken_requests += 1;
         if self.source.complaints.broken_requests < BROKEN_REQUESTS_MAX {
             self.source.last_error = reason;
@@ -258,7 +260,7 @@ impl Pull {
                 return;
             }
             if self.requests.ranges.is_empty() {
-                self.source.last_progress_ms = now.monotonic_ms;
+                self.source.last_progress_at = now.instant();
             }
             let expected = ranges.iter().copied().collect();
             let request = context.request(attempt, PullRequest::Ranges { snapshot, ranges });
@@ -307,8 +309,8 @@ impl Pull {
         self.source.note_progress(now);
         self.source.queued_ahead = None;
         self.source.complaints.broken_requests = 0;
-        context.throttle.take(now.monotonic_ms, wire_bytes);
-        self.progress.rate.add(now.monotonic_ms, piece.bytes);
+        context.throttle.take(now.instant(), wire_bytes);
+        self.progress.rate.add(now.instant(), piece.bytes);
         self.progress.counters.received += piece.bytes;
 
         let snapshot = self.offer.reference.id;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use crate::limits::SOURCES_MAX;
 use crate::proto::Now;
-use crate::proto::timing::jittered_ms;
-use crate::{FailureKind, NodeId, SnapshotSource, TransferState};
+use crate::proto::timing::jittered;
+use crate::{FailureKind, Instant, NodeId, SnapshotSource, TransferState};
 
 use super::machine::Context;
 use super::pull::{Pull, Stop};
@@ -25,10 +25,10 @@ pub(super) struct SourceLink {
     /// Failures since the last progress. Each doubles the backoff before the next connection.
     failures: u32,
     /// When the source last sent data, or confirmed that it will serve the request.
-    pub(super) last_progress_ms: u64,
+    pub(super) last_progress_at: Instant,
     /// Start of the time in which nothing may be read, because of a pause or a full disk.
-    blocked_since_ms: Option<u64>,
-    pub(super) gone_since_ms: Option<u64>,
+    blocked_since: Option<Instant>,
+    pub(super) gone_since: Option<Instant>,
     /// The next connection continues an interrupted transfer.
     pub(super) was_cut: bool,
     pub(super) last_error: String,
@@ -39,9 +39,9 @@ pub(super) struct SourceLink {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Connection {
-    /// Connect at this time; monotonic ms.
+    /// Connect at this time.
     Waiting {
-        until_ms: u64,
+        until: Instant,
     },
     Connecting {
         attempt: u64,
@@ -93,11 +93,11 @@ impl SourceLink {
         SourceLink {
             sources: sources.iter().map(candidate).collect(),
             current: 0,
-            connection: Connection::Waiting { until_ms: now.monotonic_ms },
+            connection: Connection::Waiting { until: now.instant() },
             failures: 0,
-            last_progress_ms: now.monotonic_ms,
-            blocked_since_ms: None,
-            gone_since_ms: None,
+            last_progress_at: now.instant(),
+            blocked_since: None,
+            gone_since: None,
             was_cut: false,
             last_error: String::new(),
             queued_ahead: None,
@@ -130,7 +130,7 @@ impl SourceLink {
 
     fn leave_unavailable(&mut self, now: Now) {
         if self.connection == Connection::Unavailable {
-            self.connection = Connection::Waiting { until_ms: now.monotonic_ms };
+            self.connection = Connection::Waiting { until: now.instant() };
         }
     }
 
@@ -152,8 +152,8 @@ impl SourceLink {
     }
 
     pub(super) fn note_progress(&mut self, now: Now) {
-        self.last_progress_ms = now.monotonic_ms;
-        self.gone_since_ms = None;
+        self.last_progress_at = now.instant();
+        self.gone_since = None;
         self.wants_new_offer = false;
         self.failures = 0;
         self.last_error.clear();
@@ -167,7 +167,7 @@ impl Pull {
             return;
         }
         source.connection = Connection::Up { attempt };
-        source.last_progress_ms = now.monotonic_ms;
+        source.last_progress_at = now.instant();
         source.queued_ahead = None;
         if std::mem::take(&mut source.was_cut) && self.staged_bytes() > 0 {
             self.note_resumed();
@@ -194,20 +194,19 @@ impl Pull {
     pub(super) fn reconnect(&mut self, context: &mut Context, now: Now, reason: String) {
         let source = &mut self.source;
         source.last_error = reason;
-        source.gone_since_ms.get_or_insert(now.monotonic_ms);
+        source.gone_since.get_or_insert(now.instant());
         source.select_next();
-        let ReceiverOptions { backoff_ms_min, backoff_ms_max, .. } = context.options;
-        let pause_ms = backoff_ms_min.saturating_mul(2_u64.saturating_pow(source.failures));
+        let ReceiverOptions { backoff_min, backoff_max, .. } = context.options;
+        let pause = backoff_min.saturating_mul(2_u32.saturating_pow(source.failures));
         source.failures = source.failures.saturating_add(1);
-        let until_ms =
-            now.monotonic_ms + jittered_ms(pause_ms.min(backoff_ms_max), &mut context.random);
-        source.connection = Connection::Waiting { until_ms };
+        let until = now.instant() + jittered(pause.min(backoff_max), &mut context.random);
+        source.connection = Connection::Waiting { until };
     }
 
     /// Closes the connection, if there is one, and queues its unfinished requests again.
     pub(super) fn close_connection(&mut self, context: &mut Context) {
         self.drop_requests(context);
-        let closed = Connection::Waiting { until_ms: 0 };
+        let closed = Connection::Waiting { until: Instant::ZERO };
         if let Connection::Up { attempt } | Connection::Connecting { attempt } =
             std::mem::replace(&mut self.source.connection, closed)
         {
@@ -229,7 +228,7 @@ impl Pull {
         source.complaints = Complaints::default();
         if source.select_next() {
             source.last_error = reason;
-            source.connection = Connection::Waiting { until_ms: now.monotonic_ms };
+            source.connection = Connection::Waiting { until: now.instant() };
             return Ok(());
         }
         if context.alternative.is_some() {
@@ -241,7 +240,7 @@ impl Pull {
             return Err(Stop::Failed { kind: FailureKind::BadSource, reason, remove: false });
         }
         source.last_error = reason;
-        source.gone_since_ms.get_or_insert(now.monotonic_ms);
+        source.gone_since.get_or_insert(now.instant());
         source.connection = Connection::Unavailable;
         self.request_new_offer(context, now);
         Ok(())
@@ -255,32 +254,28 @@ impl Pull {
 
     // ---- Time.
 
-    pub(super) fn source_timer_ms(&self, context: &Context, now: Now) -> Option<u64> {
+    pub(super) fn source_timer(&self, context: &Context, now: Now) -> Option<Instant> {
         if !self.needs_source() {
             return None;
         }
         let source = &self.source;
         let options = &context.options;
-        if let Some(since_ms) = source.blocked_since_ms {
+        if let Some(since) = source.blocked_since {
             let is_open =
                 matches!(source.connection, Connection::Up { .. } | Connection::Connecting { .. });
-            return is_open.then_some(since_ms + options.no_progress_ms);
+            return is_open.then_some(since + options.stall_timeout);
         }
-        let silent_ms = source.last_progress_ms + options.no_progress_ms;
+        let stalls_at = source.last_progress_at + options.stall_timeout;
         let connection = match source.connection {
-            Connection::Waiting { until_ms } => Some(until_ms),
-            Connection::Connecting { .. } => Some(silent_ms),
+            Connection::Waiting { until } => Some(until),
+            Connection::Connecting { .. } => Some(stalls_at),
             Connection::Up { .. } => {
-                let resume_ms = self.requests.paused_until_ms();
-                Some(if resume_ms > now.monotonic_ms {
-                    resume_ms.min(silent_ms)
-                } else {
-                    silent_ms
-                })
+                let resumes_at = self.requests.paused_until();
+                Some(if resumes_at > now.instant() { resumes_at.min(stalls_at) } else { stalls_at })
             }
             Connection::Unavailable => None,
         };
-        let grace = source.gone_since_ms.map(|since| since + options.grace_ms);
+        let grace = source.gone_since.map(|since| since + options.grace);
         grace.into_iter().chain(connection).min()
     }
 
@@ -292,9 +287,9 @@ impl Pull {
         if !self.needs_source() {
             return Ok(());
         }
-        let no_progress_ms = context.options.no_progress_ms;
-        if let Some(since_ms) = self.source.blocked_since_ms {
-            if since_ms + no_progress_ms <= now.monotonic_ms {
+        let stall_timeout = context.options.stall_timeout;
+        if let Some(since) = self.source.blocked_since {
+            if since + stall_timeout <= now.instant() {
                 // While this node cannot read, the source should serve others.
                 self.source.was_cut |= self.source.is_up();
                 self.close_connection(context);
@@ -303,11 +298,11 @@ impl Pull {
         }
         self.end_grace_period(context, now)?;
         if !self.awaits_source(context, now) {
-            self.source.last_progress_ms = now.monotonic_ms;
-        } else if self.source.last_progress_ms + no_progress_ms <= now.monotonic_ms {
+            self.source.last_progress_at = now.instant();
+        } else if self.source.last_progress_at + stall_timeout <= now.instant() {
             self.source.was_cut |= self.source.is_up();
             self.close_connection(context);
-            let reason = format!("no data for {} s", no_progress_ms.div_ceil(1000));
+            let reason = format!("no data for {} s", stall_timeout.as_millis().div_ceil(1000));
             self.reconnect(context, now, reason);
         }
         Ok(())
@@ -315,7 +310,7 @@ impl Pull {
 
     /// Whether the source is responsible for the current lack of data.
     fn awaits_source(&self, context: &Context, now: Now) -> bool {
-        let may_read = || self.reads_at_ms(context, now).is_some_and(|at| at <= now.monotonic_ms);
+        let may_read = || self.reads_at(context, now).is_some_and(|at| at <= now.instant());
         match self.source.connection {
             Connection::Connecting { .. } => true,
             Connection::Up { .. } => {
@@ -329,15 +324,15 @@ impl Pull {
     /// an alternative, requests another offer and readmits the sources that did not have the
     /// snapshot, once per grace period.
     fn end_grace_period(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
-        let grace_ms = context.options.grace_ms;
-        let is_over = |since: u64| since + grace_ms <= now.monotonic_ms;
-        if !self.source.gone_since_ms.is_some_and(is_over) {
+        let grace = context.options.grace;
+        let is_over = |since: Instant| since + grace <= now.instant();
+        if !self.source.gone_since.is_some_and(is_over) {
             return Ok(());
         }
         if context.alternative.is_some() {
             return Err(Stop::Replaced);
         }
-        self.source.gone_since_ms = Some(now.monotonic_ms);
+        self.source.gone_since = Some(now.instant());
         self.source.wants_new_offer = false;
         self.source.sources.iter_mut().for_each(Candidate::readmit_if_missing);
         self.source.leave_unavailable(now);
@@ -348,16 +343,16 @@ impl Pull {
     /// Connects, and sends all requests that have become possible.
     pub(super) fn advance_source(&mut self, context: &mut Context, now: Now) {
         let is_blocked = context.paused || self.disk.is_full();
-        let since_ms = self.source.blocked_since_ms.unwrap_or(now.monotonic_ms);
-        self.source.blocked_since_ms = is_blocked.then_some(since_ms);
+        let since = self.source.blocked_since.unwrap_or(now.instant());
+        self.source.blocked_since = is_blocked.then_some(since);
         if is_blocked || !self.needs_source() {
             return;
         }
         match self.source.connection {
-            Connection::Waiting { until_ms } if until_ms <= now.monotonic_ms => {
+            Connection::Waiting { until } if until <= now.instant() => {
                 self.connect(context, now);
             }
-            Connection::Up { attempt } if self.requests.paused_until_ms() <= now.monotonic_ms => {
+            Connection::Up { attempt } if self.requests.paused_until() <= now.instant() => {
                 match self.state {
                     TransferState::Offered | TransferState::FetchingManifest => {
                         self.request_manifest(context, attempt);
@@ -373,7 +368,7 @@ impl Pull {
     fn connect(&mut self, context: &mut Context, now: Now) {
         let attempt = context.next_id();
         self.source.connection = Connection::Connecting { attempt };
-        self.source.last_progress_ms = now.monotonic_ms;
+        self.source.last_progress_at = now.instant();
         if self.state == TransferState::Offered {
             self.enter(TransferState::FetchingManifest);
         }

@@ -555,7 +555,7 @@ fn a_low_rate_limit_does_not_time_out_the_source() {
     script.chunk(None, false).expect("it was requested");
     script.run_disk(None);
     let mut text = String::new();
-    while script.receiver.reads_at_ms(script.now()).is_none_or(|at| at > script.now_ms) {
+    while script.receiver.reads_at(script.now()).is_none_or(|at| at > script.now().instant()) {
         script.now_ms += 1_000;
         let now = script.now();
         script.receiver.handle_timer(now);

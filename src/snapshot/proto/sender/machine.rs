@@ -11,25 +11,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::limits::{REQUESTS_PER_RECEIVER_MAX, SENDER_FRAMES_AHEAD_MAX};
 use crate::proto::{ByteRange, PullRequest, PullResponse, RefusalReason, Throttle};
-use crate::{NodeId, SnapshotId};
+use crate::{Instant, NodeId, SnapshotId};
 
 use super::sessions::Sessions;
 use super::snapshots::Snapshots;
 use super::{Input, OpenFailure, OpenSnapshot, Output, SenderOptions};
 
 /// Interval at which the source sends a waiting receiver its position in the queue.
-const QUEUED_MS: u64 = 1_000;
+const QUEUED_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Stream {
     connection: u64,
     snapshot: SnapshotId,
     work: Work,
-    last_progress_ms: u64,
-    queued_due_ms: u64,
+    last_progress_at: Instant,
+    queued_due_at: Instant,
 }
 
 #[derive(Debug)]
@@ -93,91 +94,91 @@ impl Sender {
         self.sessions.slots_taken()
     }
 
-    pub fn handle(&mut self, now_ms: u64, input: Input) {
+    pub fn handle(&mut self, now: Instant, input: Input) {
         match input {
             Input::Connected { connection, receiver } => {
-                self.handle_connected(now_ms, connection, receiver);
+                self.handle_connected(now, connection, receiver);
             }
-            Input::Closed { connection } => self.handle_closed(now_ms, connection),
+            Input::Closed { connection } => self.handle_closed(now, connection),
             Input::Request { connection, stream, request } => {
-                self.handle_request(now_ms, connection, stream, request);
+                self.handle_request(now, connection, stream, request);
             }
-            Input::Opened { snapshot, result } => self.handle_opened(now_ms, snapshot, result),
-            Input::PieceReady { stream, bytes } => self.handle_piece_ready(now_ms, stream, bytes),
-            Input::FrameSent { stream } => self.handle_frame_sent(now_ms, stream),
+            Input::Opened { snapshot, result } => self.handle_opened(now, snapshot, result),
+            Input::PieceReady { stream, bytes } => self.handle_piece_ready(now, stream, bytes),
+            Input::FrameSent { stream } => self.handle_frame_sent(now, stream),
             Input::FrameFailed { stream, is_corrupt, reason } => {
-                self.handle_frame_failed(now_ms, stream, is_corrupt, &reason);
+                self.handle_frame_failed(now, stream, is_corrupt, &reason);
             }
-            Input::StreamClosed { stream } => self.drop_stream(now_ms, stream),
+            Input::StreamClosed { stream } => self.drop_stream(now, stream),
             Input::PartChecked { snapshot, part, result } => {
-                self.handle_part_checked(now_ms, snapshot, part, &result);
+                self.handle_part_checked(now, snapshot, part, &result);
             }
             Input::Replaced { snapshot } => self.snapshots.end_quarantine(snapshot),
-            Input::Limit(rate) => self.throttle.set_rate(now_ms, rate),
-            Input::Shutdown => self.handle_shutdown(now_ms),
+            Input::Limit(rate) => self.throttle.set_rate(now, rate),
+            Input::Shutdown => self.handle_shutdown(now),
         }
-        self.advance(now_ms);
+        self.advance(now);
     }
 
     /// When to call `handle_timer`.
-    pub fn next_timer_ms(&self, now_ms: u64) -> Option<u64> {
-        let queued = self.waiting_streams().map(|(_, stream)| stream.queued_due_ms);
+    pub fn next_timer(&self, now: Instant) -> Option<Instant> {
+        let queued = self.waiting_streams().map(|(_, stream)| stream.queued_due_at);
         let stale = self
             .streams
             .values()
             .filter(|stream| stream.is_sending())
-            .map(|stream| self.stale_at_ms(stream));
-        let throttled = (!self.writers.is_empty()).then(|| self.throttle.ready_at_ms(now_ms));
-        let idle = self.sessions.next_timer_ms();
+            .map(|stream| self.stale_at(stream));
+        let throttled = (!self.writers.is_empty()).then(|| self.throttle.ready_at(now));
+        let idle = self.sessions.next_timer();
         queued.chain(stale).chain(idle).chain(throttled.flatten()).min()
     }
 
-    pub fn handle_timer(&mut self, now_ms: u64) {
+    pub fn handle_timer(&mut self, now: Instant) {
         let stale: Vec<u64> = self
             .streams
             .iter()
-            .filter(|(_, stream)| stream.is_sending() && self.stale_at_ms(stream) <= now_ms)
+            .filter(|(_, stream)| stream.is_sending() && self.stale_at(stream) <= now)
             .map(|(id, _)| *id)
             .collect();
         for stream in stale {
-            self.reset(now_ms, stream);
+            self.reset(now, stream);
         }
-        self.sessions.free_idle_slots(now_ms);
-        self.sessions.free_wasted_slots(now_ms);
-        self.advance(now_ms);
-        self.report_queued(now_ms);
+        self.sessions.free_idle_slots(now);
+        self.sessions.free_wasted_slots(now);
+        self.advance(now);
+        self.report_queued(now);
     }
 
     // ---- Sessions and slots.
 
-    fn handle_connected(&mut self, now_ms: u64, connection: u64, receiver: NodeId) {
+    fn handle_connected(&mut self, now: Instant, connection: u64, receiver: NodeId) {
         let older = self.sessions.iter().filter(|(_, session)| session.receiver == receiver);
         // An older connection of the same receiver is broken, although no error was reported yet.
-        self.close_all(now_ms, older.map(|(id, _)| id).collect());
-        self.sessions.open(now_ms, connection, receiver);
+        self.close_all(now, older.map(|(id, _)| id).collect());
+        self.sessions.open(now, connection, receiver);
         if self.is_shutting_down {
-            self.close_all(now_ms, vec![connection]);
+            self.close_all(now, vec![connection]);
         }
     }
 
-    fn close_all(&mut self, now_ms: u64, connections: Vec<u64>) {
+    fn close_all(&mut self, now: Instant, connections: Vec<u64>) {
         for connection in connections {
-            self.handle_closed(now_ms, connection);
+            self.handle_closed(now, connection);
             self.outputs.push_back(Output::Close { connection });
         }
     }
 
-    fn handle_closed(&mut self, now_ms: u64, connection: u64) {
+    fn handle_closed(&mut self, now: Instant, connection: u64) {
         let Some(session) = self.sessions.close(connection) else { return };
         for stream in session.streams {
             // Without the reset, the writer of the stream might wait for `SendPiece` forever.
-            self.reset(now_ms, stream);
+            self.reset(now, stream);
         }
     }
 
-    fn handle_shutdown(&mut self, now_ms: u64) {
+    fn handle_shutdown(&mut self, now: Instant) {
         self.is_shutting_down = true;
-        self.close_all(now_ms, self.sessions.iter().map(|(id, _)| id).collect());
+        self.close_all(now, self.sessions.iter().map(|(id, _)| id).collect());
     }
 
     /// Streams whose receiver waits for a slot.
@@ -189,12 +190,12 @@ impl Sender {
         self.streams.iter().map(|(id, stream)| (*id, stream)).filter(move |(_, s)| waits(s))
     }
 
-    fn report_queued(&mut self, now_ms: u64) {
-        let due = self.waiting_streams().filter(|(_, stream)| stream.queued_due_ms <= now_ms);
+    fn report_queued(&mut self, now: Instant) {
+        let due = self.waiting_streams().filter(|(_, stream)| stream.queued_due_at <= now);
         let due: Vec<u64> = due.map(|(id, _)| id).collect();
         for id in due {
             let stream = self.streams.get_mut(&id).expect("it was listed");
-            stream.queued_due_ms = now_ms + QUEUED_MS;
+            stream.queued_due_at = now + QUEUED_INTERVAL;
             let ahead = self.sessions.ahead(stream.connection).expect("the receiver waits");
             let response = PullResponse::Queued { ahead };
             self.outputs.push_back(Output::Respond { stream: id, response });
@@ -205,7 +206,7 @@ impl Sender {
 
     fn handle_request(
         &mut self,
-        now_ms: u64,
+        now: Instant,
         connection: u64,
         stream: u64,
         request: Result<PullRequest, String>,
@@ -248,22 +249,22 @@ impl Sender {
             self.sessions.queue(connection);
         }
         let entry =
-            Stream { connection, snapshot, work, last_progress_ms: now_ms, queued_due_ms: now_ms };
+            Stream { connection, snapshot, work, last_progress_at: now, queued_due_at: now };
         self.streams.insert(stream, entry);
 
         if self.snapshots.begin_opening(snapshot) {
             self.outputs.push_back(Output::Open { snapshot });
         } else {
-            self.begin_stream(now_ms, stream);
+            self.begin_stream(now, stream);
         }
 
         self.sessions.admit(self.options.pulls_max);
-        self.report_queued(now_ms);
+        self.report_queued(now);
     }
 
     fn handle_opened(
         &mut self,
-        now_ms: u64,
+        now: Instant,
         snapshot: SnapshotId,
         result: Result<Arc<OpenSnapshot>, OpenFailure>,
     ) {
@@ -272,7 +273,7 @@ impl Sender {
             Ok(open) => {
                 self.snapshots.insert(snapshot, open);
                 for stream in waiting {
-                    self.begin_stream(now_ms, stream);
+                    self.begin_stream(now, stream);
                 }
             }
             Err(failure) => {
@@ -282,20 +283,20 @@ impl Sender {
                         (RefusalReason::UnknownSnapshot, "the store does not have it".to_owned())
                     }
                     OpenFailure::Corrupt(message) => {
-                        return self.quarantine(now_ms, snapshot, message);
+                        return self.quarantine(now, snapshot, message);
                     }
                     OpenFailure::Unreadable(message) => (RefusalReason::ReadFailed, message),
                 };
                 for stream in waiting {
                     self.refuse(stream, reason, message.clone());
-                    self.drop_stream(now_ms, stream);
+                    self.drop_stream(now, stream);
                 }
             }
         }
     }
 
     /// Validates a request against the manifest, which is known now, and starts to serve it.
-    fn begin_stream(&mut self, now_ms: u64, id: u64) {
+    fn begin_stream(&mut self, now: Instant, id: u64) {
         let Some(stream) = self.streams.get(&id) else { return };
         let Some(open) = self.snapshots.get(stream.snapshot) else { return };
         let snapshot = stream.snapshot;
@@ -321,7 +322,7 @@ impl Sender {
         if let Some(what) = problem {
             let message = format!("{what} lies outside the snapshot");
             self.refuse(id, RefusalReason::OutOfRange, message);
-            self.drop_stream(now_ms, id);
+            self.drop_stream(now, id);
         }
     }
 
@@ -367,8 +368,8 @@ impl Sender {
 
     /// Sends pieces as far as the rate limit allows. At a low rate the pieces are small, so that no
     /// receiver times out while others are served.
-    fn send_ready(&mut self, now_ms: u64) {
-        while self.throttle.ready_at_ms(now_ms).is_none() {
+    fn send_ready(&mut self, now: Instant) {
+        while self.throttle.ready_at(now).is_none() {
             let Some(id) = self.writers.pop_front() else { return };
             let piece_max = self.throttle.piece_bytes();
             let stream = self.streams.get_mut(&id).expect("a queued stream exists");
@@ -376,14 +377,14 @@ impl Sender {
                 unreachable!("a queued stream sends ranges")
             };
             let bytes = ready.take().expect("a queued stream has bytes to send").min(piece_max);
-            stream.last_progress_ms = now_ms;
+            stream.last_progress_at = now;
             self.sessions.note_sent(stream.connection, bytes);
-            self.throttle.take(now_ms, bytes);
+            self.throttle.take(now, bytes);
             self.outputs.push_back(Output::SendPiece { stream: id, bytes });
         }
     }
 
-    fn handle_piece_ready(&mut self, now_ms: u64, id: u64, bytes: u64) {
+    fn handle_piece_ready(&mut self, now: Instant, id: u64, bytes: u64) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let Work::Ranges { in_flight, ready, .. } = &mut stream.work else { return };
         self.snapshots.note_read(stream.snapshot);
@@ -393,7 +394,7 @@ impl Sender {
         *ready = Some(bytes);
         self.writers.push_back(id);
         let connection = stream.connection;
-        self.note_progress(now_ms, connection);
+        self.note_progress(now, connection);
     }
 
     /// Announces frames on the streams whose receiver has a slot, and starts to read them.
@@ -419,15 +420,15 @@ impl Sender {
     }
 
     /// When to reset a stream if its receiver takes no data.
-    fn stale_at_ms(&self, stream: &Stream) -> u64 {
+    fn stale_at(&self, stream: &Stream) -> Instant {
         let session = self.sessions.get(stream.connection);
-        let taken_ms = session.map_or(0, |session| session.last_progress_ms);
-        stream.last_progress_ms.max(taken_ms) + self.options.no_progress_ms
+        let taken_at = session.map_or(Instant::ZERO, |session| session.last_progress_at);
+        stream.last_progress_at.max(taken_at) + self.options.stall_timeout
     }
 
-    fn note_progress(&mut self, now_ms: u64, connection: u64) {
+    fn note_progress(&mut self, now: Instant, connection: u64) {
         if let Some(session) = self.sessions.get_mut(connection) {
-            session.last_progress_ms = now_ms;
+            session.last_progress_at = now;
         }
     }
 
@@ -448,29 +449,29 @@ impl Sender {
         self.streams.values().map(of).sum()
     }
 
-    fn handle_frame_sent(&mut self, now_ms: u64, id: u64) {
+    fn handle_frame_sent(&mut self, now: Instant, id: u64) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let Work::Ranges { left, in_flight, ready: None, .. } = &mut stream.work else { return };
-        stream.last_progress_ms = now_ms;
+        stream.last_progress_at = now;
         in_flight.pop_front();
         let connection = stream.connection;
         let is_done = left.is_empty() && in_flight.is_empty();
-        self.note_progress(now_ms, connection);
+        self.note_progress(now, connection);
         if is_done {
             self.outputs.push_back(Output::Finish { stream: id });
-            self.drop_stream(now_ms, id);
+            self.drop_stream(now, id);
         }
     }
 
-    fn handle_frame_failed(&mut self, now_ms: u64, id: u64, is_corrupt: bool, reason: &str) {
+    fn handle_frame_failed(&mut self, now: Instant, id: u64, is_corrupt: bool, reason: &str) {
         let Some(stream) = self.streams.get(&id) else { return };
         let snapshot = stream.snapshot;
         if is_corrupt {
-            return self.quarantine(now_ms, snapshot, reason.to_owned());
+            return self.quarantine(now, snapshot, reason.to_owned());
         }
-        self.reset(now_ms, id);
+        self.reset(now, id);
         if self.snapshots.note_read_failure(snapshot) {
-            self.quarantine(now_ms, snapshot, reason.to_owned());
+            self.quarantine(now, snapshot, reason.to_owned());
         }
     }
 
@@ -492,7 +493,7 @@ impl Sender {
 
     fn handle_part_checked(
         &mut self,
-        now_ms: u64,
+        now: Instant,
         snapshot: SnapshotId,
         part: u32,
         result: &Result<bool, String>,
@@ -510,36 +511,36 @@ impl Sender {
                 }
                 Err(message) => self.refuse(stream, RefusalReason::ReadFailed, message.clone()),
             }
-            self.drop_stream(now_ms, stream);
+            self.drop_stream(now, stream);
         }
         if *result == Ok(false) {
-            self.quarantine(now_ms, snapshot, format!("part {part} has the wrong digest"));
+            self.quarantine(now, snapshot, format!("part {part} has the wrong digest"));
         }
     }
 
     /// Stops serving a corrupt snapshot.
-    fn quarantine(&mut self, now_ms: u64, snapshot: SnapshotId, reason: String) {
+    fn quarantine(&mut self, now: Instant, snapshot: SnapshotId, reason: String) {
         self.snapshots.quarantine(snapshot, reason.clone());
         self.outputs.push_back(Output::Quarantined { snapshot, reason: reason.clone() });
         for id in self.streams_of(snapshot) {
             let is_answered =
                 matches!(self.streams[&id].work, Work::Ranges { is_answered: true, .. });
             if is_answered {
-                self.reset(now_ms, id);
+                self.reset(now, id);
             } else {
                 self.refuse(id, RefusalReason::Quarantined, reason.clone());
-                self.drop_stream(now_ms, id);
+                self.drop_stream(now, id);
             }
         }
     }
 
     // ---- Small helpers.
 
-    fn advance(&mut self, now_ms: u64) {
+    fn advance(&mut self, now: Instant) {
         self.sessions.admit(self.options.pulls_max);
         self.begin_check();
         self.read_ahead();
-        self.send_ready(now_ms);
+        self.send_ready(now);
         self.release_unused();
     }
 
@@ -557,17 +558,17 @@ impl Sender {
         self.outputs.push_back(Output::Finish { stream });
     }
 
-    fn reset(&mut self, now_ms: u64, stream: u64) {
+    fn reset(&mut self, now: Instant, stream: u64) {
         self.outputs.push_back(Output::Reset { stream });
-        self.drop_stream(now_ms, stream);
+        self.drop_stream(now, stream);
     }
 
-    fn drop_stream(&mut self, now_ms: u64, id: u64) {
+    fn drop_stream(&mut self, now: Instant, id: u64) {
         self.readers.retain(|turn| *turn != id);
         self.writers.retain(|turn| *turn != id);
         let Some(stream) = self.streams.remove(&id) else { return };
         let Some(session) = self.sessions.get_mut(stream.connection) else { return };
-        session.end_stream(now_ms, id);
+        session.end_stream(now, id);
     }
 
     fn streams_of(&self, snapshot: SnapshotId) -> Vec<u64> {

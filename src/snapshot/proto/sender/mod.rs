@@ -12,10 +12,11 @@ mod snapshots;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::limits::{PULL_NO_PROGRESS_MS, PULLS_SERVED_MAX, SENDER_BUFFER_BYTES_MAX};
+use crate::limits::{PULL_STALL_TIMEOUT, PULLS_SERVED_MAX, SENDER_BUFFER_BYTES_MAX};
 use crate::manifest::Manifest;
 use crate::proto::{ByteRange, PullRequest, PullResponse, RateLimit};
 use crate::{NodeId, SnapshotId};
@@ -33,7 +34,7 @@ pub struct SenderOptions {
     /// buffered for a receiver, one chunk is read for it even above the limit.
     pub buffer_bytes_max: u64,
     /// A stream whose receiver takes no data for longer than this is reset.
-    pub no_progress_ms: u64,
+    pub stall_timeout: Duration,
 }
 
 impl Default for SenderOptions {
@@ -42,7 +43,7 @@ impl Default for SenderOptions {
             pulls_max: PULLS_SERVED_MAX,
             rate_limit: RateLimit::default(),
             buffer_bytes_max: SENDER_BUFFER_BYTES_MAX,
-            no_progress_ms: 2 * PULL_NO_PROGRESS_MS,
+            stall_timeout: 2 * PULL_STALL_TIMEOUT,
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Connected receivers, and the slots for those that are served.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::{NodeId, SnapshotId};
+use crate::{Instant, NodeId, SnapshotId};
 
 /// A receiver without requests for longer than this loses its slot.
-const SLOT_IDLE_MS: u64 = 3_000;
+const SLOT_IDLE_MAX: Duration = Duration::from_secs(3);
 /// While others wait, a receiver also loses its slot if it takes fewer than this many bytes in this time.
 const SLOT_USE_BYTES_MIN: u64 = 16 << 10;
-const SLOT_USE_MS: u64 = 10_000;
+const SLOT_USE_WINDOW: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
@@ -27,25 +28,25 @@ pub(super) struct Session {
     pub(super) has_slot: bool,
     /// Position in the queue; smaller is earlier.
     waits_at: Option<u64>,
-    idle_since_ms: u64,
+    idle_since: Instant,
     /// Since when the use of its slot is measured, and the bytes sent since then.
-    slot_use: Option<(u64, u64)>,
+    slot_use: Option<(Instant, u64)>,
     /// When the receiver last took data on any stream. On a slow link, the streams take turns, so a
     /// single stream may be silent for long.
-    pub(super) last_progress_ms: u64,
+    pub(super) last_progress_at: Instant,
 }
 
 impl Sessions {
-    pub(super) fn open(&mut self, now_ms: u64, connection: u64, receiver: NodeId) {
+    pub(super) fn open(&mut self, now: Instant, connection: u64, receiver: NodeId) {
         let session = Session {
             receiver,
             streams: BTreeSet::new(),
             snapshot: None,
             has_slot: false,
             waits_at: None,
-            idle_since_ms: now_ms,
+            idle_since: now,
             slot_use: None,
-            last_progress_ms: now_ms,
+            last_progress_at: now,
         };
         self.by_connection.insert(connection, session);
     }
@@ -97,10 +98,10 @@ impl Sessions {
     }
 
     /// When the next idle receiver loses its slot.
-    pub(super) fn next_timer_ms(&self) -> Option<u64> {
+    pub(super) fn next_timer(&self) -> Option<Instant> {
         let sessions = self.by_connection.values();
         let idle = sessions.filter(|session| session.has_slot && session.streams.is_empty());
-        idle.map(|session| session.idle_since_ms + SLOT_IDLE_MS).min()
+        idle.map(|session| session.idle_since + SLOT_IDLE_MAX).min()
     }
 
     pub(super) fn note_sent(&mut self, connection: u64, bytes: u64) {
@@ -112,15 +113,15 @@ impl Sessions {
     }
 
     /// Sends the receivers that hardly use their slots to the end of the queue.
-    pub(super) fn free_wasted_slots(&mut self, now_ms: u64) {
+    pub(super) fn free_wasted_slots(&mut self, now: Instant) {
         let is_contended = self.by_connection.values().any(|session| session.waits_at.is_some());
         for session in self.by_connection.values_mut() {
             if !is_contended || !session.has_slot {
                 session.slot_use = None;
                 continue;
             }
-            let (since_ms, bytes) = *session.slot_use.get_or_insert((now_ms, 0));
-            if now_ms < since_ms + SLOT_USE_MS {
+            let (since, bytes) = *session.slot_use.get_or_insert((now, 0));
+            if now < since + SLOT_USE_WINDOW {
                 continue;
             }
             session.slot_use = None;
@@ -132,9 +133,9 @@ impl Sessions {
         }
     }
 
-    pub(super) fn free_idle_slots(&mut self, now_ms: u64) {
+    pub(super) fn free_idle_slots(&mut self, now: Instant) {
         for session in self.by_connection.values_mut() {
-            if session.streams.is_empty() && session.idle_since_ms + SLOT_IDLE_MS <= now_ms {
+            if session.streams.is_empty() && session.idle_since + SLOT_IDLE_MAX <= now {
                 session.has_slot = false;
             }
         }
@@ -142,9 +143,9 @@ impl Sessions {
 }
 
 impl Session {
-    pub(super) fn end_stream(&mut self, now_ms: u64, stream: u64) {
+    pub(super) fn end_stream(&mut self, now: Instant, stream: u64) {
         self.streams.remove(&stream);
-        self.idle_since_ms = now_ms;
+        self.idle_since = now;
         if self.streams.is_empty() {
             self.waits_at = None;
         }

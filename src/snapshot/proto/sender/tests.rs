@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use goldenscript::{Command, Context, Runner};
 
 use super::*;
+use crate::Instant;
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::proto::sample::Content;
 use crate::proto::timing::Random;
@@ -15,7 +17,7 @@ const CHUNK: usize = CHUNK_BYTES_MIN as usize;
 
 struct Script {
     sender: Sender,
-    now_ms: u64,
+    now: Instant,
     contents: Vec<(&'static str, Content)>,
 }
 
@@ -25,7 +27,7 @@ impl Script {
             ("s1", Content::random(40, &[2 * CHUNK + 100, 600], 1)),
             ("s2", Content::random(50, &[CHUNK, 600], 2)),
         ];
-        Script { sender: Sender::new(SenderOptions::default()), now_ms: 0, contents }
+        Script { sender: Sender::new(SenderOptions::default()), now: Instant::ZERO, contents }
     }
 
     fn content(&self, name: &str) -> Result<&Content, Box<dyn StdError>> {
@@ -39,7 +41,7 @@ impl Script {
     }
 
     fn send(&mut self, input: Input) -> String {
-        self.sender.handle(self.now_ms, input);
+        self.sender.handle(self.now, input);
         self.drain()
     }
 
@@ -71,8 +73,8 @@ impl Script {
     }
 
     fn wait(&mut self, ms: u64) -> String {
-        self.now_ms += ms;
-        self.sender.handle_timer(self.now_ms);
+        self.now += Duration::from_millis(ms);
+        self.sender.handle_timer(self.now);
         self.drain()
     }
 
@@ -202,7 +204,7 @@ fn network_faults_leak_no_slot() {
     let opened = Arc::new(OpenSnapshot { manifest, encoded });
     for seed in 0..200 {
         script.sender = Sender::new(SenderOptions::default());
-        script.now_ms = 0;
+        script.now = Instant::ZERO;
         let mut random = Random::new(seed);
         for step in 1..200_u64 {
             let [connection, stream] = [random.below(8), random.below(40)];
@@ -232,8 +234,8 @@ fn network_faults_leak_no_slot() {
                 _ => Input::Opened { snapshot, result: Ok(Arc::clone(&opened)) },
             };
             script.send(input);
-            script.now_ms += random.below(400);
-            script.sender.handle_timer(script.now_ms);
+            script.now += Duration::from_millis(random.below(400));
+            script.sender.handle_timer(script.now);
             script.drain();
             assert!(script.sender.slots_taken() <= SenderOptions::default().pulls_max);
         }
@@ -242,7 +244,7 @@ fn network_faults_leak_no_slot() {
             script.send(Input::Closed { connection: connection * 100 });
         }
         assert_eq!(script.sender.slots_taken(), 0, "seed {seed}");
-        assert_eq!(script.sender.next_timer_ms(script.now_ms), None, "seed {seed}");
+        assert_eq!(script.sender.next_timer(script.now), None, "seed {seed}");
     }
 }
 
@@ -291,15 +293,15 @@ fn a_stalled_receiver_loses_its_stream_and_its_slot() {
     let result = Ok(Arc::new(OpenSnapshot { manifest, encoded }));
     script.send(Input::Opened { snapshot, result });
     let mut text = String::new();
-    while let Some(due_ms) = script.sender.next_timer_ms(script.now_ms) {
-        assert!(due_ms > script.now_ms, "the timer must be in the future");
-        script.now_ms = due_ms;
-        script.sender.handle_timer(due_ms);
+    while let Some(due_at) = script.sender.next_timer(script.now) {
+        assert!(due_at > script.now, "the timer must be in the future");
+        script.now = due_at;
+        script.sender.handle_timer(due_at);
         text += &script.drain();
     }
     assert_eq!(text, "10: reset\n");
     assert_eq!(script.sender.slots_taken(), 0);
-    assert!(script.now_ms < 60_000);
+    assert!(script.now < Instant::from_millis(60_000));
 }
 
 #[test]
@@ -321,11 +323,11 @@ fn the_rate_limit_applies_to_all_receivers_together() {
         }
     }
     let result = Ok(Arc::new(OpenSnapshot { manifest, encoded }));
-    script.sender.handle(0, Input::Opened { snapshot, result });
+    script.sender.handle(Instant::ZERO, Input::Opened { snapshot, result });
     let mut left: BTreeMap<u64, u64> = BTreeMap::new();
-    let mut heard_ms = [0; 5];
+    let mut heard_at = [Instant::ZERO; 5];
     let mut sent = 0;
-    while script.now_ms < 600_000 {
+    while script.now < Instant::from_millis(600_000) {
         let mut inputs = Vec::new();
         while let Some(output) = script.sender.poll_output() {
             match output {
@@ -335,9 +337,9 @@ fn the_rate_limit_applies_to_all_receivers_together() {
                 }
                 Output::SendPiece { stream, bytes } => {
                     let receiver = stream as usize / 10;
-                    let silence_ms = script.now_ms - heard_ms[receiver];
-                    assert!(silence_ms < PULL_NO_PROGRESS_MS / 2, "{silence_ms}");
-                    heard_ms[receiver] = script.now_ms;
+                    let silence = script.now - heard_at[receiver];
+                    assert!(silence < PULL_STALL_TIMEOUT / 2, "{silence:?}");
+                    heard_at[receiver] = script.now;
                     sent += bytes;
                     let left = left.get_mut(&stream).expect("it was read");
                     *left -= bytes;
@@ -348,10 +350,10 @@ fn the_rate_limit_applies_to_all_receivers_together() {
             }
         }
         for input in inputs {
-            script.sender.handle(script.now_ms, input);
+            script.sender.handle(script.now, input);
         }
-        script.now_ms = script.sender.next_timer_ms(script.now_ms).expect("more is to be sent");
-        script.sender.handle_timer(script.now_ms);
+        script.now = script.sender.next_timer(script.now).expect("more is to be sent");
+        script.sender.handle_timer(script.now);
     }
     assert!((590 * rate..610 * rate).contains(&sent), "{sent} B in 600 s");
 }

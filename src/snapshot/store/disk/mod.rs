@@ -37,7 +37,7 @@ use super::{
 use crate::failpoints::{self, at};
 use crate::limits::{MANIFEST_BYTES_MAX, PULL_RECORD_BYTES_MAX};
 use crate::manifest::{Manifest, decode_manifest, encode_manifest};
-use crate::{Digest, Index, NodeId, SnapshotId};
+use crate::{Digest, Index, Instant, NodeId, SnapshotId};
 
 pub use build::{BuildOptions, build_manifest, list_files};
 pub use files::{FreeBytes, link_parts};
@@ -152,10 +152,10 @@ impl DiskSnapshotStore {
         &self,
         directory: &Path,
         manifest: &Manifest,
-        now_ms: u64,
+        now: Instant,
     ) -> Result<SnapshotMeta, StoreError> {
         let id = self.add_built(directory, manifest)?.id();
-        self.retain(now_ms);
+        self.retain(now);
         self.metadata(id).ok_or(StoreError::Unknown(id))
     }
 
@@ -383,12 +383,12 @@ impl SnapshotStore for DiskSnapshotStore {
             .then(|| PartSource::File(self.directory(*id).join(PARTS_DIRECTORY).join(&part.name)))
     }
 
-    fn pin(&self, id: SnapshotId, receiver: NodeId, now_ms: u64) -> Result<(), StoreError> {
+    fn pin(&self, id: SnapshotId, receiver: NodeId, now: Instant) -> Result<(), StoreError> {
         let mut inner = self.lock();
         if !inner.stored.contains_key(&id) {
             return Err(StoreError::Unknown(id));
         }
-        inner.pins.pin(id, receiver, now_ms);
+        inner.pins.pin(id, receiver, now);
         Ok(())
     }
 
@@ -400,8 +400,8 @@ impl SnapshotStore for DiskSnapshotStore {
         self.lock().pins.log_starts_at(index);
     }
 
-    fn retain(&self, now_ms: u64) -> Retained {
-        let retained = self.lock().retain(&self.policy, now_ms);
+    fn retain(&self, now: Instant) -> Retained {
+        let retained = self.lock().retain(&self.policy, now);
         for (receiver, snapshot) in &retained.broken {
             warn!(self.logger, "a pin exceeds its budget and is released";
                 "receiver" => receiver, "snapshot" => %snapshot);
@@ -500,8 +500,8 @@ impl Inner {
         Some(describe(id, stored, self.pins.receivers_of(id)))
     }
 
-    fn retain(&mut self, policy: &PinPolicy, now_ms: u64) -> Retained {
-        let mut retained = self.pins.retain(policy, &newest_first(self.stored.iter()), now_ms);
+    fn retain(&mut self, policy: &PinPolicy, now: Instant) -> Retained {
+        let mut retained = self.pins.retain(policy, &newest_first(self.stored.iter()), now);
         self.held.retain(|_, token| token.strong_count() > 0);
         retained.removed.retain(|id| !self.held.contains_key(id));
         self.doomed = retained.removed.iter().copied().collect();

@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use slog::{Discard, Logger, o};
@@ -19,7 +20,8 @@ use crate::proto::receiver::{Finding, Origin, RecordedPart};
 use crate::proto::{ChunkSet, PartialChunk, PullCounters, PullRecord};
 use crate::store::MemorySnapshotStore;
 use crate::{
-    ClusterId, Digest, NodeId, SnapshotId, SnapshotReference, SnapshotSource, TransferState,
+    ClusterId, Digest, Instant, NodeId, SnapshotId, SnapshotReference, SnapshotSource,
+    TransferState,
 };
 
 const CLUSTER: ClusterId = ClusterId([3; 16]);
@@ -82,7 +84,7 @@ fn save(store: &DiskSnapshotStore, index: u64, files: &[(&str, Vec<u8>)]) -> Sna
         fs::write(directory.join(name), bytes).unwrap();
     }
     let manifest = build_manifest(&directory, build_options(index, 1), store.digests()).unwrap();
-    store.save(&directory, &manifest, 0).unwrap()
+    store.save(&directory, &manifest, Instant::ZERO).unwrap()
 }
 
 fn checkpoint(seed: u8) -> Vec<(&'static str, Vec<u8>)> {
@@ -192,7 +194,7 @@ fn repeated_snapshots_do_not_fill_the_disk() {
     let root = TempDir::new().unwrap();
     let store = open_store(root.path());
     let pinned = save(&store, 1, &checkpoint(0)).id;
-    store.pin(pinned, 7, 0).unwrap();
+    store.pin(pinned, 7, Instant::ZERO).unwrap();
     for index in 2..60 {
         save(&store, index, &checkpoint(index as u8));
     }
@@ -201,20 +203,20 @@ fn repeated_snapshots_do_not_fill_the_disk() {
     assert_eq!(left, [(59, vec![]), (58, vec![]), (1, vec![7])]);
     assert_eq!(names(root.path()).len(), 5);
     store.unpin(7);
-    assert_eq!(store.retain(1).removed, [pinned]);
+    assert_eq!(store.retain(Instant::from_millis(1)).removed, [pinned]);
     // Pinning a removed snapshot fails, so that nobody relies on the pin.
-    assert!(matches!(store.pin(pinned, 7, 1), Err(StoreError::Unknown(_))));
+    assert!(matches!(store.pin(pinned, 7, Instant::from_millis(1)), Err(StoreError::Unknown(_))));
 }
 
 #[test]
 fn a_slow_receiver_cannot_pin_snapshots_without_limit() {
     // cockroach #76295: a slow receiver with an unlimited pin fills the leader's disk.
     let root = TempDir::new().unwrap();
-    let policy = PinPolicy { keep: 1, pinned_bytes_max: 1, pin_idle_ms_max: 1_000 };
+    let policy = PinPolicy { keep: 1, pinned_bytes_max: 1, pin_idle_max: Duration::from_secs(1) };
     let staging = open_staging(&root.path().join("incoming"));
     let store = DiskSnapshotStore::open(root.path(), staging, policy, logger()).unwrap();
     let pinned = save(&store, 1, &checkpoint(1)).id;
-    store.pin(pinned, 7, 0).unwrap();
+    store.pin(pinned, 7, Instant::ZERO).unwrap();
     save(&store, 2, &checkpoint(2));
     let left: Vec<u64> = store.list().into_iter().map(|meta| meta.index).collect();
     assert_eq!(left, [2], "over its byte budget");
@@ -268,7 +270,7 @@ fn a_corrupt_block_shared_with_the_live_state_is_detected() {
     fs::create_dir(&directory).unwrap();
     fs::hard_link(&live, directory.join("000012.sst")).unwrap();
     let manifest = build_manifest(&directory, build_options(1, 1), store.digests()).unwrap();
-    let id = store.save(&directory, &manifest, 0).unwrap().id;
+    let id = store.save(&directory, &manifest, Instant::ZERO).unwrap().id;
     let file = fs::OpenOptions::new().write(true).open(&live).unwrap();
     file.write_all_at(&[0], CHUNK as u64 + 9).unwrap();
     let report = store.verify(id, &|| true).unwrap();
@@ -327,18 +329,18 @@ fn the_in_memory_store_behaves_like_the_one_on_disk() {
     let store = MemorySnapshotStore::new(PinPolicy { keep: 1, ..PinPolicy::default() });
     let bytes = Bytes::from(content(1, 2_000));
     let manifest = |index| manifest_of(index, &[("000012.sst", bytes.to_vec())]);
-    let first = store.insert(&manifest(1), vec![bytes.clone()], 0).unwrap();
-    store.pin(first.id, 2, 0).unwrap();
-    let second = store.insert(&manifest(2), vec![bytes.clone()], 0).unwrap();
+    let first = store.insert(&manifest(1), vec![bytes.clone()], Instant::ZERO).unwrap();
+    store.pin(first.id, 2, Instant::ZERO).unwrap();
+    let second = store.insert(&manifest(2), vec![bytes.clone()], Instant::ZERO).unwrap();
     assert_eq!(store.list().len(), 2);
     store.unpin(2);
-    assert_eq!(store.retain(0).removed, [first.id]);
+    assert_eq!(store.retain(Instant::ZERO).removed, [first.id]);
     assert_eq!(store.verify(second.id, &|| true).unwrap().problems, Vec::<String>::new());
     let reader = store.open_part(second.id, 0).unwrap();
     assert_eq!(reader.read_at(1_990, 5).unwrap(), bytes[1_990..1_995]);
     assert_eq!(reader.read_at(1_995, 5).unwrap(), bytes[1_995..]);
     assert!(reader.read_at(1_996, 5).is_err());
-    let wrong = store.insert(&manifest(3), vec![Bytes::from_static(b"other")], 0);
+    let wrong = store.insert(&manifest(3), vec![Bytes::from_static(b"other")], Instant::ZERO);
     assert!(matches!(wrong, Err(StoreError::Corrupt { .. })));
 }
 

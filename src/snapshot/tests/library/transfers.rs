@@ -1,6 +1,7 @@
 //! Saving, pulling and restoring.
 
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
+use std::time::Duration;
 
 use ratoon_snapshot::manifest::ManifestError;
 use ratoon_snapshot::{
@@ -236,7 +237,8 @@ async fn handles_and_offers_keep_a_snapshot_and_offers_keep_the_log() {
 
 #[tokio::test]
 async fn data_keeps_a_pin_alive_and_repeated_offers_do_not() {
-    let source = Node::with(1, |config| config.retention.pin_idle_ms_max = 200).await;
+    let idle_max = Duration::from_millis(200);
+    let source = Node::with(1, |config| config.retention.pin_idle_max = idle_max).await;
     let receiver = Node::start(2).await;
     let transfers = &source.transfers;
     let snapshot = save(transfers, 10, &files(&[("file", 100)]));

@@ -39,7 +39,7 @@ const STREAM_WINDOW_BYTES: u32 = 4 * MIB as u32;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * MIB as u32;
 /// The idle timeout. A new connection costs a round trip and no data, so a dead connection is
 /// abandoned early.
-const IDLE_TIMEOUT_MS: u32 = 3_000;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_millis(750);
 /// The assumed round trip of a new connection. The first datagram is retransmitted after three
 /// times this.
@@ -51,7 +51,7 @@ pub fn transport_config() -> TransportConfig {
     let mut config = TransportConfig::default();
     congestion::configure(&mut config, congestion::ACK_EVERY_PACKETS);
     config
-        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()))
+        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("the timeout is short")))
         .keep_alive_interval(Some(KEEP_ALIVE))
         .initial_rtt(INITIAL_ROUND_TRIP)
         .max_concurrent_bidi_streams(STREAMS_MAX.into())
