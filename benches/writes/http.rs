@@ -1,6 +1,7 @@
 //! The HTTP API of a cluster, with TLS and an access token.
 
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_model::types::Name;
@@ -10,7 +11,7 @@ use super::NODES;
 use super::support::Failed;
 use super::support::cluster::{self, Cluster};
 
-const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
+const TOKEN_TTL: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy)]
 pub enum Version {
@@ -46,7 +47,7 @@ pub async fn start(
     std::fs::write(&key, issued.signing_key.serialize_pem())?;
     let mut cluster = cluster::start(program, directory, NODES).await?;
     let admin = Name::parse("client", "admin")?;
-    let token = cluster.client().create_access_token(&admin, TOKEN_TTL_MS).await?.token;
+    let token = cluster.client().create_access_token(&admin, TOKEN_TTL).await?.token;
     // The harness probes by plain HTTP, so TLS is turned on after the cluster has formed.
     for node in cluster.nodes.values_mut() {
         node.stop()?;

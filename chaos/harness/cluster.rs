@@ -164,7 +164,7 @@ impl Cluster {
     /// Gives a node a new join token for its next start.
     pub async fn invite(&mut self, number: NodeNumber, role: Role) -> Result<()> {
         let created = self.wait_for("a join token", async |cluster| {
-            cluster.client().create_token(0, role == Role::Learner, "").await.ok()
+            cluster.client().create_token(Duration::ZERO, role == Role::Learner, "").await.ok()
         });
         self.node_mut(number).token = Some(created.await?.token);
         Ok(())

@@ -329,7 +329,8 @@ impl<'a> Controls<'a> {
     }
 
     pub(super) async fn add(&self, link: LinkFlags, role: Role) -> Result<Done, StepError> {
-        let token = self.admin().await.create_token(0, role == Role::Learner, "").await;
+        let token =
+            self.admin().await.create_token(Duration::ZERO, role == Role::Learner, "").await;
         let token = token
             .map_err(|failure| StepError::Refused(format!("no node can join now: {failure}")))?;
         let number = self.0.lock().await.add(token.token, link).await?;

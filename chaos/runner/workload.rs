@@ -48,8 +48,8 @@ impl Workload {
     pub async fn start(cluster: &ChaosCluster, words: &[OsString]) -> Result<Option<Workload>> {
         let Some((program, arguments)) = words.split_first() else { return Ok(None) };
         let admin = Name::parse("client", "admin")?;
-        let token =
-            cluster.client().create_access_token(&admin, ACCESS_TOKEN_TTL_MS_MAX).await?.token;
+        let ttl = Duration::from_millis(ACCESS_TOKEN_TTL_MS_MAX);
+        let token = cluster.client().create_access_token(&admin, ttl).await?.token;
         let urls = cluster.nodes.values().map(|node| format!("http://{}", node.addresses.http));
         let urls: Vec<String> = urls.collect();
         // The command `ratoon` works even if it is not installed.

@@ -182,7 +182,7 @@ pub const PARTIAL_IDLE_MS_MAX: u64 = 10 * 60 * 1000;
 /// Scrubs and repairs compare this many bytes of rows in one call.
 pub const SCRUB_RANGE_BYTES: u64 = 4 * MIB as u64;
 /// Received chunks become a pack after this time.
-pub const PACK_OPEN_MS_MAX: u64 = 1_000;
+pub const PACK_OPEN_MAX: Duration = Duration::from_secs(1);
 /// The packs that a node fetches concurrently, and their size. Several times the bandwidth-delay
 /// product of a fast, long link, because a stream stalls while it waits for a retransmission, and
 /// while its pack is stored.
@@ -255,7 +255,7 @@ pub const BULK_RATE_MIN: u64 = 16 * KIB as u64;
 pub const BULK_CONTENT_BYTES_MAX: usize = 2 * PACK_BYTES_MAX;
 /// Timeout of requests for content: they fail if no such request to the same node has made progress
 /// for this time. A broken connection is noticed much earlier; this is for a node whose disk hangs.
-pub const BULK_NO_PROGRESS_MS: u64 = 60_000;
+pub const BULK_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Network.
 
@@ -270,14 +270,14 @@ pub const CONNECTIONS_PER_IDENTITY_MAX: usize = 8;
 /// Concurrent handshakes at one endpoint from unknown sources, and as many from known ones.
 pub const HANDSHAKES_MAX: usize = 64;
 /// A bulk connection that receives nothing for this time is closed.
-pub const BULK_IDLE_TIMEOUT_MS: u64 = 3_000;
+pub const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A Raft connection that receives nothing for this time is closed.
-pub const RAFT_IDLE_TIMEOUT_MS: u64 = 3_000;
+pub const RAFT_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time from the first datagram to the acceptor's welcome message.
-pub const HANDSHAKE_MS_MAX: u64 = 5_000;
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of keep-alive datagrams on an idle connection.
-pub const KEEP_ALIVE_MS: u64 = 750;
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(750);
 /// A channel to another node counts as failed once it has had no connection for this time.
 pub const CHANNEL_DOWN_MS: u64 = 3_500;
 /// Receive window of one Raft stream. Also limits how far appends run ahead.
@@ -339,7 +339,7 @@ pub const ANONYMOUS_CONNECTIONS_MAX: usize = 64;
 /// Concurrent requests on an anonymous connection.
 pub const ANONYMOUS_STREAMS_MAX: u32 = 2;
 /// Timeout of requests from clients without a certificate.
-pub const ANONYMOUS_REQUEST_MS_MAX: u64 = 15_000;
+pub const ANONYMOUS_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Receive window of one stream in the client library. A window is renewed when half of it is read,
 /// and Linux sends at most 4 MiB in a round trip by default.
 pub const CLIENT_STREAM_WINDOW_BYTES: usize = 8 * MIB;
@@ -349,11 +349,11 @@ pub const ENROLLMENT_MESSAGE_BYTES_MAX: usize = 64 * KIB;
 pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 16 * KIB;
 /// An API connection is closed if its client neither answers a ping nor reads pending bytes for
 /// this time.
-pub const API_IDLE_MS_MAX: u64 = 60_000;
+pub const API_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of API requests.
-pub const API_REQUEST_MS_MAX: u64 = 60_000;
+pub const API_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of API requests that read or write a large part of a node's disk.
-pub const API_LONG_REQUEST_MS_MAX: u64 = 3_600_000;
+pub const API_LONG_REQUEST_TIMEOUT: Duration = Duration::from_hours(1);
 /// The largest JSON document in a request: a full batch in base64.
 pub const HTTP_DOCUMENT_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
@@ -382,8 +382,8 @@ const _: () = assert!(VALUE_BYTES_MAX + MIB <= GRPC_MESSAGE_BYTES_MAX);
 // By default, gRPC clients refuse messages over 4 MiB. The encoding adds less than 64 bytes to a record.
 const _: () = assert!(SCAN_PAGE_BYTES_MAX + 64 * SCAN_PAGE_RECORDS_MAX < 4 * MIB);
 const _: () = assert!(10 * (BULK_DATAGRAM_BYTES_MAX as usize) <= 65_507);
-const _: () = assert!(3 * KEEP_ALIVE_MS <= RAFT_IDLE_TIMEOUT_MS);
-const _: () = assert!(3 * KEEP_ALIVE_MS <= BULK_IDLE_TIMEOUT_MS);
+const _: () = assert!(3 * KEEP_ALIVE_INTERVAL.as_millis() <= RAFT_IDLE_TIMEOUT.as_millis());
+const _: () = assert!(3 * KEEP_ALIVE_INTERVAL.as_millis() <= BULK_IDLE_TIMEOUT.as_millis());
 const _: () = assert!(APPEND_WINDOW_BYTES + RAFT_FRAME_BYTES_MAX <= PEER_QUEUE_BYTES_MAX);
 const _: () = assert!(PACK_WRITE_BYTES_MAX < PARTIALS_OF_OWNER_BYTES_MAX);
 const _: () = assert!(CALL_FRAME_BYTES_MAX <= PEER_CALL_BYTES_MAX);

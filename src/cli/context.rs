@@ -8,7 +8,7 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use ratoon_api::limits::API_LONG_REQUEST_MS_MAX;
+use ratoon_api::limits::API_LONG_REQUEST_TIMEOUT;
 use ratoon_api::types::{Code, Consistency, Failure, NodeId};
 use ratoon_client::{Client, ClientOptions, Profile};
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for asking an endpoint which node it is.
 const ENDPOINT_ANSWERS_IN: Duration = Duration::from_secs(2);
 /// Default timeout of a call that reads the whole state. An unresponsive node is detected much earlier.
-const LONG_CALL: Duration = Duration::from_millis(API_LONG_REQUEST_MS_MAX);
+const LONG_CALL: Duration = API_LONG_REQUEST_TIMEOUT;
 
 /// A connected node confirms at least this often that it is up to date.
 const UP_TO_DATE: Duration = Duration::from_secs(3);

@@ -152,7 +152,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
 
 async fn add(context: &Context, client: &Client, arguments: AddArguments) -> Result<(), CliError> {
     let AddArguments { ttl, learner, host } = arguments;
-    let created = client.create_token(parse::milliseconds(ttl), learner, &host).await?;
+    let created = client.create_token(ttl, learner, &host).await?;
 
     let shown = format!(
         "token    {}\nid       {}\nexpires  {}\n\n\

@@ -1,6 +1,9 @@
 //! Nodes, join tokens, snapshots and transfers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 use ratoon_api::types::{Code, Failure, Grants, Index, Name, NodeId, SnapshotId, TokenId};
 use ratoon_api::v1;
 
@@ -20,19 +23,19 @@ impl Client {
         Ok(self.call(request).await?.nodes)
     }
 
-    /// Creates a single-use join token that expires after `ttl_ms` milliseconds (0: an hour). A
-    /// node that joins with a `learner` token does not vote until it is promoted. If `host` is not
-    /// empty, only a node that advertises this host can join.
+    /// Creates a single-use join token that expires after `ttl` (zero: an hour). A node that joins
+    /// with a `learner` token does not vote until it is promoted. If `host` is not empty, only a
+    /// node that advertises this host can join.
     ///
     /// After an unknown outcome, an unused token may remain until it expires.
     pub async fn create_token(
         &self,
-        ttl_ms: u64,
+        ttl: Duration,
         learner: bool,
         host: &str,
     ) -> Result<v1::CreateTokenResponse, Failure> {
         let host = host.to_owned();
-        let request = v1::CreateTokenRequest { ttl_ms, learner, host };
+        let request = v1::CreateTokenRequest { ttl_ms: milliseconds(ttl), learner, host };
         self.call(request).await
     }
 
@@ -96,16 +99,19 @@ impl Client {
         Ok(self.call(v1::ListClientsRequest::default()).await?.clients)
     }
 
-    /// Creates an access token with which HTTP requests have the grants of `client` for `ttl_ms`
-    /// milliseconds, at most 365 days. The response is the only copy of its secret. Only
-    /// administrators may name another client.
+    /// Creates an access token with which HTTP requests have the grants of `client` for `ttl`, at
+    /// most 365 days. The response is the only copy of its secret. Only administrators may name
+    /// another client.
     pub async fn create_access_token(
         &self,
         client: &Name,
-        ttl_ms: u64,
+        ttl: Duration,
     ) -> Result<v1::CreateAccessTokenResponse, Failure> {
-        let request =
-            v1::CreateAccessTokenRequest { client: client.to_string(), ttl_ms, grants: Vec::new() };
+        let request = v1::CreateAccessTokenRequest {
+            client: client.to_string(),
+            ttl_ms: milliseconds(ttl),
+            grants: Vec::new(),
+        };
         // If a response is lost, no one knows its access token, which then expires unused.
         self.call(request).await
     }

@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use ratoon_api::files::Meter;
-use ratoon_api::limits::PACK_OPEN_MS_MAX;
+use ratoon_api::limits::PACK_OPEN_MAX;
 use ratoon_api::types::{Code, Failure, Retry};
 use ratoon_api::v1;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -28,7 +28,8 @@ use super::rpc::Method;
 use super::status::failure_in_status;
 
 /// Pause before resending. By then, the node has stored the complete chunks of a broken stream.
-pub(super) const RESEND_PAUSE: Duration = Duration::from_millis(3 * PACK_OPEN_MS_MAX / 2);
+pub(super) const RESEND_PAUSE: Duration =
+    Duration::from_millis(3 * PACK_OPEN_MAX.as_millis() as u64 / 2);
 pub(super) const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for the next message of a node that answers pings. The message may wait behind the
 /// messages of other streams, or for an object store.

@@ -45,7 +45,7 @@ pub async fn serve_gateway(
     is_owner: impl Fn(&HeaderMap) -> bool + Send + Sync + 'static,
 ) -> Result<BoxFuture<'static, ()>, ListenError> {
     let logger = Logger::root(slog::Discard, slog::o!());
-    let requests = Arc::new(meters::Requests::new(0, logger.clone()));
+    let requests = Arc::new(meters::Requests::new(None, logger.clone()));
     let memory = MemoryPlan::new(GIB as u64);
     let pipeline = Pipeline::new(Box::new(NoCertificates), requests, &memory, logger);
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use ratoon_api::rpc;
 pub(super) use ratoon_api::rpc::{Access, Effect};
@@ -21,8 +22,8 @@ pub(super) struct Method {
     /// the service or the command, which know what the request concerns.
     pub access: Access,
     pub effect: Effect,
-    /// Timeout until the response begins, milliseconds.
-    pub limit_ms: u64,
+    /// Timeout until the response begins.
+    pub timeout: Duration,
     /// The largest message of a request.
     pub message_bytes_max: usize,
     /// The memory that the method needs in addition to one page of records. It is reserved before
@@ -46,7 +47,7 @@ impl Method {
             pace: Pace::Prompt,
             access: Access::Client,
             effect,
-            limit_ms: limits::API_REQUEST_MS_MAX,
+            timeout: limits::API_REQUEST_TIMEOUT,
             message_bytes_max: limits::GRPC_MESSAGE_BYTES_MAX,
             working_bytes: 0,
             streams_requests: false,
@@ -66,7 +67,7 @@ impl Method {
             rpc::Pace::Prompt => method,
             rpc::Pace::Waiting => Method { pace: Pace::Open, ..method },
             rpc::Pace::Long => {
-                Method { pace: Pace::Open, limit_ms: limits::API_LONG_REQUEST_MS_MAX, ..method }
+                Method { pace: Pace::Open, timeout: limits::API_LONG_REQUEST_TIMEOUT, ..method }
             }
             rpc::Pace::Unlimited => method.without_deadline(),
         }
@@ -75,7 +76,7 @@ impl Method {
     /// Lifts the deadline, for a method that transfers the content of a file. The only limit that
     /// then matters is the time between two pieces.
     pub fn without_deadline(self) -> Method {
-        Method { pace: Pace::Open, limit_ms: 24 * 3600 * 1000, ..self }
+        Method { pace: Pace::Open, timeout: Duration::from_hours(24), ..self }
     }
 
     /// Returns the path of the method, for the server log.

@@ -140,7 +140,7 @@ impl Bench {
         };
         let logger = Logger::root(slog::Discard, slog::o!());
         let shutdown = CancellationToken::new();
-        let requests = Arc::new(ratoon_node::meters::Requests::new(0, logger.clone()));
+        let requests = Arc::new(ratoon_node::meters::Requests::new(None, logger.clone()));
         let registry = Box::new(Everybody(authority.keyring().clone()));
         let pipeline =
             Pipeline::new(registry, requests, &MemoryPlan::new(limits::GIB as u64), logger);

@@ -62,10 +62,10 @@ impl Channel {
         }
     }
 
-    pub(super) fn idle_timeout_ms(self) -> u64 {
+    pub(super) fn idle_timeout(self) -> Duration {
         match self {
-            Channel::Raft => limits::RAFT_IDLE_TIMEOUT_MS,
-            Channel::Bulk => limits::BULK_IDLE_TIMEOUT_MS,
+            Channel::Raft => limits::RAFT_IDLE_TIMEOUT,
+            Channel::Bulk => limits::BULK_IDLE_TIMEOUT,
         }
     }
 
@@ -107,7 +107,7 @@ impl Channel {
         let mut config = TransportConfig::default();
         congestion::configure(&mut config, ack_every_packets);
 
-        let idle = VarInt::from_u64(self.idle_timeout_ms()).expect("limits are small");
+        let idle = self.idle_timeout().try_into().expect("limits are small");
         let mut discovery = MtuDiscoveryConfig::default();
         discovery
             .upper_bound(self.datagram_bytes_max())
@@ -116,8 +116,8 @@ impl Channel {
             .black_hole_cooldown(Duration::from_secs(5));
 
         config
-            .max_idle_timeout(Some(idle.into()))
-            .keep_alive_interval(Some(Duration::from_millis(limits::KEEP_ALIVE_MS)))
+            .max_idle_timeout(Some(idle))
+            .keep_alive_interval(Some(limits::KEEP_ALIVE_INTERVAL))
             // The first retransmission of a lost initial datagram happens after three times this
             // value.
             .initial_rtt(Duration::from_millis(100))

@@ -301,7 +301,7 @@ pub(super) fn refuse_excess(link: &quinn::Connection) {
 
 pub(super) fn connection_error(error: ConnectionError, channel: Channel) -> NetError {
     match error {
-        ConnectionError::TimedOut => NetError::TimedOut(channel.idle_timeout_ms()),
+        ConnectionError::TimedOut => NetError::TimedOut(channel.idle_timeout()),
         ConnectionError::LocallyClosed => NetError::Closed,
         ConnectionError::Reset => NetError::ConnectionLost("the peer has restarted".to_owned()),
         ConnectionError::ApplicationClosed(close) => {

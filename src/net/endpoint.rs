@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex as SyncMutex;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use ratoon_api::limits::NODES_MAX;
-use ratoon_model::limits::{CONNECTIONS_PER_IDENTITY_MAX, HANDSHAKE_MS_MAX, HANDSHAKES_MAX, MIB};
+use ratoon_model::limits::{CONNECTIONS_PER_IDENTITY_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, MIB};
 use ratoon_model::types::{ConnectionSample, Keyring, NodeId};
 use slog::{Logger, info, o, warn};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -37,7 +37,7 @@ const CONNECTIONS_WAITING_MAX: usize = 64;
 /// Addresses of a host name that are tried.
 const RESOLVED_ADDRESSES_MAX: usize = 4;
 /// Timeout of a DNS lookup.
-const RESOLVE_MS_MAX: u64 = 2_000;
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Host names whose addresses are cached.
 const RESOLVED_NAMES_MAX: usize = 4 * NODES_MAX;
 
@@ -96,7 +96,7 @@ impl Endpoint {
         let handle = tokio::runtime::Handle::current();
         let bound = |error| NetError::io(format!("listen on UDP {listen}"), error);
 
-        let handshakes = Slots::new(HANDSHAKES_MAX, HANDSHAKE_MS_MAX);
+        let handshakes = Slots::new(HANDSHAKES_MAX, HANDSHAKE_TIMEOUT);
         let open = Arc::new(Connections::default());
         let acceptor = Acceptor {
             channel,
@@ -152,12 +152,13 @@ impl Endpoint {
     pub async fn connect(&self, peer: NodeId, address: &str) -> Result<Connection, NetError> {
         let addresses = self.resolve(address).await?;
         // The timeout covers all addresses of a name together.
-        let limit_ms = HANDSHAKE_MS_MAX / addresses.len() as u64;
-        let mut result = Err(NetError::TimedOut(limit_ms));
+        let limit =
+            Duration::from_millis(HANDSHAKE_TIMEOUT.as_millis() as u64 / addresses.len() as u64);
+        let mut result = Err(NetError::TimedOut(limit));
         for address in addresses {
-            result = timeout(Duration::from_millis(limit_ms), self.connect_to(Some(peer), address))
+            result = timeout(limit, self.connect_to(Some(peer), address))
                 .await
-                .unwrap_or(Err(NetError::TimedOut(limit_ms)));
+                .unwrap_or(Err(NetError::TimedOut(limit)));
             // Another address of the name does not change that this node was removed.
             if matches!(result, Ok(_) | Err(NetError::Removed(_))) {
                 break;
@@ -169,11 +170,10 @@ impl Endpoint {
     /// Connects to whatever nodes respond at `address` (`host:port`): a name may belong to several.
     /// Cancellation safe.
     pub async fn find(&self, address: &str) -> Result<Vec<Connection>, NetError> {
-        let limit = Duration::from_millis(HANDSHAKE_MS_MAX);
         let attempts = self.resolve(address).await?.into_iter().map(|address| async move {
-            timeout(limit, self.connect_to(None, address))
+            timeout(HANDSHAKE_TIMEOUT, self.connect_to(None, address))
                 .await
-                .unwrap_or(Err(NetError::TimedOut(HANDSHAKE_MS_MAX)))
+                .unwrap_or(Err(NetError::TimedOut(HANDSHAKE_TIMEOUT)))
         });
         let mut found = Vec::new();
         let mut last_error = None;
@@ -226,8 +226,7 @@ impl Endpoint {
     async fn look_up(&self, address: &str) -> Result<Vec<SocketAddr>, NetError> {
         let unresolved =
             |problem: String| NetError::Address { address: address.to_owned(), problem };
-        let limit = Duration::from_millis(RESOLVE_MS_MAX);
-        let found = timeout(limit, tokio::net::lookup_host(address))
+        let found = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(address))
             .await
             .map_err(|_| unresolved("no name server answers".to_owned()))?
             .map_err(|error| unresolved(error.to_string()))?;
@@ -318,7 +317,7 @@ async fn accept_all(
         let accepted = accepted.clone();
         tokio::spawn(async move {
             let admitted = slot.run(acceptor.admit(incoming, accepted)).await;
-            match admitted.unwrap_or(Err(NetError::TimedOut(HANDSHAKE_MS_MAX))) {
+            match admitted.unwrap_or(Err(NetError::TimedOut(HANDSHAKE_TIMEOUT))) {
                 Ok(()) => acceptor.handshakes.add_known(address.ip()),
                 Err(error) => acceptor.log_refusal(address, &error),
             }

@@ -1,6 +1,7 @@
 //! Errors of the network between nodes, and who must act on them.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ratoon_model::proto::v1::peer_channel::Cause;
 use ratoon_model::types::{ChannelProblem, ClusterId, Code, Failure, NodeId, Retry};
@@ -64,8 +65,8 @@ pub enum NetError {
     #[error("the other side refuses the connection: {0}")]
     PeerBusy(String),
     /// Retry: the peer or the network may be down or slow.
-    #[error("no answer within {0} ms")]
-    TimedOut(u64),
+    #[error("no answer within {} ms", .0.as_millis())]
+    TimedOut(Duration),
     /// The operator, if it persists: something on the path drops large datagrams.
     #[error("small datagrams cross, but those of 1,200 bytes get no answer")]
     ProbesUnanswered,

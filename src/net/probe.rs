@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use ratoon_model::limits::HANDSHAKE_MS_MAX;
+use ratoon_model::limits::HANDSHAKE_TIMEOUT;
 use ratoon_model::types::{ClusterId, Digest};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::server::ParsedCertificate;
@@ -76,10 +75,9 @@ async fn presented_chain(
             .map_err(|error| NetError::ConnectionLost(format!("TLS with {endpoint}: {error}")))?;
         Ok((stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec(), address))
     };
-    let limit = Duration::from_millis(HANDSHAKE_MS_MAX);
-    tokio::time::timeout(limit, handshake)
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
         .await
-        .map_err(|_| NetError::TimedOut(HANDSHAKE_MS_MAX))?
+        .map_err(|_| NetError::TimedOut(HANDSHAKE_TIMEOUT))?
 }
 
 fn verify(

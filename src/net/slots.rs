@@ -55,8 +55,8 @@ struct Group {
 
 impl Slots {
     /// Creates `slots_max` slots for known sources, and as many for unknown sources.
-    pub fn new(slots_max: usize, lifetime_ms: u64) -> Self {
-        Slots { table: Arc::default(), slots_max, lifetime: Duration::from_millis(lifetime_ms) }
+    pub fn new(slots_max: usize, lifetime: Duration) -> Self {
+        Slots { table: Arc::default(), slots_max, lifetime }
     }
 
     pub fn take(&self, address: IpAddr) -> Slot {
@@ -171,7 +171,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_newcomer_evicts_the_oldest_of_the_largest_source() {
-        let slots = Slots::new(3, 60_000);
+        let slots = Slots::new(3, Duration::from_secs(60));
         let taken = [1, 2, 2, 3].map(|host| slots.take([10, 0, 0, host].into()));
         assert_eq!(kept(taken).await, [true, false, true, true]);
         assert_eq!(slots.count(), 0);
@@ -179,7 +179,7 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_sources_never_evict_a_known_one() {
-        let slots = Slots::new(2, 60_000);
+        let slots = Slots::new(2, Duration::from_secs(60));
         slots.add_known([10, 0, 0, 1].into());
         let taken = [1, 1, 2, 3, 4].map(|host| slots.take([10, 0, 0, host].into()));
         assert_eq!(kept(taken).await, [true, true, false, true, true]);
@@ -187,7 +187,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_slot_expires() {
-        let slot = Slots::new(1, 10).take([10, 0, 0, 1].into());
+        let slot = Slots::new(1, Duration::from_millis(10)).take([10, 0, 0, 1].into());
         assert_eq!(slot.run(std::future::pending::<()>()).await, None);
     }
 }

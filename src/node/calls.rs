@@ -27,10 +27,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Timeout for a peer's look into a directory. A client waits meanwhile, and must not time out.
 const FIND_OBJECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a peer's content digest; the same as a client's.
-const DIGEST_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
+const DIGEST_TIMEOUT: Duration = limits::API_LONG_REQUEST_TIMEOUT;
 /// Only a backstop: the leader answers when its log makes no progress, and a dead leader's
 /// connection breaks.
-const FORWARD_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
+const FORWARD_TIMEOUT: Duration = limits::API_LONG_REQUEST_TIMEOUT;
 
 pub(super) type Response = Result<Option<peer_response::Body>, Failure>;
 

@@ -92,7 +92,7 @@ pub struct Options {
     /// See `Readiness::is_starting`.
     pub catch_up_ms: u64,
     /// See `Requests::new`.
-    pub slow_request_ms: u64,
+    pub slow_request: Option<Duration>,
     pub memory: crate::MemoryPlan,
     /// The URL of the HTTP API. It is only shown in the status.
     pub http_url: String,
@@ -344,7 +344,7 @@ impl Node {
             files: super::files::Files::open(&options)?,
             jobs: JobState::default(),
             pending: PendingRequests::default(),
-            requests: Arc::new(Requests::new(options.slow_request_ms, logger.clone())),
+            requests: Arc::new(Requests::new(options.slow_request, logger.clone())),
             timeline: Timeline::default(),
             published: watch::Sender::new(published),
             nodes: watch::Sender::new(nodes),

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use ratoon_model::codec;
-use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, SLOW_SYNC};
+use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_TIMEOUT, RECONNECT_MS_MAX, SLOW_SYNC};
 use ratoon_model::types::{
     Code, Command, ConfState, Failure, Index, Instant, MembershipChange, Node, NodeId, Principal,
     Request,
@@ -34,7 +34,7 @@ const ELECTION_TIMEOUTS_MAX: u64 = 3;
 /// How long a healthy node may take to respond to a new leader. If that leader has just restarted,
 /// the node must first dial it again.
 pub(super) const FIRST_ANSWER_DELAY_MAX: Duration =
-    Duration::from_millis(HANDSHAKE_MS_MAX + RECONNECT_MS_MAX);
+    HANDSHAKE_TIMEOUT.saturating_add(Duration::from_millis(RECONNECT_MS_MAX));
 
 pub(super) struct Membership {
     /// The membership that raft-rs uses: the result of the newest change sent to the state machine.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ratoon_harness::proxy::{Direction, Link, Proxy, ProxyOptions};
-use ratoon_model::limits::{BULK_IDLE_TIMEOUT_MS, MIB};
+use ratoon_model::limits::{BULK_IDLE_TIMEOUT, MIB};
 use ratoon_model::types::{ClusterId, NodeId};
 use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
 use slog::{Discard, Logger, o};
@@ -97,7 +97,7 @@ async fn a_cut_longer_than_the_idle_timeout_closes_the_connection() {
     let cutting = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         setup.set_link(Link { cut: true, ..Link::default() });
-        tokio::time::sleep(Duration::from_millis(BULK_IDLE_TIMEOUT_MS + 1_500)).await;
+        tokio::time::sleep(BULK_IDLE_TIMEOUT + Duration::from_millis(1_500)).await;
     };
     let (arrived, ()) = tokio::join!(transfer(source, &receiver, PAYLOAD_BYTES), cutting);
     assert!(arrived < PAYLOAD_BYTES, "the transfer ended before the cut");

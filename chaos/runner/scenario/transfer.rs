@@ -6,7 +6,7 @@ use anyhow::Result;
 use ratoon_harness::measure::shown;
 use ratoon_harness::proxy::Link;
 use ratoon_harness::{Channel, NodeNumber};
-use ratoon_model::limits::BULK_IDLE_TIMEOUT_MS;
+use ratoon_model::limits::BULK_IDLE_TIMEOUT;
 
 use crate::cluster::{ChaosCluster, INITIAL_NODES};
 use crate::kind::{self, Kind};
@@ -26,7 +26,7 @@ pub enum FaultPlan {
 }
 
 /// The duration of a cut: longer than the idle timeout of connections.
-const CUT_MS: u64 = BULK_IDLE_TIMEOUT_MS + 500;
+const CUT_MS: u64 = BULK_IDLE_TIMEOUT.as_millis() as u64 + 500;
 /// Maximum number of cuts during one transfer of the scenario `cuts`.
 const CUTS_MAX: u64 = 12;
 /// `hundred-cuts` divides a transfer into this many parts and cuts the links after each. A part is
@@ -133,7 +133,7 @@ async fn cuts(cluster: &mut ChaosCluster, number: NodeNumber, total: u64) -> Res
         let bytes = cluster.random.magnitude(10_000, total / 5);
         // Some cuts are too short for a timeout of the connection.
         let cut_ms = match cluster.random.below(4) {
-            0 => cluster.random.between(100, BULK_IDLE_TIMEOUT_MS),
+            0 => cluster.random.between(100, BULK_IDLE_TIMEOUT.as_millis() as u64),
             _ => cluster.random.between(CUT_MS, 2 * CUT_MS),
         };
         let channels = match cluster.random.below(2) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use anyhow::Result;
 use bytes::Bytes;
 use ratoon_history::random::Random;
-use ratoon_model::limits::BULK_IDLE_TIMEOUT_MS;
+use ratoon_model::limits::BULK_IDLE_TIMEOUT;
 use ratoon_model::types::{NodeId, SnapshotId};
 use ratoon_snapshot::proto::{ByteRange, ChunkHeader, PullRequest, PullResponse, receiver, sender};
 
@@ -279,7 +279,7 @@ impl Cluster {
             link.silent_since_us = None;
         } else {
             let since = *link.silent_since_us.get_or_insert(now_us);
-            if since + BULK_IDLE_TIMEOUT_MS * 1000 <= now_us {
+            if since + BULK_IDLE_TIMEOUT.as_micros() as u64 <= now_us {
                 return self.break_link(name, "silence");
             }
         }

@@ -9,7 +9,7 @@ use ratoon_core::replica::calls::{self, Call, Known};
 use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
 use ratoon_core::replica::{Question, frames};
 use ratoon_model::codec::peer::decode_envelope;
-use ratoon_model::limits::RAFT_IDLE_TIMEOUT_MS;
+use ratoon_model::limits::RAFT_IDLE_TIMEOUT;
 use ratoon_model::proto::internal::v1::{peer_request, peer_response};
 use ratoon_model::types::{Admission, Code, Failure, NodeId};
 use ratoon_raft::{Answer, ClientRequest, Input, Route};
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     pub(super) fn break_call(&mut self, caller: NodeId, call: u64) {
-        let delay_us = self.random.magnitude(100, 1_000 * RAFT_IDLE_TIMEOUT_MS);
+        let delay_us = self.random.magnitude(100, RAFT_IDLE_TIMEOUT.as_micros() as u64);
         self.push_machine(caller, delay_us, MachineEvent::CallTimeout(call));
     }
 

@@ -171,7 +171,7 @@ pub enum CallFor {
 pub enum MachineEvent {
     Tick,
     Wake,
-    /// `Core::timeout_ms` is due, unless the core has changed it.
+    /// `Core::wake_at` is due, unless the core has changed it.
     Timeout(Instant),
     Step(Worker),
     Task(Task),

@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ratoon_model::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX};
+use ratoon_model::limits::{CHANNEL_DOWN_MS, HANDSHAKE_TIMEOUT};
 use ratoon_model::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
 use ratoon_model::types::ConditionCode;
 
 use super::{advice, node, node_name};
 
 /// How long a node counts as starting. Within this time, the other nodes have connected to it.
-const STARTING_MS: u64 = HANDSHAKE_MS_MAX + CHANNEL_DOWN_MS;
+const STARTING_MS: u64 = HANDSHAKE_TIMEOUT.as_millis() as u64 + CHANNEL_DOWN_MS;
 
 /// Returns the health conditions of the whole cluster, the most severe first. Each appears once,
 /// as the node that has seen it longest reports it. An undecided report counts only if there is no

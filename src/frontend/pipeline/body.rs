@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -15,14 +15,13 @@ use futures::task::AtomicWaker;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use ratoon_client::status::failure_to_status;
-use ratoon_model::limits::{API_IDLE_MS_MAX, API_SMALL_ANSWER_BYTES_MAX};
+use ratoon_model::limits::{API_IDLE_TIMEOUT, API_SMALL_ANSWER_BYTES_MAX};
 use ratoon_model::types::{Code, Failure};
 use ratoon_node::meters::Protocol;
 
 use super::{Exchange, Units, unread};
 use crate::grpc::framing::trailers;
 
-const IDLE: Duration = Duration::from_millis(API_IDLE_MS_MAX);
 /// The memory overhead of a piece of a body, which may carry as little as one byte.
 const PIECE_OVERHEAD_BYTES: usize = 256;
 
@@ -73,7 +72,7 @@ impl RequestBody {
         let arrived = match self.exchange.connection.protocol {
             // gRPC needs no timeout here: its streams may be idle, and its connections have pings.
             Protocol::Grpc => self.receive().await,
-            _ => tokio::time::timeout(IDLE, self.receive()).await.map_err(|_| {
+            _ => tokio::time::timeout(API_IDLE_TIMEOUT, self.receive()).await.map_err(|_| {
                 Failure::new(Code::Unavailable, "the body of the request does not arrive")
             })?,
         };

@@ -36,7 +36,7 @@ const LOOKUP: Duration = Duration::from_secs(1);
 const FLOODED: &str = "too many refusals are unread";
 /// A client must read a response, or the next part of a stream, within this time plus what that
 /// takes at the minimum speed.
-const API_ANSWER_MS_MAX: u64 = 30_000;
+const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum speed at which a client must read large responses: 64 KB/s.
 const API_ANSWER_BYTES_PER_MS_MIN: u64 = 64;
 
@@ -240,8 +240,9 @@ struct Waiting {
 impl Deadlines {
     fn is_one_missed(&self, now: Instant) -> bool {
         self.0.lock().values().any(|waiting| {
-            let transfer_ms = waiting.bytes as u64 / API_ANSWER_BYTES_PER_MS_MIN;
-            waiting.since + Duration::from_millis(API_ANSWER_MS_MAX + transfer_ms) <= now
+            let transfer =
+                Duration::from_millis(waiting.bytes as u64 / API_ANSWER_BYTES_PER_MS_MIN);
+            waiting.since + API_ANSWER_TIMEOUT + transfer <= now
         })
     }
 
@@ -265,7 +266,7 @@ mod tests {
     fn the_time_for_an_answer_counts_from_the_last_part_of_it_that_was_taken() {
         let deadlines = Deadlines::default();
         let began = Instant::now();
-        let after = |limits: u32| began + Duration::from_millis(API_ANSWER_MS_MAX) * limits;
+        let after = |limits: u32| began + API_ANSWER_TIMEOUT * limits;
         deadlines.add(1, 3, began);
         deadlines.note_taken(1, 1, after(5));
         assert!(!deadlines.is_one_missed(after(5)));

@@ -13,7 +13,7 @@ use ratoon_api::panics;
 use ratoon_core::features::files::User;
 use ratoon_core::store::read;
 use ratoon_model::kv::View;
-use ratoon_model::limits::ANONYMOUS_REQUEST_MS_MAX;
+use ratoon_model::limits::ANONYMOUS_REQUEST_TIMEOUT;
 use ratoon_model::types::{Code, Failure, Name, RegisteredClient, SessionSequence};
 use ratoon_net::Validity;
 use ratoon_node::meters::trace;
@@ -155,19 +155,19 @@ impl Exchange {
     ) -> Result<T, Failure> {
         let began = Instant::now();
         let mut work = pin!(work);
-        let mut limit_ms = ANONYMOUS_REQUEST_MS_MAX;
-        let mut deadline = began + Duration::from_millis(limit_ms);
+        let mut limit = ANONYMOUS_REQUEST_TIMEOUT;
+        let mut deadline = began + limit;
         loop {
             if let Ok(result) = timeout_at(deadline, &mut work).await {
                 return result;
             }
             if self.budget().is_some() {
-                limit_ms = limit_ms.max(self.method().limit_ms);
+                limit = limit.max(self.method().timeout);
                 let since = trace::last_wait_for_raft().map_or(began, Instant::from_std);
-                deadline = since + Duration::from_millis(limit_ms);
+                deadline = since + limit;
             }
             if deadline <= Instant::now() {
-                return Err(out_of_time(self.method().effect, limit_ms));
+                return Err(out_of_time(self.method().effect, limit));
             }
         }
     }
@@ -302,8 +302,8 @@ impl Deref for Caller {
     }
 }
 
-fn out_of_time(effect: Effect, limit_ms: u64) -> Failure {
-    let message = format!("the request took longer than {} s", limit_ms / 1000);
+fn out_of_time(effect: Effect, limit: Duration) -> Failure {
+    let message = format!("the request took longer than {} s", limit.as_secs());
     match effect {
         Effect::Read => Failure::new(Code::Unavailable, message).hint("retry, or use another node"),
         _ => Failure::new(Code::OutcomeUnknown, message)
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn after_a_timeout_a_write_is_unknown_and_a_read_may_be_retried() {
-        let code = |effect| out_of_time(effect, 1).code;
+        let code = |effect| out_of_time(effect, Duration::from_millis(1)).code;
         assert_eq!(code(Effect::Write), Code::OutcomeUnknown);
         assert_eq!(code(Effect::Administration), Code::OutcomeUnknown);
         assert_eq!(code(Effect::Read), Code::Unavailable);

@@ -5,13 +5,15 @@
 //! unfinished head must hold one of a few slots. Any other unfinished input, like an HTTP/1 head, lies only in the
 //! read buffer that every connection has.
 
+use std::time::Duration;
+
 use ratoon_net::Slots;
 use tokio::sync::watch;
 
 use super::Connection;
 
 const UNFINISHED_MAX: usize = 64;
-const UNFINISHED_MS_MAX: u64 = 15_000;
+const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// From RFC 9113.
 const PREFACE_BYTES: usize = 24;
@@ -31,7 +33,7 @@ pub(super) struct Scanner {
 }
 
 pub(super) fn slots() -> Slots {
-    Slots::new(UNFINISHED_MAX, UNFINISHED_MS_MAX)
+    Slots::new(UNFINISHED_MAX, UNFINISHED_TIMEOUT)
 }
 
 /// Returns when an unfinished head has lost its slot. The connection must then be closed.

@@ -77,7 +77,7 @@ impl Settings {
         head_bytes: API_HEADER_BYTES_MAX,
         ping_every: Duration::from_secs(15),
         // A ping may wait behind the bytes of a download, so only the idle timeout decides that a client is gone.
-        ping_timeout: Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX),
+        ping_timeout: limits::API_LONG_REQUEST_TIMEOUT,
     };
     const ANONYMOUS_GRPC: Settings = Settings {
         streams: limits::ANONYMOUS_STREAMS_MAX,

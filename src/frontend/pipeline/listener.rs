@@ -42,7 +42,7 @@ use super::{Connection, Exchange, Pipeline, Protocol, http2};
 use crate::ListenError;
 
 /// The idle timeout for gRPC. A live client answers pings, or reads bytes, more often than this.
-const GRPC_IDLE: Duration = Duration::from_millis(limits::API_IDLE_MS_MAX);
+const GRPC_IDLE: Duration = limits::API_IDLE_TIMEOUT;
 /// The idle timeout for HTTP. It is longer than the minute after which load balancers close an idle
 /// connection: if the node closed it first, they could send a request into the closing connection.
 pub(super) const HTTP_IDLE: Duration = Duration::from_secs(75);

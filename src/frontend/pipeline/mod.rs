@@ -31,11 +31,12 @@ mod unread;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::response::Response;
 use futures::future::BoxFuture;
 use hyper::Request;
-use ratoon_api::limits::ANONYMOUS_REQUEST_MS_MAX;
+use ratoon_api::limits::ANONYMOUS_REQUEST_TIMEOUT;
 use ratoon_api::panics;
 use ratoon_model::limits;
 use ratoon_model::types::{ClusterId, Failure, RegisteredClient};
@@ -56,7 +57,8 @@ pub(crate) use self::shares::{Resource, Units};
 /// Further requests of all anonymous connections that wait for their turn.
 const ANONYMOUS_WAITING_MAX: usize = 64;
 /// Lifetime of an anonymous gRPC connection. It takes requests only in its first five seconds.
-const ANONYMOUS_CONNECTION_MS_MAX: u64 = ANONYMOUS_REQUEST_MS_MAX + 10_000;
+const ANONYMOUS_CONNECTION_LIFETIME: Duration =
+    ANONYMOUS_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(10));
 
 /// gRPC, HTTP or S3.
 #[tonic::async_trait]
@@ -109,9 +111,9 @@ impl Pipeline {
         Arc::new(Pipeline {
             registry,
             shares: Shares::new(memory),
-            newcomers: Slots::new(limits::NEW_CONNECTIONS_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
-            anonymous: Slots::new(limits::ANONYMOUS_CONNECTIONS_MAX, ANONYMOUS_CONNECTION_MS_MAX),
-            waiting: Slots::new(ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_MS_MAX),
+            newcomers: Slots::new(limits::NEW_CONNECTIONS_MAX, limits::ANONYMOUS_REQUEST_TIMEOUT),
+            anonymous: Slots::new(limits::ANONYMOUS_CONNECTIONS_MAX, ANONYMOUS_CONNECTION_LIFETIME),
+            waiting: Slots::new(ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_TIMEOUT),
             heads: heads::slots(),
             log: AccessLog::new(logger),
             requests,

@@ -1,7 +1,6 @@
 //! Files, their chunks and storage, and the destinations of backups.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -13,7 +12,7 @@ use ratoon_core::features::files::{
 };
 use ratoon_core::store::read::{self, describe};
 use ratoon_model::limits::{
-    CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MS_MAX,
+    CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MAX,
 };
 use ratoon_model::proto::internal::v1::S3Key;
 use ratoon_model::proto::v1::*;
@@ -165,7 +164,7 @@ impl Services {
             while let Some(PutChunksRequest { piece, is_list, .. }) = message {
                 if let Some((digest, bytes)) = incoming.add(piece)? {
                     if waiting.is_empty() {
-                        due = Instant::now() + Duration::from_millis(PACK_OPEN_MS_MAX);
+                        due = Instant::now() + PACK_OPEN_MAX;
                     }
                     waiting.push(Chunk::received(digest, bytes, is_list)?);
                 }

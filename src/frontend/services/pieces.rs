@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_core::features::files::{Assembly, Chunk, Partials, Piece, digest_from};
 use ratoon_model::limits::{
-    API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
+    API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
 };
 use ratoon_model::proto::v1::{self, PushState, Receipt};
 use ratoon_model::types::{Code, Digest, Failure, Name, Scope};
@@ -26,7 +26,7 @@ use crate::grpc::Messages;
 use crate::pipeline::{Caller, Units, spawn};
 
 /// Timeout for the next message of a stream. Several streams may share a slow connection.
-const MESSAGE_TIME_MAX: Duration = Duration::from_millis(5 * API_REQUEST_MS_MAX);
+const MESSAGE_TIME_MAX: Duration = API_REQUEST_TIMEOUT.saturating_mul(5);
 /// The interval between receipts. A client that receives nothing for five seconds sends a ping,
 /// which would wait behind its pieces.
 const RECEIPT_EVERY: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use ratoon_core::features::mirrors::{
 };
 use ratoon_core::features::watches;
 use ratoon_core::host::Priority;
-use ratoon_model::limits::{API_REQUEST_MS_MAX, CHUNKS_PER_CALL_MAX};
+use ratoon_model::limits::{API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX};
 use ratoon_model::proto::collection_from;
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::v1::*;
@@ -64,15 +64,12 @@ impl Services {
 }
 
 async fn next_chunk(chunks: &mut Messages<CollectionChunk>) -> Result<CollectionChunk, Failure> {
-    let problem =
-        match tokio::time::timeout(Duration::from_millis(API_REQUEST_MS_MAX), chunks.try_next())
-            .await
-        {
-            Ok(Ok(Some(chunk))) => return Ok(chunk),
-            Ok(Ok(None)) => "it has no chunk with `last`".to_owned(),
-            Ok(Err(failure)) => failure.message,
-            Err(_) => "no chunk arrived in time".to_owned(),
-        };
+    let problem = match tokio::time::timeout(API_REQUEST_TIMEOUT, chunks.try_next()).await {
+        Ok(Ok(Some(chunk))) => return Ok(chunk),
+        Ok(Ok(None)) => "it has no chunk with `last`".to_owned(),
+        Ok(Err(failure)) => failure.message,
+        Err(_) => "no chunk arrived in time".to_owned(),
+    };
     Err(Failure::new(
         Code::InvalidArgument,
         format!("the stream is incomplete, so nothing was created: {problem}"),

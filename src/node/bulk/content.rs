@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use ratoon_model::codec::bulk::{
     BulkRequest, ContentResponse, decode_content_response, encode_bulk_request,
 };
-use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, PACK_WRITE_BYTES_MAX};
+use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_STALL_TIMEOUT, PACK_WRITE_BYTES_MAX};
 use ratoon_model::types::{Failure, NodeId};
 use ratoon_net::{NetError, RecvStream, SendStream};
 use ratoon_snapshot::transport::fill_piece;
@@ -32,7 +32,7 @@ impl Default for Peer {
     fn default() -> Self {
         Peer {
             advanced: Mutex::new(Instant::now()),
-            no_progress: Duration::from_millis(BULK_NO_PROGRESS_MS),
+            no_progress: BULK_STALL_TIMEOUT,
             writes: Semaphore::new(PACK_WRITE_BYTES_MAX),
         }
     }

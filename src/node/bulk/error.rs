@@ -1,6 +1,6 @@
 //! Why a request on the bulk channel has failed.
 
-use ratoon_model::limits::BULK_NO_PROGRESS_MS;
+use ratoon_model::limits::BULK_STALL_TIMEOUT;
 use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_net::NetError;
 use ratoon_snapshot::proto::wire::WireError;
@@ -18,7 +18,7 @@ pub enum TransportError {
     #[error(transparent)]
     Broken(#[from] NetError),
     /// Retry later: the other node may hang.
-    #[error("no progress for {} s", BULK_NO_PROGRESS_MS / 1000)]
+    #[error("no progress for {} s", BULK_STALL_TIMEOUT.as_secs())]
     Stalled,
     /// Ask another node: this one breaks the protocol.
     #[error(transparent)]

@@ -8,7 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
 use ratoon_core::replica::Dialled;
-use ratoon_model::limits::{CHANNEL_DOWN_MS, HANDSHAKE_MS_MAX, RECONNECT_MS_MAX, RECONNECT_MS_MIN};
+use ratoon_model::limits::{
+    CHANNEL_DOWN_MS, HANDSHAKE_TIMEOUT, RECONNECT_MS_MAX, RECONNECT_MS_MIN,
+};
 use ratoon_model::types::{ChannelProblem, NodeId};
 use ratoon_net::{Connection, Endpoint};
 use tokio::runtime::Handle;
@@ -93,7 +95,7 @@ impl Pool {
             };
             let deadline = match patience {
                 Patience::UntilFailed => since + Duration::from_millis(CHANNEL_DOWN_MS),
-                Patience::Handshake => began + Duration::from_millis(HANDSHAKE_MS_MAX),
+                Patience::Handshake => began + HANDSHAKE_TIMEOUT,
             };
             if !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
                 let reason = reason.map_or_else(|| "no answer".to_owned(), |problem| problem.text);

@@ -3,14 +3,13 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_model::codec::bulk::{
     BulkFile, BulkRequest, ContentResponse, ReadRequest, decode_bulk_request,
     encode_content_response,
 };
-use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, CHUNKS_READ_BYTES_MAX};
+use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_STALL_TIMEOUT, CHUNKS_READ_BYTES_MAX};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::RowsRequest;
 use ratoon_model::types::{Code, Failure, NodeId};
@@ -152,7 +151,7 @@ impl Server {
 async fn unless_disk_hangs(
     read: impl Future<Output = (ContentResponse, Bytes)>,
 ) -> (ContentResponse, Bytes) {
-    let limit = Duration::from_millis(BULK_NO_PROGRESS_MS);
+    let limit = BULK_STALL_TIMEOUT;
     let hangs =
         || Failure::new(Code::Unavailable, format!("its disk has not answered for {limit:?}"));
     timeout(limit, read).await.unwrap_or_else(|_| failed(hangs()))

@@ -67,9 +67,8 @@ struct Running<'a> {
 }
 
 impl Requests {
-    /// Creates the counters. A request that takes `slow_ms` or longer is logged; 0 turns that off.
-    pub fn new(slow_ms: u64, logger: Logger) -> Self {
-        let slow = (slow_ms > 0).then(|| Duration::from_millis(slow_ms));
+    /// Creates the counters. A request that takes `slow` or longer is logged.
+    pub fn new(slow: Option<Duration>, logger: Logger) -> Self {
         Requests {
             started: Instant::now(),
             slow,
@@ -151,7 +150,7 @@ mod tests {
 
     #[test]
     fn every_request_counts_once_even_if_its_client_has_given_up() {
-        let requests = Requests::new(0, Logger::root(slog::Discard, slog::o!()));
+        let requests = Requests::new(None, Logger::root(slog::Discard, slog::o!()));
         for (failure, ends) in [(None, true), (Some(Code::DiskFull), true), (None, false)] {
             let serving = async {
                 trace::note_method("Put", Pace::Prompt);

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use ratoon_core::replica::{Claim, ClaimVerdict, ProcessId, judge_claims};
-use ratoon_model::limits::{KIB, RAFT_IDLE_TIMEOUT_MS};
+use ratoon_model::limits::{KIB, RAFT_IDLE_TIMEOUT};
 use ratoon_net::{Connection, NetError};
 use slog::{Logger, warn};
 use tokio::time::{Instant, timeout};
@@ -22,7 +22,7 @@ const IDENTIFY: &[u8] = b"identify";
 const DUPLICATE: &[u8] = b"duplicate ";
 const FRAME_BYTES_MAX: usize = KIB;
 /// The timeout for a question. The connection of a dead process times out within this time anyway.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(RAFT_IDLE_TIMEOUT_MS);
+const ANSWER_TIMEOUT: Duration = RAFT_IDLE_TIMEOUT;
 
 pub(super) struct Claims {
     own: ProcessId,

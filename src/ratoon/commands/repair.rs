@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_cli::backup::read_key;
@@ -16,7 +15,7 @@ use ratoon_client::Client;
 use ratoon_core::features::backups::{Restore, points_before_losses};
 use ratoon_core::features::files::{self, ChunkRef, ChunkSource, content_bytes, first_chunks};
 use ratoon_model::kv::View;
-use ratoon_model::limits::{API_REQUEST_MS_MAX, MIB};
+use ratoon_model::limits::{API_REQUEST_TIMEOUT, MIB};
 use ratoon_model::proto::v1::{ListLossesRequest, RepairChunksRequest};
 use ratoon_model::types::{Code, Failure, Revision};
 use serde_json::json;
@@ -35,8 +34,7 @@ pub async fn run(context: &Context, source: BackupSource) -> Result<(), CliError
     // Fail within the usual timeout if the cluster is down. The later calls may wait longer, for a
     // store.
     client.file_storage().await?;
-    let client = client
-        .with_timeout(context.global.timeout.unwrap_or(Duration::from_millis(API_REQUEST_MS_MAX)));
+    let client = client.with_timeout(context.global.timeout.unwrap_or(API_REQUEST_TIMEOUT));
     client.check_packs().await?;
 
     let mut repaired_bytes = 0;

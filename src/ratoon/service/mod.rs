@@ -571,7 +571,8 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
             },
         },
         catch_up_ms: raft.catch_up_ms,
-        slow_request_ms: config.log.slow_request_ms,
+        slow_request: (config.log.slow_request_ms > 0)
+            .then(|| Duration::from_millis(config.log.slow_request_ms)),
         memory: config.memory_plan(),
         http_url: format!(
             "{}://{}",

@@ -13,6 +13,7 @@
 //! leaves the files where they are.
 
 use std::path::Path;
+use std::time::Duration;
 
 use ratoon_client::Client;
 use ratoon_model::proto::v1;
@@ -136,7 +137,7 @@ async fn enroll(
             joined => return joined,
         }
     }
-    let token = client.create_token(0, record.is_learner, "").await?.token;
+    let token = client.create_token(Duration::ZERO, record.is_learner, "").await?.token;
     record.token = Some(token.clone());
     record.save(&lock(config)?).map_err(of_storage)?;
     join(token.parse()?).await

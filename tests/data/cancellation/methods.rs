@@ -1,5 +1,7 @@
 //! A trial for each asynchronous method of the client library, and for each unary method of the API.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use ratoon_api::files::{Chunk, Meter};
 use ratoon_api::rpc::Effect;
@@ -100,13 +102,13 @@ fn administration() -> Vec<Method> {
         call(v1::ListNodesRequest {});
         status(true);
         list_nodes();
-        create_token(1_000, true, "");
+        create_token(Duration::from_secs(1), true, "");
         revoke_token(NO_TOKEN);
         join(Default::default());
         announce_take_over(Default::default());
         create_client(&name("none"), &Grants::default(), &[]);
         list_clients();
-        create_access_token(&name("none"), 1_000);
+        create_access_token(&name("none"), Duration::from_secs(1));
         create_s3_key(&name("none"));
         renew_certificate();
         remove_node(NO_NODE);

@@ -1,15 +1,13 @@
 //! Crashes while files are uploaded, fetched, deleted, backed up and restored. Afterwards every node must
 //! serve the file, and no pack may remain once the file is deleted.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes};
 use futures::stream;
 use ratoon_client::{Client, CollectionName, Failure};
 use ratoon_harness::files::directory_bytes;
 use ratoon_harness::{Cluster, ClusterOptions, Launcher};
-use ratoon_model::limits::BULK_IDLE_TIMEOUT_MS;
+use ratoon_model::limits::BULK_IDLE_TIMEOUT;
 
 use super::membership::crash_at;
 use super::rig::{
@@ -102,7 +100,7 @@ async fn recover(rig: &mut Rig, number: usize, failpoint: &str) -> Result<()> {
     });
     reached.await?;
     rig.node(number).pause()?;
-    tokio::time::sleep(Duration::from_millis(2 * BULK_IDLE_TIMEOUT_MS)).await;
+    tokio::time::sleep(2 * BULK_IDLE_TIMEOUT).await;
     rig.node(number).resume()?;
     rig.check().await
 }

@@ -17,6 +17,7 @@ mod session;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_cli::console;
 use ratoon_cli::context::Context;
@@ -216,7 +217,8 @@ async fn prepare(client: &Client, saved: Option<Credentials>) -> Result<Credenti
     let mut credentials = match saved {
         Some(saved) if is_valid(&saved.token, &listed) => saved,
         _ => {
-            let created = client.create_access_token(&admin, ACCESS_TOKEN_TTL_MS_MAX).await?;
+            let ttl = Duration::from_millis(ACCESS_TOKEN_TTL_MS_MAX);
+            let created = client.create_access_token(&admin, ttl).await?;
             Credentials {
                 token: created.token,
                 s3_secret: client.create_s3_key(&admin).await?.secret_access_key,
