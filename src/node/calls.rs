@@ -28,10 +28,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Timeout for a peer's look into a directory. A client waits meanwhile, and must not time out.
 const FIND_OBJECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a peer's content digest; the same as a client's.
-const DIGEST_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
+const DIGEST_TIMEOUT: Duration = limits::API_LONG_REQUEST_TIMEOUT;
 /// Only a backstop: the leader answers when its log makes no progress, and a dead leader's
 /// connection breaks.
-const FORWARD_TIMEOUT: Duration = Duration::from_millis(limits::API_LONG_REQUEST_MS_MAX);
+const FORWARD_TIMEOUT: Duration = limits::API_LONG_REQUEST_TIMEOUT;
 
 pub(super) type Response = Result<Option<peer_response::Body>, Failure>;
 
@@ -58,7 +58,7 @@ async fn ask(shared: &Shared, to: NodeId, body: peer_request::Body, limit: Durat
 
 /// Sends a request to the core of a peer, which need not be the leader.
 pub(super) async fn send(shared: &Shared, to: NodeId, request: &ClientRequest) -> Response {
-    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
+    let limit = shared.options.raft.request_timeout;
     call(shared, to, calls::encode_request(request), limit).await
 }
 
@@ -106,7 +106,7 @@ pub(super) async fn send_events(
     peer: NodeId,
     events: Vec<v1::ClusterEvent>,
 ) -> Result<(), Failure> {
-    let limit = Duration::from_millis(shared.options.raft.request_timeout_ms);
+    let limit = shared.options.raft.request_timeout;
     ask(shared, peer, peer_request::Body::Events(EventLog { events }), limit).await.map(drop)
 }
 

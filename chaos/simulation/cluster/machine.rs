@@ -11,7 +11,9 @@ use ratoon_core::replica::{
     Snapshots, Task,
 };
 use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
-use ratoon_model::types::{Index, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId};
+use ratoon_model::types::{
+    Index, Instant, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId,
+};
 use ratoon_raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_snapshot::manifest::Manifest;
 use ratoon_snapshot::proto::staging::DiskQueue;
@@ -169,8 +171,8 @@ pub enum CallFor {
 pub enum MachineEvent {
     Tick,
     Wake,
-    /// `Core::timeout_ms` is due, unless the core has changed it.
-    Timeout(u64),
+    /// `Core::wake_at` is due, unless the core has changed it.
+    Timeout(Instant),
     Step(Worker),
     Task(Task),
     BuildSnapshot,
@@ -178,7 +180,6 @@ pub enum MachineEvent {
     CallTimeout(u64),
     WatchMembership,
     ReceiverTimer,
-    Helped(u64),
     SenderTimer,
     StagingDone(DiskQueue),
     OpenStored(SnapshotId),

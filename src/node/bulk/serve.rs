@@ -3,14 +3,13 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_model::codec::bulk::{
     BulkFile, BulkRequest, ContentResponse, ReadRequest, decode_bulk_request,
     encode_content_response,
 };
-use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_NO_PROGRESS_MS, CHUNKS_READ_BYTES_MAX};
+use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_STALL_TIMEOUT, CHUNKS_READ_BYTES_MAX};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::RowsRequest;
 use ratoon_model::types::{Code, Failure, NodeId};
@@ -34,9 +33,6 @@ pub trait Holder: Send + Sync {
 
     /// Verifies a pack, and stores it durably.
     async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure>;
-
-    /// Reads a range of a file of the live state. Returns `None` unless the range has this CRC.
-    async fn read_state(&self, name: String, range: Range<u64>, crc32c: u32) -> Option<Bytes>;
 
     /// Reads rows of the state. Returns an encoded `PeerResponse`.
     async fn read_rows(&self, request: RowsRequest) -> Bytes;
@@ -136,9 +132,6 @@ impl Server {
         let content = match file {
             BulkFile::Pack(id) => self.holder.read_pack(id, range).await,
             BulkFile::RangeAnswer(call) => self.holder.read_ranges(call).await.map(Some),
-            BulkFile::State { name, crc32c } => {
-                Ok(self.holder.read_state(name, range, crc32c).await)
-            }
         };
         match content {
             Ok(Some(content)) => {
@@ -158,7 +151,7 @@ impl Server {
 async fn unless_disk_hangs(
     read: impl Future<Output = (ContentResponse, Bytes)>,
 ) -> (ContentResponse, Bytes) {
-    let limit = Duration::from_millis(BULK_NO_PROGRESS_MS);
+    let limit = BULK_STALL_TIMEOUT;
     let hangs =
         || Failure::new(Code::Unavailable, format!("its disk has not answered for {limit:?}"));
     timeout(limit, read).await.unwrap_or_else(|_| failed(hangs()))

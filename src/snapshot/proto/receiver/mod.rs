@@ -8,7 +8,6 @@
 
 mod chunk_tracker;
 mod disk;
-mod helpers;
 mod machine;
 mod pull;
 mod requests;
@@ -18,18 +17,18 @@ mod table;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::limits::{
-    DISK_RETRY_MS, PULL_BACKOFF_MS_MAX, PULL_BACKOFF_MS_MIN, PULL_NO_PROGRESS_MS,
-    PULL_STREAMS_DEFAULT, RUN_BYTES_MAX, RUN_BYTES_MIN, SOURCE_GRACE_MS, STAGED_LEFTOVERS_MS,
-    UNWRITTEN_BYTES_MAX,
+    DISK_RETRY_PAUSE, LEFTOVERS_KEPT_FOR, PULL_BACKOFF_MAX, PULL_BACKOFF_MIN, PULL_STALL_TIMEOUT,
+    PULL_STREAMS_DEFAULT, RUN_BYTES_MAX, RUN_BYTES_MIN, SOURCE_GRACE, UNWRITTEN_BYTES_MAX,
 };
 use crate::manifest::{Manifest, ManifestError};
 use crate::proto::{
-    ByteRange, ChunkHeader, ChunkSet, PartialChunk, PullRecord, PullRequest, PullResponse,
-    RateLimit, RefusalReason,
+    ChunkHeader, ChunkSet, PartialChunk, PullRecord, PullRequest, PullResponse, RateLimit,
+    RefusalReason,
 };
 use crate::{
     ClusterId, Digest, FailureKind, Index, NodeId, SnapshotId, SnapshotOffer, SnapshotSource,
@@ -52,15 +51,15 @@ pub struct ReceiverOptions {
     pub rate_limit: RateLimit,
     /// If the source is unreachable for longer than this, the receiver pulls another offered
     /// snapshot, or requests another offer.
-    pub grace_ms: u64,
+    pub grace: Duration,
     /// A connection without progress for longer than this is replaced.
-    pub no_progress_ms: u64,
-    pub backoff_ms_min: u64,
-    pub backoff_ms_max: u64,
+    pub stall_timeout: Duration,
+    pub backoff_min: Duration,
+    pub backoff_max: Duration,
     /// Pause before an operation that found the disk full is retried.
-    pub disk_retry_ms: u64,
+    pub disk_retry_pause: Duration,
     /// Staged data without a pull is removed after this time.
-    pub leftovers_ms: u64,
+    pub leftovers_kept_for: Duration,
     /// Received bytes that may wait for the disk.
     pub unwritten_bytes_max: u64,
     /// Minimum bytes per request, unless fewer are missing.
@@ -70,8 +69,6 @@ pub struct ReceiverOptions {
     pub seed: u64,
     /// The application's own rules. A manifest that fails them is refused before anything is staged.
     pub check_manifest: fn(&Manifest) -> Result<(), ManifestError>,
-    /// The nodes that may have some of the files, and are asked with [`Output::AskHelper`].
-    pub helpers: fn(&Manifest) -> Vec<NodeId>,
 }
 
 impl ReceiverOptions {
@@ -81,18 +78,17 @@ impl ReceiverOptions {
             cluster,
             streams: PULL_STREAMS_DEFAULT,
             rate_limit: RateLimit::default(),
-            grace_ms: SOURCE_GRACE_MS,
-            no_progress_ms: PULL_NO_PROGRESS_MS,
-            backoff_ms_min: PULL_BACKOFF_MS_MIN,
-            backoff_ms_max: PULL_BACKOFF_MS_MAX,
-            disk_retry_ms: DISK_RETRY_MS,
-            leftovers_ms: STAGED_LEFTOVERS_MS,
+            grace: SOURCE_GRACE,
+            stall_timeout: PULL_STALL_TIMEOUT,
+            backoff_min: PULL_BACKOFF_MIN,
+            backoff_max: PULL_BACKOFF_MAX,
+            disk_retry_pause: DISK_RETRY_PAUSE,
+            leftovers_kept_for: LEFTOVERS_KEPT_FOR,
             unwritten_bytes_max: UNWRITTEN_BYTES_MAX,
             run_bytes_min: RUN_BYTES_MIN,
             run_bytes_max: RUN_BYTES_MAX,
             seed,
             check_manifest: |_| Ok(()),
-            helpers: |_| Vec::new(),
         }
     }
 }
@@ -157,11 +153,6 @@ pub enum Input {
         request: u64,
         failure: Option<String>,
     },
-    /// The response to `AskHelper`. None: the helper does not have these bytes.
-    Helped {
-        request: u64,
-        answer: Result<Option<Bytes>, String>,
-    },
     Disk {
         ticket: u64,
         result: DiskResult,
@@ -223,9 +214,7 @@ pub enum Output {
     Disconnect { attempt: u64 },
     /// Open a stream on a connection and send the request.
     Request { attempt: u64, request: u64, body: PullRequest },
-    /// Request a chunk from another member. Answered by `Helped`.
-    AskHelper { helper: NodeId, request: u64, body: HelpRequest },
-    /// Stop reading a stream, or waiting for a helper; no response.
+    /// Stop reading a stream; no response.
     Abandon { request: u64 },
     /// Execute a disk operation. Answered by `Input::Disk`.
     Disk { ticket: u64, operation: DiskOperation },
@@ -235,15 +224,6 @@ pub enum Output {
     DropDisk { ticket: u64 },
     /// Report to the node.
     Event(Event),
-}
-
-/// A whole chunk. A helper looks for it in the file of its live state that has the name of the part.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HelpRequest {
-    pub snapshot: SnapshotId,
-    pub name: String,
-    pub range: ByteRange,
-    pub crc32c: u32,
 }
 
 /// An operation on the staging area. Answered by `Done` unless noted otherwise. Writes are executed

@@ -1,6 +1,7 @@
 //! A single pull: state, counters and status.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -8,20 +9,19 @@ use crate::manifest::Manifest;
 use crate::proto::timing::RateMeter;
 use crate::proto::{Now, PullCounters};
 use crate::{
-    EmbeddedSnapshot, FailureKind, NodeId, SnapshotOffer, SnapshotReference, TransferState,
-    TransferStatus,
+    EmbeddedSnapshot, FailureKind, Instant, NodeId, SnapshotOffer, SnapshotReference,
+    TransferState, TransferStatus,
 };
 
 use super::chunk_tracker::ChunkTracker;
 use super::disk::{DiskWork, Purpose};
-use super::helpers::Helpers;
 use super::machine::Context;
 use super::requests::Requests;
 use super::source::{Connection, SourceLink};
 use super::{DiskOperation, Event, Input, may_follow};
 
-/// Interval of progress reports to the node, ms.
-const PROGRESS_MS: u64 = 1_000;
+/// Interval of progress reports to the node.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Pull {
@@ -34,7 +34,6 @@ pub(super) struct Pull {
     pub(super) embedded: Option<Vec<Bytes>>,
     pub(super) source: SourceLink,
     pub(super) requests: Requests,
-    pub(super) helpers: Helpers,
     pub(super) disk: DiskWork,
     pub(super) progress: Progress,
 }
@@ -44,7 +43,7 @@ pub(super) struct Progress {
     pub(super) counters: PullCounters,
     pub(super) rate: RateMeter,
     pub(super) finished_unix_ms: u64,
-    report_due_ms: u64,
+    report_due_at: Instant,
     /// Bytes received and parts inspected at the last report.
     reported: (u64, u32),
 }
@@ -68,13 +67,12 @@ impl Pull {
             tracker: None,
             embedded: None,
             requests: Requests::default(),
-            helpers: Helpers::default(),
             disk: DiskWork::default(),
             progress: Progress {
                 counters,
                 rate: RateMeter::default(),
                 finished_unix_ms: 0,
-                report_due_ms: now.monotonic_ms + PROGRESS_MS,
+                report_due_at: now.instant() + PROGRESS_INTERVAL,
                 reported: (0, 0),
             },
         }
@@ -92,7 +90,6 @@ impl Pull {
                 self.handle_disconnected(context, now, attempt, reason);
             }
             Input::Disk { ticket, result } => self.handle_disk(context, now, ticket, result)?,
-            Input::Helped { request, answer } => self.handle_helped(context, now, request, answer),
             Input::Stepped(id) => {
                 if self.offer.reference.id == id && self.state == TransferState::Durable {
                     self.enter(TransferState::Stepped);
@@ -180,7 +177,6 @@ impl Pull {
         if offered != found || reference.parts as usize != manifest.parts.len() {
             return Err(format!("the manifest says {found:?}, but the offer said {offered:?}"));
         }
-        self.helpers = Helpers::of(&manifest, &context.options);
         let manifest = Arc::new(manifest);
         self.enter(TransferState::Planning);
         self.manifest = Some(Arc::clone(&manifest));
@@ -199,7 +195,6 @@ impl Pull {
         remove: bool,
     ) {
         self.close_connection(context);
-        self.drop_helpers(context, now);
         self.enter(state);
         self.progress.finished_unix_ms = now.unix_ms;
         self.disk.forget_pending(context);
@@ -213,24 +208,20 @@ impl Pull {
 
     // ---- Time.
 
-    pub(super) fn next_timer_ms(&self, context: &Context, now: Now) -> Option<u64> {
+    pub(super) fn next_timer(&self, context: &Context, now: Now) -> Option<Instant> {
         let timers = [
-            Some(self.progress.report_due_ms),
-            self.disk.next_timer_ms(),
-            self.helpers.due_ms(),
-            self.source_timer_ms(context, now),
+            Some(self.progress.report_due_at),
+            self.disk.next_timer(),
+            self.source_timer(context, now),
         ];
         timers.into_iter().flatten().min()
     }
 
     pub(super) fn handle_timer(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         self.disk.retry_full(context, now);
-        if self.helpers.due_ms().is_some_and(|due_ms| due_ms <= now.monotonic_ms) {
-            self.drop_helpers(context, now);
-        }
         self.handle_source_timer(context, now)?;
-        if self.progress.report_due_ms <= now.monotonic_ms {
-            self.progress.report_due_ms = now.monotonic_ms + PROGRESS_MS;
+        if self.progress.report_due_at <= now.instant() {
+            self.progress.report_due_at = now.instant() + PROGRESS_INTERVAL;
             if self.is_alive(context, now) {
                 context.emit(Event::Progress(Box::new(self.status(context, now))));
             }
@@ -245,17 +236,17 @@ impl Pull {
         let done = (self.progress.counters.received, self.disk.next_inspect);
         let has_moved = std::mem::replace(&mut self.progress.reported, done) != done;
         // At a low rate limit, the next read may be far in the future.
-        let waits_for_rate = context.throttle.ready_at_ms(now.monotonic_ms).is_some();
+        let waits_for_rate = context.throttle.ready_at(now.instant()).is_some();
         has_moved || self.has_all_bytes() || self.source.queued_ahead.is_some() || waits_for_rate
     }
 
-    /// See `Receiver::reads_at_ms`.
-    pub(super) fn reads_at_ms(&self, context: &Context, now: Now) -> Option<u64> {
+    /// See `Receiver::reads_at`.
+    pub(super) fn reads_at(&self, context: &Context, now: Now) -> Option<Instant> {
         let unwritten = self.tracker.as_ref().map_or(0, ChunkTracker::unwritten_bytes);
         if context.paused || self.disk.is_full() || unwritten >= self.unwritten_max(context) {
             return None;
         }
-        Some(context.throttle.ready_at_ms(now.monotonic_ms).unwrap_or(now.monotonic_ms))
+        Some(context.throttle.ready_at(now.instant()).unwrap_or(now.instant()))
     }
 
     /// Maximum of received bytes that wait for the disk: up to half a chunk per stream. The queue
@@ -284,7 +275,7 @@ impl Pull {
             state: self.state.clone(),
             total_bytes: reference.total_bytes,
             done_bytes: if is_whole { reference.total_bytes } else { self.staged_bytes() },
-            bytes_per_second: self.progress.rate.bytes_per_second(now.monotonic_ms),
+            bytes_per_second: self.progress.rate.bytes_per_second(now.instant()),
             resumed_from_bytes: counters.resumed_from,
             resumes: counters.resumes,
             resent_bytes: counters.resent,
@@ -321,11 +312,11 @@ impl Pull {
                     format!("waiting for source {node}, which serves {ahead} other receivers first")
                 }
                 None => {
-                    let silent_ms = now.monotonic_ms.saturating_sub(self.source.last_progress_ms);
-                    if silent_ms < 2_000 {
+                    let silence = now.instant() - self.source.last_progress_at;
+                    if silence < Duration::from_secs(2) {
                         return String::new();
                     }
-                    format!("no data from source {node} for {} s", silent_ms / 1000)
+                    format!("no data from source {node} for {} s", silence.as_secs())
                 }
             },
             _ if error.is_empty() => format!("connecting to source {node}"),
@@ -363,13 +354,9 @@ impl Pull {
             TransferState::Offered | TransferState::FetchingManifest => true,
             TransferState::Planning | TransferState::Pulling if self.embedded.is_some() => false,
             TransferState::Planning => true,
-            TransferState::Pulling => self.has_requests() || self.wanted_bytes() > 0,
+            TransferState::Pulling => !self.requests.is_empty() || self.wanted_bytes() > 0,
             _ => false,
         }
-    }
-
-    pub(super) fn has_requests(&self) -> bool {
-        !self.requests.is_empty() || !self.helpers.is_idle()
     }
 
     pub(super) fn has_all_bytes(&self) -> bool {
@@ -391,7 +378,7 @@ impl Pull {
         let has_begun =
             !matches!(self.state, TransferState::Offered | TransferState::FetchingManifest);
         let is_stuck = matches!(self.source.connection, Connection::Unavailable)
-            || (self.source.gone_since_ms.is_some() && !has_begun)
+            || (self.source.gone_since.is_some() && !has_begun)
             || (waits && self.staged_bytes() == 0);
         is_stuck && !self.has_all_bytes()
     }
