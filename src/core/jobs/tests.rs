@@ -22,7 +22,7 @@ fn set_backup(action: BackupAction) -> Command {
 }
 
 const OF_EVERY_NODE: &str =
-    "health chain self-check own-files repair ranges packs stores log-retention conditions";
+    "log-retention packs stores health chain self-check own-files repair ranges conditions";
 
 #[test]
 fn the_jobs_of_a_leader_begin_and_end_with_its_term() {
@@ -31,7 +31,7 @@ fn the_jobs_of_a_leader_begin_and_end_with_its_term() {
     for is_leader in [true, false, true] {
         cluster.nodes[0].is_leader.store(is_leader, Ordering::Relaxed);
         cluster.machine.pass(300);
-        let more = if is_leader { " collector scrub backup" } else { "" };
+        let more = if is_leader { " backup scrub collector" } else { "" };
         assert_eq!(names(&cluster), format!("{OF_EVERY_NODE}{more}"));
     }
 }

@@ -6,7 +6,7 @@ use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Family;
 
-use super::key::{split_version, version_row};
+use super::key::{change_row, split_change, split_version, version_row};
 use super::testing::*;
 use super::{RequestError, State, StateError, read};
 use crate::FEATURES;
@@ -20,7 +20,12 @@ fn keys() {
         if let Ok((versions, index)) = split_version(input) {
             assert_eq!(version_row(versions, index), input);
         }
-        FEATURES.tables().fold(Verdict::Refused, |verdict, table| {
+        let change = |bytes: &[u8]| {
+            split_change(bytes)
+                .map(|(layer, index, key)| change_row(layer, index, key))
+                .ok_or("invalid")
+        };
+        FEATURES.tables().fold(canonical(input, change, Vec::clone), |verdict, table| {
             verdict.or(canonical(
                 input,
                 |bytes| table.reencode_key(bytes).ok_or("invalid"),

@@ -23,7 +23,7 @@ pub struct Table<K, V> {
     encode: fn(&V) -> Vec<u8>,
     decode: Decode<V>,
     fate: Fate<K, V>,
-    charges: Option<fn(&dyn View, K, V) -> Result<Charges, StateError>>,
+    charges: Option<fn(K, V) -> Charges>,
 }
 
 type Decode<V> = fn(Family, &[u8]) -> Result<V, StateError>;
@@ -96,12 +96,8 @@ fn decode_message<V: Message + Default>(family: Family, bytes: &[u8]) -> Result<
 }
 
 impl<K: Key, V> Table<K, V> {
-    /// Lets quotas count the rows. A charge may depend on other rows only if the row itself is
-    /// written whenever they change.
-    pub const fn charged(
-        self,
-        charges: fn(&dyn View, K, V) -> Result<Charges, StateError>,
-    ) -> Self {
+    /// Lets quotas count the rows.
+    pub const fn charged(self, charges: fn(K, V) -> Charges) -> Self {
         Table { charges: Some(charges), ..self }
     }
 
@@ -221,7 +217,7 @@ pub trait AnyTable: Sync {
 
     fn is_charged(&self) -> bool;
 
-    fn charges(&self, view: &dyn View, key: &[u8], value: &[u8]) -> Result<Charges, StateError>;
+    fn charges(&self, key: &[u8], value: &[u8]) -> Result<Charges, StateError>;
 
     fn is_deleted_by_takeover(&self) -> bool;
 
@@ -246,10 +242,10 @@ impl<K: Key, V> AnyTable for Table<K, V> {
         self.charges.is_some()
     }
 
-    fn charges(&self, view: &dyn View, key: &[u8], value: &[u8]) -> Result<Charges, StateError> {
+    fn charges(&self, key: &[u8], value: &[u8]) -> Result<Charges, StateError> {
         let Some(charges) = self.charges else { return Ok(Vec::new()) };
         let key = self.decode_key(key).ok_or_else(|| key::invalid(self.family, key))?;
-        charges(view, key, self.decode_value(value)?)
+        Ok(charges(key, self.decode_value(value)?))
     }
 
     fn is_deleted_by_takeover(&self) -> bool {

@@ -4,13 +4,11 @@
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
-use ratoon_model::kv::View;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::v1::FileStorage;
 use ratoon_model::types::{CollectionId, Name, Risk};
 
 use super::state::messages::{ChunkRow, ChunkUse, FileStores, PackRow, PrefixList};
-use crate::store::StateError;
 use crate::store::key::Key;
 use crate::store::stored::{Charge, Encoded};
 use crate::store::table::{AnyTable, Charges, Fate, Table};
@@ -47,15 +45,13 @@ pub const CHUNK_LISTS: Table<Bytes, Encoded> = Table::of_rows(0x46, Fate::Kept);
 /// How many versions in a collection reference a chunk.
 pub const CHUNK_USES: Table<(ChunkDigest, CollectionId), ChunkUse> =
     Table::of_messages(0x68, Fate::Kept);
-/// The two queues of chunks that wait to be deleted. Every write of a chunk rewrites its rows here.
-pub const UNREFERENCED: Table<Queued, ()> =
-    Table::of_messages(0x47, Fate::Kept).charged(deleted_content);
+/// The two queues of chunks that wait to be deleted.
+pub const UNREFERENCED: Table<Queued, Deleted> =
+    Table::of_rows(0x47, Fate::Kept).charged(deletion_charges);
 
 /// The chunks that namespaces have sent, and not used yet.
 pub const UPLOADS: Table<(ChunkDigest, Name), Upload> =
-    Table::of_rows(0x63, Fate::Kept).charged(|_, (_, namespace), upload: Upload| {
-        Ok(vec![(namespace, Charge::of_upload(upload.bytes))])
-    });
+    Table::of_rows(0x63, Fate::Kept).charged(upload_charges);
 /// A secondary index of the uploads, by their monotonic time.
 pub const UPLOAD_ORDER: Table<(u64, ChunkDigest, Name), ()> = Table::of_messages(0x64, Fate::Kept);
 
@@ -83,20 +79,24 @@ pub struct Upload {
     pub since_ms: u64,
 }
 
+/// Who pays for a chunk in its grace period. It is empty in the queue of uploads.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Deleted {
+    pub bytes: u64,
+    pub namespaces: Vec<String>,
+}
+
 ratoon_model::formats! {
+    Deleted = "deleted chunk row", 1;
     Upload = "upload row", 1;
 }
 
-/// A chunk in its grace period is charged to the namespaces that have deleted it.
-fn deleted_content(
-    view: &dyn View,
-    (is_uploaded, _, digest): Queued,
-    (): (),
-) -> Result<Charges, StateError> {
-    if is_uploaded {
-        return Ok(Vec::new());
-    }
-    let Some(chunk) = CHUNKS.get(view, &digest)? else { return Ok(Vec::new()) };
-    let charge = Charge { deleted_bytes: chunk.unpaid_bytes().into(), ..Charge::default() };
-    Ok(chunk.deleted_by().map(|namespace| (namespace, charge)).collect())
+fn upload_charges((_, namespace): (ChunkDigest, Name), upload: Upload) -> Charges {
+    vec![(namespace, Charge::of_upload(upload.bytes))]
+}
+
+fn deletion_charges(_: Queued, Deleted { bytes, namespaces }: Deleted) -> Charges {
+    let charge = Charge { deleted_bytes: bytes.into(), ..Charge::default() };
+    let namespaces = namespaces.iter().filter_map(|name| Name::parse("namespace", name).ok());
+    namespaces.map(|namespace| (namespace, charge)).collect()
 }

@@ -2,10 +2,8 @@
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
-use ratoon_model::kv::View;
 use ratoon_model::types::{CollectionName, LockName, Name, Risk};
 
-use crate::store::StateError;
 use crate::store::stored::Charge;
 use crate::store::table::{AnyTable, Charges, Fate, Table};
 
@@ -51,7 +49,7 @@ pub fn name_of((collection, key): LockKey) -> LockName {
 }
 
 /// The name of a lock counts three times, because the two rows of its deadline repeat it.
-fn charges(_: &dyn View, key: LockKey, _: Lock) -> Result<Charges, StateError> {
+fn charges(key: LockKey, _: Lock) -> Charges {
     let charge = Charge::of_metadata(3 * LOCKS.encode_key(&key).len());
-    Ok(vec![(key.0.namespace, charge)])
+    vec![(key.0.namespace, charge)]
 }

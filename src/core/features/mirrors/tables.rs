@@ -1,14 +1,12 @@
 //! The tables of remotes, and of the replications from and to them.
 
 use prost::Message;
-use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Name, Risk, Scope};
 
 use super::state::PushTarget;
 use super::state::messages::replication::Role;
 use super::state::messages::{PushRow, Replication};
-use crate::store::StateError;
 use crate::store::key::Key;
 use crate::store::stored::Charge;
 use crate::store::table::{AnyTable, Charges, Fate, Table};
@@ -50,8 +48,8 @@ fn with_role(scope: Scope, replication: Replication) -> Vec<String> {
 
 /// The sender of a push decides what its row stores, so that counts as metadata. Other rows are
 /// free, because only an administrator can start a replication with a remote.
-fn charges(_: &dyn View, scope: Scope, replication: Replication) -> Result<Charges, StateError> {
+fn charges(scope: Scope, replication: Replication) -> Charges {
     let charge = Charge::of_metadata(replication.encoded_len());
     let is_push = replication.options.is_some_and(|options| options.remote.is_empty());
-    Ok(Vec::from_iter(is_push.then_some((scope.namespace, charge))))
+    Vec::from_iter(is_push.then_some((scope.namespace, charge)))
 }

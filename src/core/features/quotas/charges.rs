@@ -47,7 +47,7 @@ pub fn count(
     for table in charged_tables(tx) {
         for row in table.range().rows(tx) {
             let (key, value) = row?;
-            for (namespace, charge) in table.charges(tx, &key, &value)? {
+            for (namespace, charge) in table.charges(&key, &value)? {
                 *charges.entry(namespace).or_default() += charge;
             }
         }
@@ -186,7 +186,7 @@ impl Touched<'_> {
         for (family, key) in self.written {
             let Some(value) = view.get(*family, key)? else { continue };
             match self.tables.iter().find(|table| table.has_key(*family, key)) {
-                Some(table) => charges.extend(table.charges(view, key, &value)?),
+                Some(table) => charges.extend(table.charges(key, &value)?),
                 None => charges.extend(self.charge_of_collection(view, *family, key, &value)?),
             }
         }

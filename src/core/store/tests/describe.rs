@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ratoon_model::proto::v1::Collection;
 
+use crate::features::watches;
 use crate::store::read;
 use crate::store::read::describe::COLLECTIONS_PAGE_MAX;
 use crate::store::testing::*;
@@ -58,7 +59,8 @@ fn a_description_lists_tags_clones_and_watches() {
 
     let details = read::details(&replica.view(), &collection("c")).unwrap();
     assert_eq!(details.tags, 2);
-    assert_eq!(Vec::from_iter(details.watches.iter().map(|watch| &watch.name)), ["all", "own"]);
+    let watches = watches::list_slots_of(&replica.view(), &collection("c")).unwrap();
+    assert_eq!(Vec::from_iter(watches.iter().map(|watch| &watch.name)), ["all", "own"]);
     assert_eq!(details.clones, ["d", "e"].map(|name| (&collection(name)).into()));
     let tags = read::list_tags(&replica.view(), &collection("c")).unwrap();
     assert_eq!((tags[0].name.as_str(), tags[0].index), ("t", tagged));

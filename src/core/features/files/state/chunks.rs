@@ -26,7 +26,7 @@ use super::uploads::{charge_upload, discard_uploads, refund_upload};
 use super::{
     chunk, expired_chunks, expired_uploads, just_deleted, list, miscounted, require_chunks,
 };
-use crate::features::files::tables::{CHUNK_LISTS, CHUNKS, UNREFERENCED};
+use crate::features::files::tables::{CHUNK_LISTS, CHUNKS, Deleted, UNREFERENCED};
 use crate::features::quotas::{overdraft_for_packs, require_swept};
 use crate::store::error::{RequestError, StateError};
 use crate::store::stored::Encoded;
@@ -98,8 +98,9 @@ pub(super) fn take_known_chunk(
 
 /// Stores the row of a chunk, and queues it if it has no references.
 pub(super) fn put_chunk(tx: &mut Transaction<'_>, digest: &Bytes, row: &ChunkRow) {
-    for key in row.queued(digest) {
-        UNREFERENCED.put(tx, &key, &());
+    for key @ (is_uploaded, ..) in row.queued(digest) {
+        let deleted = if is_uploaded { Deleted::default() } else { row.deleted() };
+        UNREFERENCED.put(tx, &key, &deleted);
     }
     CHUNKS.put(tx, &digest, row);
 }

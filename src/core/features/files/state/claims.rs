@@ -26,7 +26,7 @@ use ratoon_model::types::{CollectionId, CommitTime, Name};
 use super::chunks::{put_chunk, take_chunk};
 use super::messages::{ChunkClaim, ChunkRow, ChunkUse};
 use super::miscounted;
-use crate::features::files::tables::{CHUNK_USES, ChunkDigest, Queued};
+use crate::features::files::tables::{CHUNK_USES, ChunkDigest, Deleted, Queued};
 use crate::store::catalog;
 use crate::store::error::StateError;
 use crate::store::transaction::Transaction;
@@ -96,6 +96,11 @@ impl ChunkRow {
             .iter()
             .filter(has_deleted)
             .filter_map(|name| Name::parse("namespace", name).ok())
+    }
+
+    pub(super) fn deleted(&self) -> Deleted {
+        let namespaces = self.deleted_by().map(|namespace| namespace.to_string()).collect();
+        Deleted { bytes: self.unpaid_bytes(), namespaces }
     }
 
     pub(super) fn has_expired(&self, sweep: SweepChunks, now: CommitTime) -> bool {
