@@ -10,10 +10,10 @@ use ratoon_model::types::{
 use crate::features::access::guests;
 use crate::features::files;
 use crate::features::quotas::accounts;
-use crate::store::audit::Audit;
 use crate::store::collections::{clones, disposal};
 use crate::store::commands::collections::{describe_ttl, no_settings, ttl_from};
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 use crate::store::{catalog, protection};
 
 /// Guests: clients to which the creator of a cloned namespace grants a permission in it.

@@ -11,7 +11,7 @@ use ratoon_core::features::{backups, files, mirrors, watches};
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
-use ratoon_core::store::read;
+use ratoon_core::store::cluster::tokens;
 use ratoon_core::{FEATURES, admin};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
@@ -226,7 +226,7 @@ impl Handle {
     /// so that the list of nodes is available even then.
     pub fn join_tokens(&self) -> Vec<v1::Token> {
         let state = self.current_view(Consistency::Stale { min_index: 0 });
-        state.and_then(|state| Ok(read::tokens(&*state.view)?)).unwrap_or_default()
+        state.and_then(|state| Ok(tokens::tokens(&*state.view)?)).unwrap_or_default()
     }
 
     /// Content digests of all nodes at one index.

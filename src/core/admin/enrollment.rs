@@ -14,6 +14,7 @@ use super::upgrade::ask_release;
 use crate::features::files;
 use crate::host::Host;
 use crate::replica::{StateView, refuse_loopback};
+use crate::store::cluster::tokens;
 use crate::store::read;
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
@@ -164,7 +165,7 @@ async fn check_token(
 ) -> Result<Option<NodeId>, Failure> {
     let Enrollment { secret_hash, key_hash, addresses, .. } = enrollment;
     let check = |state: StateView| {
-        read::check_token(&*state.view, secret_hash, addresses, key_hash, state.now)
+        tokens::check_token(&*state.view, secret_hash, addresses, key_hash, state.now)
     };
     if let Ok(None) = check(host.view(Consistency::Stale { min_index: 0 }).await?) {
         return Ok(None);

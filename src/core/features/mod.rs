@@ -43,9 +43,9 @@ use crate::store::Features;
 use crate::store::commands::cluster::*;
 use crate::store::commands::collections::*;
 use crate::store::commands::gc::*;
-use crate::store::commands::plan::{Plan, Planned};
 use crate::store::commands::records::*;
 use crate::store::commands::retention::*;
+use crate::store::transaction::plan::{Plan, Planned};
 
 include!(concat!(env!("OUT_DIR"), "/commands.rs"));
 

@@ -10,7 +10,7 @@ use ratoon_model::types::SnapshotId;
 use ratoon_raft::SnapshotMeta;
 
 use crate::host::Host;
-use crate::store::hooks::Features;
+use crate::store::transaction::hooks::Features;
 use crate::store::{State, StateError};
 
 const DELETED_ROWS_MAX: usize = 8_192;

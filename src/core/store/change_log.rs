@@ -368,9 +368,10 @@ mod tests {
     use ratoon_model::storage::memory::MemoryState;
 
     use super::*;
-    use crate::store::overlay::Overlay;
+    use crate::store::catalog;
     use crate::store::testing::Replica;
-    use crate::store::{State, catalog};
+    use crate::store::transaction::overlay::Overlay;
+    use crate::store::transaction::state::State;
 
     const LAYER: LayerId = 7;
 

@@ -92,6 +92,17 @@ impl From<RequestError> for Failure {
     }
 }
 
+pub fn limit_reached(what: &str, limit: u64) -> Failure {
+    Failure::new(Code::LimitReached, format!("the cluster has reached its limit of {limit} {what}"))
+}
+
+pub fn decrement(what: &str, counter: &mut u64) -> Result<(), StateError> {
+    *counter = counter
+        .checked_sub(1)
+        .ok_or_else(|| StateError::corrupt(format!("fewer {what} are counted than exist")))?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use ratoon_model::kv::StoreFault;

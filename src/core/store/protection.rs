@@ -15,15 +15,15 @@
 
 use ratoon_model::types::{Code, CollectionName, Failure, Name};
 
-use super::commands::Plan;
 use super::error::{RequestError, StateError};
 use super::key::Expiring;
 use super::stored::Namespace;
 use super::tables::{COLLECTIONS, NAMESPACES};
 use super::transaction::Transaction;
+use super::transaction::plan::Plan;
 use super::visibility::require_idle;
 use super::{catalog, deadlines};
-use crate::store::hooks::{self, Proposal};
+use crate::store::transaction::hooks::{self, Proposal};
 
 impl Namespace {
     pub fn is_protected(&self) -> bool {

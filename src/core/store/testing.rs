@@ -12,11 +12,11 @@ use ratoon_model::proto::{self, v1};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 
-use super::overlay::Overlay;
 use super::read::{self, describe};
 use super::stored::Counters;
 use super::table::AnyTable;
 use super::tables::{COUNTERS, EVENTS};
+use super::transaction::overlay::Overlay;
 use super::{
     Genesis, Outcome, Planner, RequestError, State, StateError, Step, StepSizes, catalog, genesis,
 };

@@ -12,9 +12,9 @@ use ratoon_model::types::{AccessToken, Code, Credential, Failure, Grants, Name, 
 
 use crate::features::access::tables::{ACCESS_TOKENS, AccessTokenRow, TOKEN_RESTRICTIONS};
 use crate::store::error::{RequestError, StateError};
-use crate::store::permissions::client_not_found;
 use crate::store::read;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::permissions::client_not_found;
 
 type AccessTokens = BTreeMap<(Name, TokenId), AccessToken>;
 

@@ -8,11 +8,13 @@ use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Failure, Grants, Name, RegisteredClient};
 
 use super::{access_tokens, guests, isolation, s3_keys};
+use crate::store::apply::idempotency;
+use crate::store::cluster::tokens;
 use crate::store::error::{RequestError, StateError};
-use crate::store::permissions::client_not_found;
+use crate::store::stored;
 use crate::store::tables::CLIENTS;
 use crate::store::transaction::Transaction;
-use crate::store::{idempotency, stored, tokens};
+use crate::store::transaction::permissions::client_not_found;
 
 /// Registers a client. Registering an identical client again succeeds, so a retry is safe.
 pub fn create_client(

@@ -6,9 +6,9 @@ use ratoon_model::proto::{DecodeError, client_from, v1};
 use ratoon_model::types::{Grants, RegisteredClient, ShownDuration, TokenId};
 
 use super::{access_tokens, clients};
-use crate::store::audit::Audit;
 use crate::store::commands::hash_from;
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 pub fn create_client(message: CreateClient) -> Planned<()> {
     let client = RegisteredClient::new(

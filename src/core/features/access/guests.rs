@@ -13,10 +13,10 @@ use ratoon_model::types::{Invitations, Name, Permission};
 use crate::features::access::tables::{INVITATIONS, Invitation};
 use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::permissions::client_not_found;
 use crate::store::stored::Namespace;
 use crate::store::tables::NAMESPACES;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::permissions::client_not_found;
 
 type ByGuest = BTreeMap<Name, Arc<Invitations>>;
 

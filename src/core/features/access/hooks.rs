@@ -7,9 +7,9 @@ use ratoon_model::types::Register;
 
 use super::{access_tokens, guests, s3_keys};
 use crate::store::StateError;
-use crate::store::hooks::{Event, Feature};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature};
 
 pub struct Hooks;
 

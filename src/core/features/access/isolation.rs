@@ -14,14 +14,14 @@
 //! None of these has a limit for the whole cluster, because a few clients could use that up. Clones
 //! and ordinary tags need `own`, whose holders are trusted with the cluster's shared limits.
 
-use crate::store::collections::temporary_tags;
-use crate::store::hooks::{self, Event};
 use ratoon_model::types::Name;
 
 use super::clients;
 use crate::store::error::StateError;
+use crate::store::history::temporary_tags;
 use crate::store::sessions;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event};
 
 /// Ends all that a client keeps alive, because it is disabled or dropped.
 pub fn evict_client(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {

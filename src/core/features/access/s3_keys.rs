@@ -12,8 +12,8 @@ use ratoon_model::types::{Name, Register, RegisteredClient, S3KeyHash};
 
 use crate::features::access::tables::S3_KEYS;
 use crate::store::error::{RequestError, StateError};
-use crate::store::permissions::client_not_found;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::permissions::client_not_found;
 
 pub fn load(view: &dyn View) -> Result<BTreeMap<Name, S3KeyHash>, StateError> {
     let hashes = S3_KEYS.scan().rows(view).map(|row| {

@@ -4,9 +4,9 @@ use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::types::BackupCommand;
 
 use super::state;
-use crate::store::audit::Audit;
 use crate::store::commands::known;
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 pub fn backup(message: internal::BackupCommand) -> Planned<()> {
     let command = known(message.kind)?;

@@ -11,9 +11,9 @@ use crate::conditions::HealthRules;
 use crate::features::backups::tables::BACKUPS;
 use crate::host::{Assignment, Host, JobKind, Priority, Runs, Service};
 use crate::store::error::StateError;
-use crate::store::hooks::{Event, Feature};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature};
 
 pub struct Hooks;
 

@@ -36,7 +36,7 @@ use super::store::{ObjectSnapshotStore, corrupt, data_name};
 use super::timeline::{Timeline, restore_points};
 use crate::features::files::messages::PackRow;
 use crate::features::files::{self, Chunk, ChunkRef, ChunkSource};
-use crate::store::hooks::Features;
+use crate::store::transaction::hooks::Features;
 use crate::store::{State, StateError, to_committed};
 
 /// The number of concurrent reads of large objects.

@@ -11,8 +11,7 @@ use ratoon_model::types::{
 use super::messages::BackupRow;
 use crate::features::backups::tables::BACKUPS;
 use crate::features::files::tables::FILE_STORAGE;
-use crate::store::collections::limit_reached;
-use crate::store::error::{RequestError, StateError};
+use crate::store::error::{RequestError, StateError, limit_reached};
 use crate::store::table::AnyTable;
 use crate::store::tables::{APPLIED, CONF_STATE, COUNTERS};
 use crate::store::transaction::Transaction;

@@ -14,8 +14,8 @@ use ratoon_model::types::{
 use super::compare::branch::Direction;
 use super::compare::restore::Restore;
 use super::merge::{self, cancel, load, steps, undo};
-use crate::store::audit::{Audit, shown_range};
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::{Audit, shown_range};
+use crate::store::transaction::plan::{Planned, Rules};
 
 pub fn begin_load(request: v1::BeginLoadRequest) -> Planned<v1::BeginLoadResponse> {
     let collection = collection_from(request.collection)?;

@@ -8,9 +8,9 @@ use super::merge::{load, publish, rearrange, steps};
 use crate::features::branches::tables::{MERGE_OUTCOMES, MERGES};
 use crate::store::StateError;
 use crate::store::deadlines::set_deadline;
-use crate::store::hooks::{Epoch, Event, Feature};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Epoch, Event, Feature};
 
 pub struct Hooks;
 

@@ -15,13 +15,13 @@ use ratoon_model::proto::v1::{LogEntry, LogResponse};
 use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
 
 use super::compare::branch::{Known, Member, known_members};
-use crate::store::audit::AuditPart;
 use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
 use crate::store::key::Expiring;
 use crate::store::read::{self, expires_unix_ms};
 use crate::store::stored::AuditEntry;
 use crate::store::tables::{LOG, TAGS};
+use crate::store::transaction::audit::AuditPart;
 
 /// Entries in one page of the commit history. A page may exceed it so as not to split the entries
 /// of one index.

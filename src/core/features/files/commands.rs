@@ -4,9 +4,9 @@ use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::types::{FileCommand, Permission, Purged};
 
 use super::state;
-use crate::store::audit::Audit;
 use crate::store::commands::known;
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 /// The response is empty, except for a sweep.
 pub fn file(message: internal::FileCommand) -> Planned<Purged> {

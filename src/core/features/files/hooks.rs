@@ -7,9 +7,9 @@ use super::state::{self, chunks, packs, uploads};
 use super::{StoreProbes, Upkeep, prefixes};
 use crate::conditions::HealthRules;
 use crate::host::{JobKind, Priority, Runs, Service};
-use crate::store::hooks::{Event, Feature, Proposal};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature, Proposal};
 use crate::store::{RequestError, StateError};
 
 pub struct Hooks;

@@ -32,15 +32,15 @@ use ratoon_model::types::{Action, Code, CollectionName, Failure, Name, Revision,
 
 use crate::features::files::tables::PREFIX_LISTS;
 use crate::store::catalog;
-use crate::store::collections::clones;
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Proposal};
+use crate::store::history::retention;
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::{ReadView, resolve};
 use crate::store::read::{self, ROW_COST_BYTES};
 use crate::store::stored::Namespace;
 use crate::store::tables::{COLLECTIONS, NAMESPACES};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Proposal};
 
 /// The name of the collection, in each namespace, that holds the objects whose prefix has no
 /// collection.
@@ -180,7 +180,7 @@ pub fn require_one_place_each(
     let Some(root) = COLLECTIONS.get(tx, &root_name)? else {
         return Ok(());
     };
-    let root = clones::current_read_view(tx, root.collection_id)?;
+    let root = retention::current_read_view(tx, root.collection_id)?;
     let prefixes =
         if changed.contains(&root_name) { read::collection_names(tx, namespace)? } else { changed };
     let mut budget = PROOF_BUDGET;

@@ -15,7 +15,7 @@ use ratoon_raft::{Boot, Offer};
 
 use crate::health::Health;
 use crate::replica::{Live, ReplicaError};
-use crate::store::hooks::Features;
+use crate::store::transaction::hooks::Features;
 use crate::store::{State, StateError, load_supported};
 
 pub struct OpenedState<S> {

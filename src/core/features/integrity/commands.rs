@@ -3,11 +3,10 @@
 use ratoon_model::proto::internal::v1 as internal;
 
 use super::state;
-use crate::store::audit::AuditPart;
-use crate::store::audit::{self, Audit};
 use crate::store::commands::cluster::describe_scrub;
 use crate::store::commands::known;
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::{self, Audit, AuditPart};
+use crate::store::transaction::plan::{Planned, Rules};
 
 /// Changes nothing, but fixes the index at which replicas compute a content digest.
 pub fn compute_digest(_: internal::ComputeDigest) -> Planned<()> {

@@ -7,9 +7,9 @@ use super::{ChainVote, HealthReport, OwnFiles, Repair, Scrubber, SelfCheck};
 use crate::conditions::HealthRules;
 use crate::host::{Assignment, JobKind, Priority, Runs, Service};
 use crate::store::StateError;
-use crate::store::hooks::{Event, Feature};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature};
 
 pub struct Hooks;
 

@@ -13,8 +13,7 @@ use ratoon_model::types::{LayerId, NodeId, REPAIR_COMPLETED, ScrubCommand};
 
 use crate::features::files;
 use crate::features::integrity::tables::SCRUB;
-use crate::store::collections::limit_reached;
-use crate::store::error::{RequestError, StateError};
+use crate::store::error::{RequestError, StateError, limit_reached};
 use crate::store::stored::{self, Applied};
 use crate::store::tables::{self, APPLIED, CLUSTER, LAYERS};
 use crate::store::transaction::Transaction;

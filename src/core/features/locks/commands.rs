@@ -4,8 +4,8 @@ use ratoon_model::proto::{DecodeError, collection_from, v1};
 use ratoon_model::types::{LockName, LockTtl, Permission};
 
 use crate::features::locks;
-use crate::store::audit::{Audit, shortened};
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::{Audit, shortened};
+use crate::store::transaction::plan::{Planned, Rules};
 
 const HOLDER_BYTES_MAX: usize = 128;
 

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::features::locks::tables::{LOCKS, name_of};
 use crate::store::StateError;
-use crate::store::hooks::{Event, Feature};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature};
 
 pub struct Hooks;
 

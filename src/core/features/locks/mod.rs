@@ -36,9 +36,8 @@ use crate::features::locks::tables::{
 };
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::permissions;
 use crate::store::table::Scan;
-use crate::store::transaction::Transaction;
+use crate::store::transaction::{Transaction, permissions};
 use crate::store::visibility::require_thawed;
 use crate::store::write::shown_key;
 

@@ -13,9 +13,9 @@ use ratoon_model::proto::{
 use ratoon_model::types::{ClusterId, Name, Permission, ReplicationAction, Revision, Scope};
 
 use super::state::{self, PushTarget, failover, pushes, start, upload};
-use crate::store::audit::Audit;
 use crate::store::commands::enumerated;
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 /// The lowest maximum lag: several heartbeats.
 const LAG_MS_MIN: u64 = 5 * REPLICATION_HEARTBEAT_MS;

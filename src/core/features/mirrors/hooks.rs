@@ -11,9 +11,9 @@ use super::{Fetch, PushTarget, PushedMirror};
 use crate::conditions::HealthRules;
 use crate::features::mirrors::tables::REMOTES;
 use crate::host::{Assignment, Host, JobKind, Priority, Runs, Service};
-use crate::store::hooks::{Event, Feature, Holds, Proposal};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature, Holds, Proposal};
 use crate::store::{RequestError, StateError};
 
 pub struct Hooks;

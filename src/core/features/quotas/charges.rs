@@ -19,12 +19,12 @@ use ratoon_model::types::{CollectionId, CollectionName, Name};
 use super::metadata;
 use crate::store::catalog::owner;
 use crate::store::error::StateError;
-use crate::store::overlay::Overlay;
 use crate::store::sizes::{layers, version_bytes};
 use crate::store::stored::{Charge, Layer};
 use crate::store::table::{AnyTable, Charges};
 use crate::store::tables::{DESCRIPTORS, INCOMING, LAYERS, LOG, RANGES, TAGS};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::overlay::Overlay;
 
 /// The tables of the store on which the charge of a collection depends. The row of a layer has the
 /// sums of its versions and changes.

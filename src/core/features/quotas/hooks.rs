@@ -8,9 +8,9 @@ use crate::conditions::HealthRules;
 use crate::host::Service;
 use crate::store::RequestError;
 use crate::store::error::StateError;
-use crate::store::hooks::{Feature, Proposal, Shortage};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Feature, Proposal, Shortage};
 
 pub struct Hooks;
 

@@ -28,16 +28,16 @@ use ratoon_model::types::{
     ClusterId, ConfState, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
 };
 
-use crate::store::audit::{self, Audit};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Epoch, Event, Features};
 use crate::store::key::{self, Key, UserKey};
-use crate::store::overlay::Overlay;
 use crate::store::stored::{self, AtIndex, Gap};
 use crate::store::tables::{CLIENTS, CLUSTER, COLLECTIONS, CONF_STATE, NODES, REMOVED_NODES};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::audit::{self, Audit};
+use crate::store::transaction::hooks::{self, Epoch, Event, Features};
+use crate::store::transaction::overlay::Overlay;
 use crate::store::visibility::publications;
-use crate::store::{State, apply, collections, deadlines, read, write};
+use crate::store::{State, apply, deadlines, layers, read, write};
 
 /// The distance of an epoch from the last known index, if the clock cannot be used.
 const STEP: Index = 1 << 32;
@@ -210,7 +210,7 @@ fn renew_versions(tx: &mut Transaction<'_>, tail: &Tail) -> Result<(), StateErro
         for key in keys {
             write::renew_version(tx, entry.layer, &mut layer, key, committed)?;
         }
-        collections::put_layer(tx, entry.layer, &layer)?;
+        layers::put_layer(tx, entry.layer, &layer)?;
     }
     publications::renew_publications(tx, committed)
 }

@@ -16,10 +16,10 @@ use ratoon_model::types::{
 
 use crate::store::deadlines::deadline_of;
 use crate::store::error::StateError;
-use crate::store::hooks::Features;
 use crate::store::key::Expiring;
 use crate::store::stored::{self, CollectionEntry, Record};
 use crate::store::tables::{self, COLLECTIONS, DUE};
+use crate::store::transaction::hooks::Features;
 use crate::store::{catalog, read};
 
 /// Lists the objects to check. It reads every collection that has had records with an expiry.

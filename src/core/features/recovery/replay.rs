@@ -7,9 +7,9 @@ use ratoon_model::types::{Code, Failure, Index, Term};
 use ratoon_raft::logged_entry;
 
 use super::epochs::Tail;
-use crate::store::hooks::Features;
 use crate::store::stored::Applied;
 use crate::store::tables::APPLIED;
+use crate::store::transaction::hooks::Features;
 use crate::store::{State, to_committed};
 
 const READ_BYTES: u64 = 4 * MIB as u64;

@@ -6,8 +6,8 @@ use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::types::{Name, Permission, Scope, SetSlot};
 
 use super::slots;
-use crate::store::audit::Audit;
-use crate::store::commands::plan::{Planned, Rules};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
     let internal::SetSlot { watch, lag_ms_max, published_ms, is_mirror } = message;

@@ -5,9 +5,9 @@ use ratoon_model::kv::View;
 use super::slots;
 use crate::conditions::HealthRules;
 use crate::host::Service;
-use crate::store::hooks::{Event, Feature, Holds, Proposal};
 use crate::store::table::AnyTable;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Event, Feature, Holds, Proposal};
 use crate::store::{RequestError, StateError};
 
 pub struct Hooks;

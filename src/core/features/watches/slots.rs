@@ -17,11 +17,11 @@ use ratoon_model::types::{
 use crate::features::quotas;
 use crate::features::watches::tables::{MirrorReport, SLOTS, Slot};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::ChangeReaders;
 use crate::store::stored::{LagGuard, Layer};
 use crate::store::tables::UPSTREAMS;
-use crate::store::transaction::Transaction;
-use crate::store::{catalog, permissions, read};
+use crate::store::transaction::hooks::ChangeReaders;
+use crate::store::transaction::{Transaction, permissions};
+use crate::store::{catalog, read};
 
 pub const SLOT_IDLE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 /// Mirrors with a maximum lag. Every write checks all of them.

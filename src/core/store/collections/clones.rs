@@ -16,7 +16,6 @@ use ratoon_model::types::{
 
 use super::disposal::dispose_of;
 use super::materialize::{materialize_all, want_copies};
-use super::retention::retain;
 use super::{
     Disposal, add_namespace, drop_one, new_id, new_layer, put_collection, require_capacity,
     require_free, require_room_in, updated_settings,
@@ -24,16 +23,15 @@ use super::{
 use crate::store::catalog::{self, name_in};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::ahead;
-use crate::store::hooks::{self, Event, Proposal};
+use crate::store::history::retention::{current_read_view, retain, revision_index};
 use crate::store::key::RetainedBy;
-use crate::store::read::read_view::{
-    ReadView, index_of, read_view_at, resolve, revision_collected,
-};
+use crate::store::read::read_view::{ReadView, read_view_at, resolve, revision_collected};
 use crate::store::stored::{
     CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
 };
 use crate::store::tables::{COLLECTIONS, DROPPED};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event, Proposal};
 use crate::store::visibility::{Published, adoption, publications, require_idle, times};
 use crate::store::{namesakes, protection};
 
@@ -111,18 +109,6 @@ pub fn clone_namespace(
     })
 }
 
-/// Resolves a revision to an index. `Now` resolves to the index of this entry.
-pub fn revision_index(
-    tx: &Transaction<'_>,
-    scope: &Scope,
-    revision: &Revision,
-) -> Result<Index, RequestError> {
-    match tx.earlier(revision)? {
-        Revision::Now => Ok(tx.index()),
-        revision => index_of(tx, scope, &revision),
-    }
-}
-
 /// The collections that a namespace had at an index, including those dropped or moved away
 /// since.
 fn sources(
@@ -189,12 +175,6 @@ fn name_at(
         return Err(revision_collected(tx, &name, id, &revision)?.into());
     }
     Ok(None)
-}
-
-/// A collection as of this entry.
-pub fn current_read_view(tx: &Transaction<'_>, id: CollectionId) -> Result<ReadView, StateError> {
-    let layer = tx.descriptor(id)?.layer;
-    Ok(ReadView::published(layer, &tx.layer(layer)?, tx.index(), tx.time()))
 }
 
 fn source(

@@ -9,15 +9,15 @@ use ratoon_model::types::{Code, CollectionId, Dependants, Failure, LayerId, Name
 
 use super::clones::drop_with_dependants;
 use super::drop_namespace;
-use super::log::log_drops;
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Event};
+use crate::store::history::log::log_drops;
 use crate::store::key::{Expiring, RetainedBy};
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::stored::CollectionEvent;
 use crate::store::tables::{COLLECTIONS, EVENTS, LAYERS, RETENTIONS};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event};
 use crate::store::{catalog, gc};
 
 /// The age until which a clone without a TTL counts as disposable.

@@ -19,13 +19,13 @@ use ratoon_model::types::{
     Code, CollectionName, Command, CopyBelow, Failure, LayerId, Permission, RunningTime,
 };
 
-use super::retention::release;
-use super::{estimate, put_layer};
+use super::estimate;
 use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::{ExpiryKey, upkeep};
-use crate::store::hooks::{self, Proposal};
+use crate::store::history::retention::release_all;
 use crate::store::key::{RetainedBy, version_row, versions_of};
+use crate::store::layers::put_layer;
 use crate::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::store::sizes::{type_charge, with_overhead};
@@ -33,6 +33,7 @@ use crate::store::stored::{self, CollectionEntry, Copies, Layer, LayerRef, Recor
 use crate::store::table::Writer;
 use crate::store::tables::{LAYERS, RETENTIONS};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Proposal};
 use crate::store::visibility::adoption;
 use crate::store::write::earliest;
 
@@ -231,17 +232,6 @@ fn shorten_clones(tx: &mut Transaction<'_>, id: LayerId) -> Result<(), StateErro
         }
     }
     Ok(())
-}
-
-/// Releases the retention references that a clone's layer has on the layers below it.
-pub fn release_all(
-    tx: &mut Transaction<'_>,
-    id: LayerId,
-    below: &[LayerRef],
-) -> Result<(), StateError> {
-    below
-        .iter()
-        .try_for_each(|below| release(tx, below.layer, below.max_version, RetainedBy::Layer(id)))
 }
 
 /// The next step of a materialization: a range of keys that takes about `budget` to read, or the

@@ -10,10 +10,8 @@
 pub(crate) mod clones;
 pub(crate) mod disposal;
 pub(crate) mod estimate;
-pub(crate) mod log;
+pub mod expire;
 pub(crate) mod materialize;
-pub(crate) mod retention;
-pub(crate) mod temporary_tags;
 
 use std::cmp::Reverse;
 
@@ -28,24 +26,26 @@ use ratoon_model::types::{
     Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, SettingsChange,
 };
 
-use self::log::{append_to_log, log_entry, shorten_undo};
-use super::audit::shown_range;
-use super::error::{RequestError, StateError};
+use super::error::{RequestError, StateError, decrement, limit_reached};
+use super::history::log::count_all;
 use super::key::Expiring;
+use super::layers::put_entry;
 use super::read::range_deletions::RangeDeletion;
 use super::stored::{
     AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Copies, Counts, Descriptor,
     Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings, SourceNamespace,
 };
 use super::transaction::Transaction;
+use super::transaction::audit::shown_range;
 use super::visibility::{require_idle, times};
 use super::{catalog, change_log, deadlines, protection, write};
-use crate::store::hooks::{self, Event, Proposal};
+use crate::store::history::log::{append_to_log, log_entry, shorten_undo};
 use crate::store::key::UserKey;
 use crate::store::tables::{COLLECTIONS, DESCRIPTORS, DROPPED, EVENTS, LAYERS, NAMESPACES, RANGES};
+use crate::store::transaction::hooks::{self, Event, Proposal};
 
 pub use disposal::Disposal;
-pub use log::count_all;
+
 pub use materialize::next_step;
 
 /// Total size of the start and end keys of a layer's range tombstones. Every reader of the layer
@@ -420,29 +420,6 @@ pub fn put_collection(
     Ok(())
 }
 
-/// Writes a layer's row, and the copy of some of its fields in the row of the live collection.
-pub fn put_layer(tx: &mut Transaction<'_>, id: LayerId, layer: &Layer) -> Result<(), StateError> {
-    LAYERS.put(tx, &id, layer);
-    if layer.closed_at.is_none()
-        && let Some(name) = catalog::current_name(tx, layer.collection_id)?
-    {
-        put_entry(tx, &name, id, layer);
-    }
-    Ok(())
-}
-
-fn put_entry(tx: &mut Transaction<'_>, name: &CollectionName, id: LayerId, layer: &Layer) {
-    let entry = CollectionEntry {
-        collection_id: layer.collection_id,
-        layer: id,
-        ranges: layer.stored.ranges > 0,
-        below: layer.below.clone(),
-        watermark: layer.frozen.map(|frozen| frozen.watermark),
-        staged: layer.staging.map(|staging| staging.version),
-    };
-    COLLECTIONS.put(tx, &name, &entry);
-}
-
 fn put_descriptor(
     tx: &mut Transaction<'_>,
     collection_id: CollectionId,
@@ -521,15 +498,4 @@ pub fn updated_settings(settings: Settings, change: &SettingsChange) -> Settings
         schema_label: change.schema_label.clone().unwrap_or(settings.schema_label),
         content_type: change.content_type.clone().unwrap_or(settings.content_type),
     }
-}
-
-pub fn limit_reached(what: &str, limit: u64) -> Failure {
-    Failure::new(Code::LimitReached, format!("the cluster has reached its limit of {limit} {what}"))
-}
-
-fn decrement(what: &str, counter: &mut u64) -> Result<(), StateError> {
-    *counter = counter
-        .checked_sub(1)
-        .ok_or_else(|| StateError::corrupt(format!("fewer {what} are counted than exist")))?;
-    Ok(())
 }

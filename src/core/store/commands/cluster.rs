@@ -7,9 +7,10 @@ use ratoon_model::proto::keyring::decode_keyring;
 use ratoon_model::proto::{DecodeError, addresses_from, node_id, v1};
 use ratoon_model::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 
-use super::{Effect, Planned, Rules, hash_from};
-use crate::store::audit::{self, Audit};
-use crate::store::{feature_level, keyring, membership, pins, rivals, tokens};
+use super::hash_from;
+use crate::store::cluster::{feature_level, keyring, membership, pins, rivals, tokens};
+use crate::store::transaction::audit::{self, Audit};
+use crate::store::transaction::plan::{Effect, Planned, Rules};
 
 /// A node's leader priority is at most this far from 0.
 const PRIORITY_MAX: u32 = 100;

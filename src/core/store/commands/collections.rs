@@ -4,9 +4,10 @@ use ratoon_model::limits::TTL_MS_MAX;
 use ratoon_model::proto::{collection_from, invalid, namespace_from, settings_from, v1};
 use ratoon_model::types::{Dependants, Failure, Permission, SettingsChange, ShownDuration};
 
-use super::{Planned, Rules, enumerated};
-use crate::store::audit::Audit;
+use super::enumerated;
 use crate::store::collections::{self, Disposal, clones, disposal, materialize};
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 pub fn create_namespace(
     request: v1::CreateNamespaceRequest,

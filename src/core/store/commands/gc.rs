@@ -5,12 +5,12 @@ use ratoon_model::proto::internal::v1::{
 };
 use ratoon_model::types::Purged;
 
-use super::{Plan, Planned, Rules};
-use crate::store::collections::materialize;
+use crate::store::collections::{expire, materialize};
 use crate::store::error::RequestError;
+use crate::store::gc;
+use crate::store::staging::frozen;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::watermarks;
-use crate::store::{deadlines, gc};
+use crate::store::transaction::plan::{Plan, Planned, Rules};
 
 pub fn purge(step: Purge) -> Planned<Purged> {
     Ok(deletion(move |tx| gc::purge(tx, &step)))
@@ -46,9 +46,9 @@ pub fn end_copy(step: EndCopy) -> Planned<()> {
 }
 
 pub fn advance_layer(step: AdvanceLayer) -> Planned<()> {
-    Ok(Rules::admin().overdraws_quota().call(move |tx| watermarks::advance_layer(tx, &step)))
+    Ok(Rules::admin().overdraws_quota().call(move |tx| frozen::advance_layer(tx, &step)))
 }
 
 pub fn expire(step: Expire) -> Planned<()> {
-    Ok(Rules::admin().call(move |tx| deadlines::expire(tx, step.lacks_space)))
+    Ok(Rules::admin().call(move |tx| expire::expire(tx, step.lacks_space)))
 }

@@ -13,7 +13,6 @@ mod entry_tests;
 #[cfg(test)]
 pub(crate) mod fuzz;
 pub mod gc;
-pub(crate) mod plan;
 #[cfg(test)]
 mod protection_tests;
 pub mod records;
@@ -31,11 +30,8 @@ use ratoon_model::types::{
     Command, Failure, Principal, RegisteredClient, Request, SessionSequence, validate_writes,
 };
 
-use self::plan::{Planned, Rules};
-use super::hooks::Features;
-
-pub(super) use plan::Effect;
-pub use plan::Plan;
+use super::transaction::hooks::Features;
+use crate::store::transaction::plan::{Effect, Plan};
 
 /// A request whose command is valid.
 #[derive(Debug)]
@@ -52,7 +48,7 @@ impl Features {
     /// another node, so that it never commits an entry that it cannot apply.
     pub fn plan_request(&self, bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
         let Request { session, client, command } = decode_request(bytes)?;
-        let runs_despite_rivals = super::rivals::runs_despite_rivals(&command);
+        let runs_despite_rivals = super::cluster::rivals::runs_despite_rivals(&command);
         let opens_session = matches!(command, Command::OpenSession(_));
         let plan = (self.plan)(command)?;
         Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })

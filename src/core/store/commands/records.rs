@@ -3,8 +3,8 @@
 use ratoon_model::proto::v1;
 use ratoon_model::types::{DeleteRange, Permission};
 
-use super::{Effect, Planned, Rules};
-use crate::store::audit::{Audit, shown_range};
+use crate::store::transaction::audit::{Audit, shown_range};
+use crate::store::transaction::plan::{Effect, Planned, Rules};
 use crate::store::{collections, sessions};
 
 pub fn batch(request: v1::BatchRequest) -> Planned<v1::BatchResponse> {

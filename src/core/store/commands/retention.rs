@@ -4,9 +4,9 @@ use ratoon_model::limits::TTL_MS_MAX;
 use ratoon_model::proto::{invalid, note_from, revision_from, scope_from, v1};
 use ratoon_model::types::{Failure, Name, Note, Permission, Scope};
 
-use super::{Planned, Rules};
-use crate::store::audit::Audit;
-use crate::store::collections::retention;
+use crate::store::history::retention;
+use crate::store::transaction::audit::Audit;
+use crate::store::transaction::plan::{Planned, Rules};
 
 pub const TEMPORARY_TAG_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
 

@@ -4,9 +4,9 @@
 use ratoon_model::proto::{DecodeError, v1};
 use ratoon_model::types::{Code, Failure};
 
-use super::Planned;
 use super::retention::TEMPORARY_TAG_TTL_MS_MAX;
 use crate::FEATURES;
+use crate::store::transaction::plan::Planned;
 
 fn users() -> Option<v1::CollectionName> {
     Some(v1::CollectionName { namespace: "prod".into(), name: "users".into() })

@@ -13,14 +13,10 @@ use ratoon_model::types::{Code, CollectionName, CommitTime, Failure, LayerId};
 
 use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX};
 use crate::store::error::{RequestError, StateError};
-use crate::store::read::ScanBudget;
-use crate::store::read::lookup::Lookup;
 use crate::store::read::read_view::ReadView;
-use crate::store::stored::{Encoded, Layer};
+use crate::store::stored::Layer;
 use crate::store::table::KeyRange;
-use crate::store::tables::EXPIRY_CURSORS;
 use crate::store::transaction::Transaction;
-use crate::store::write::{self, Values};
 
 /// Whether a frozen layer needs `delete_expired_ahead` before it thaws.
 pub fn has_expired_ahead(
@@ -51,56 +47,9 @@ pub fn require_no_revival(
     Err(Failure::new(Code::CollectionBusy, message).hint(hint).into())
 }
 
-/// Stages the next tombstones in a layer without other staged rows. Returns whether all
-/// tombstones are staged now.
-pub fn delete_expired_ahead(
-    tx: &mut Transaction<'_>,
-    id: LayerId,
-    layer: &mut Layer,
-    mut budget: ScanBudget,
-) -> Result<bool, RequestError> {
-    let cursor = EXPIRY_CURSORS.get(tx, &id)?;
-    let from = cursor.as_ref().map_or(&[][..], |Encoded(from)| from);
-
-    let watermark = ReadView::published(id, layer, tx.index(), tx.time());
-    let mut lookup = Lookup::new(tx);
-    let mut tombstones = Values::new();
-    let mut next = None;
-
-    // One more row than the budget shows where the next step begins. Nobody reads a closed layer.
-    let count_max = if layer.closed_at.is_none() { budget.rows + 1 } else { 0 };
-    for row in expired_ahead(tx, tx.time(), &watermark, from, count_max)? {
-        if budget.is_spent() {
-            next = Some(row.encode());
-            break;
-        }
-
-        // The row of the expiry index may belong to a version that was replaced since.
-        let found = lookup.find(&watermark, &row.key, |_, value| value.len())?;
-        let bytes = row.key.len() + found.as_ref().map_or(0, |found| found.taken);
-        budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
-        if found.is_some_and(|found| found.is_expired) {
-            tombstones.insert(row.key, None);
-        }
-    }
-    drop(lookup);
-
-    if !tombstones.is_empty() {
-        write::write_values(tx, id, layer, &tombstones, u64::MAX)?;
-    }
-
-    let is_done = next.is_none();
-    match next {
-        Some(next) => EXPIRY_CURSORS.put(tx, &id, &Encoded(next)),
-        None if cursor.is_some() => EXPIRY_CURSORS.delete(tx, &id),
-        None => {}
-    }
-    Ok(is_done)
-}
-
 /// The rows of the expiry index that have passed at the watermark, but not at `now`, from an
 /// encoded key on.
-pub(super) fn expired_ahead(
+pub fn expired_ahead(
     tx: &Transaction<'_>,
     now: CommitTime,
     watermark: &ReadView,

@@ -125,11 +125,11 @@ impl ExpiryKey {
         decoded.ok_or_else(|| key::invalid(Family::Meta, row))
     }
 
-    fn put(&self, writer: &mut impl Writer, index: Index) {
+    pub(crate) fn put(&self, writer: &mut impl Writer, index: Index) {
         self.table.rows().put(writer, &self.fields(), &AtIndex { index });
     }
 
-    fn delete(&self, writer: &mut impl Writer) {
+    pub(crate) fn delete(&self, writer: &mut impl Writer) {
         self.table.rows().delete(writer, &self.fields());
     }
 

@@ -5,7 +5,7 @@
 //! layer's GC horizon, which then stays until the pass ends. Below the horizon only retained
 //! indexes are readable.
 
-mod planner;
+pub mod expired;
 pub(crate) mod rules;
 
 use std::cmp::Reverse;
@@ -19,11 +19,10 @@ use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 use super::catalog::{descriptor_at, is_restorable, name_in};
 use super::change_log::{self, GroupSummary, change_bytes};
-use super::collections::{self, log, materialize};
 use super::commits::{last_commit, last_of_age};
-use super::deadlines;
 use super::error::{RequestError, StateError};
 use super::expiries::{self, for_all_readers, upkeep};
+use super::history::{log, retention};
 use super::key::{Expiring, RetainedBy, version_row, versions_of};
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
@@ -38,12 +37,11 @@ use super::visibility::{
     windows,
 };
 use super::write::earliest;
-use crate::store::hooks::{self, Event, Holds};
+use super::{deadlines, layers};
 use crate::store::key::UserKey;
 use crate::store::table::KeyRange;
 use crate::store::tables::{self, DESCRIPTORS, DROPPED, LAYERS, RANGES, RETENTIONS, TAGS, TIMES};
-
-pub use planner::{Planner, Step, StepSizes};
+use crate::store::transaction::hooks::{self, Event, Holds};
 
 /// The maximum number of changes that one entry trims: the planner's step, plus the rest of the
 /// step's last batch.
@@ -90,7 +88,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     delete_pending(tx, &mut removed);
 
     publications::leave_publications(tx, purge.layer, &removed.of_publications)?;
-    upkeep::collect_expiries(tx, purge.layer, &mut layer, &keys, &decisions, &deletions)?;
+    expired::collect_expiries(tx, purge.layer, &mut layer, &keys, &decisions, &deletions)?;
     if pass.everything
         && layer.stored.has_expiry
         && let Some(lost_to) = upkeep::trim_expiries(tx, purge.layer, &mut layer, Index::MAX)?
@@ -322,7 +320,7 @@ fn end_pass(
     stored.superseded += pass.deferred;
     stored.retained += pass.retained;
     stored.next_expiry = earliest(stored.next_expiry, pass.next_expiry);
-    collections::put_layer(tx, id, &layer)
+    layers::put_layer(tx, id, &layer)
 }
 
 fn remove_range_deletion(tx: &mut Transaction<'_>, layer: LayerId, deletion: &RangeDeletion) {
@@ -339,7 +337,7 @@ fn remove_layer(
 ) -> Result<(), StateError> {
     deletions.iter().for_each(|deletion| remove_range_deletion(tx, id, deletion));
     upkeep::remove_expiry_index(tx, id, layer)?;
-    materialize::release_all(tx, id, &layer.below)?;
+    retention::release_all(tx, id, &layer.below)?;
     let collection_id = layer.collection_id;
     // Only references that are deleted with the collection are left.
     for ((index, owner), _) in RETENTIONS.of(&id).all(tx)? {
@@ -425,7 +423,7 @@ pub fn trim_changes(
 }
 
 /// The highest version whose changes may be deleted if the layer's GC horizon is `horizon`.
-fn trim_limit(
+pub(crate) fn trim_limit(
     view: &dyn View,
     holds: &Holds,
     (id, layer): (LayerId, &Layer),
@@ -516,7 +514,11 @@ impl Removed {
 
 /// The lowest index up to which trimming the changes of a layer would delete a change, a watermark
 /// or an expiry.
-fn first_to_trim(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Option<Index>, StateError> {
+pub(crate) fn first_to_trim(
+    view: &dyn View,
+    id: LayerId,
+    layer: &Layer,
+) -> Result<Option<Index>, StateError> {
     let change = change_log::first_version(view, id, change_log::version_floor(layer))?;
     let watermark = match layer.changes.first_watermark {
         0 => None,
@@ -569,7 +571,7 @@ fn next_above(purge: &Purge, last: Option<&KeyVersions>, from_above: Index) -> I
 }
 
 /// The first row of a key's versions up to an index; 0: of all its versions.
-fn position(layer: LayerId, key: &[u8], above: Index) -> Vec<u8> {
+pub(crate) fn position(layer: LayerId, key: &[u8], above: Index) -> Vec<u8> {
     match (key.is_empty(), above) {
         (true, _) => tables::records(layer).start,
         (false, 0) => versions_of(layer, key),
@@ -578,7 +580,7 @@ fn position(layer: LayerId, key: &[u8], above: Index) -> Vec<u8> {
 }
 
 /// The indexes at which a layer is retained, sorted.
-fn retained_commits(view: &dyn View, layer: LayerId) -> Result<Vec<Commit>, StateError> {
+pub(crate) fn retained_commits(view: &dyn View, layer: LayerId) -> Result<Vec<Commit>, StateError> {
     let commits = RETENTIONS.of(&layer).rows(view).map(|row| {
         let ((index, _), retention) = row?;
         Ok(Commit { index, time: retention.time })
@@ -590,7 +592,7 @@ fn retained_commits(view: &dyn View, layer: LayerId) -> Result<Vec<Commit>, Stat
 
 /// Whether a layer can no longer be read: it was closed below its GC horizon, and no clone
 /// or tag retains it.
-fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
+pub(crate) fn is_dead(view: &dyn View, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
     if layer.is_being_removed() {
         return Ok(true);
     }

@@ -25,14 +25,13 @@ use ratoon_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Index, Keyring, Name, Node,
-    NodeId, Pin, Record, RegisteredClient, Revision, TokenId, validate_key,
+    NodeId, Pin, Record, RegisteredClient, Revision, validate_key,
 };
 use read_view::{ReadView, resolve};
 
 use super::deadlines::deadline_of;
 use super::error::{RequestError, StateError};
 use super::key::Expiring;
-use super::tokens::usable_tokens;
 use super::{catalog, stored};
 use crate::store::tables::{
     APPLIED, CLIENTS, CLUSTER, COLLECTIONS, CONF_STATE, COUNTERS, NAMESPACES, NODES, PINS,
@@ -40,7 +39,7 @@ use crate::store::tables::{
 };
 
 pub use super::catalog::{require_namespace, scope_id};
-pub use super::tokens::check_token;
+
 pub use describe::{
     collection_of, describe, details, has_tags, list_collections, list_tags, list_tags_up_to,
     recount,
@@ -99,18 +98,6 @@ pub fn removed_at(view: &dyn View, node: NodeId) -> Result<Option<Index>, StateE
 /// Removed nodes by id, each with the index of its removal.
 pub fn removed_nodes(view: &dyn View) -> Result<Vec<(NodeId, Index)>, StateError> {
     REMOVED_NODES.scan().rows(view).map(|row| row.map(|(id, at)| (id, at.index))).collect()
-}
-
-/// The join tokens that can still be used, by expiry.
-pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
-    let tokens = usable_tokens(view)?.into_iter().map(|(hash, token)| v1::Token {
-        id: TokenId::of(&hash).to_string(),
-        expires_unix_ms: token.expires_unix_ms,
-        learner: token.learner,
-        host: token.host,
-        client: token.client,
-    });
-    Ok(tokens.collect())
 }
 
 /// The registered clients, by name.

@@ -6,10 +6,10 @@ use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 
 use crate::features::watches;
-use crate::store::audit::AuditPart;
 use crate::store::read;
 use crate::store::tables::{CLONE_AUDIT, EVENTS};
 use crate::store::testing::*;
+use crate::store::transaction::audit::AuditPart;
 
 fn clone_default(target: &str, ttl_ms: u64, grants: &[&str]) -> v1::CreateCloneRequest {
     let source = "default".into();

@@ -8,8 +8,8 @@ use ratoon_model::proto::v1;
 use crate::features::quotas;
 use crate::features::quotas::tests::accounting::upload;
 use crate::features::quotas::tests::quotas::used;
+use crate::store::Planner;
 use crate::store::catalog;
-use crate::store::gc::Planner;
 use crate::store::testing::*;
 
 const QUOTA_BYTES: usize = 20_000;

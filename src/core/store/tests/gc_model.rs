@@ -10,8 +10,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use ratoon_model::kv::Family;
 
+use crate::store::Planner;
 use crate::store::catalog;
-use crate::store::gc::Planner;
 use crate::store::gc::rules::{Version, versions};
 use crate::store::key::RetainedBy;
 use crate::store::read::lookup::Lookup;

@@ -3,7 +3,7 @@
 use ratoon_model::kv::Family;
 
 use crate::store::Outcome;
-use crate::store::idempotency::IDEMPOTENCY_KEYS_MAX;
+use crate::store::apply::idempotency::IDEMPOTENCY_KEYS_MAX;
 use crate::store::stored::{self, UsedKey};
 use crate::store::tables::{KEYED_ANSWERS, USED_KEYS};
 use crate::store::testing::*;

@@ -3,8 +3,9 @@
 use ratoon_model::types::{JoinKeys, Keyring};
 
 use crate::FEATURES;
+use crate::store::State;
+use crate::store::cluster::tokens;
 use crate::store::testing::*;
-use crate::store::{State, read};
 
 fn rotation(replica: &Replica) -> Command {
     let current = Keyring::clone(&replica.state.register().keyring);
@@ -36,7 +37,7 @@ fn a_rotation_revokes_the_unused_tokens() {
     create_token(&mut replica);
     replica.run(rotation(&replica)).unwrap();
     replica.write_batch();
-    assert_eq!(read::tokens(&replica.view()).unwrap(), []);
+    assert_eq!(tokens::tokens(&replica.view()).unwrap(), []);
 }
 
 #[test]

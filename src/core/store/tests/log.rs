@@ -6,7 +6,7 @@ use ratoon_model::proto::v1::log_entry::Kind;
 
 use crate::features::branches::log::{self, LOG_PAGE_ENTRIES};
 use crate::store::collections::UNDO_MS_DEFAULT;
-use crate::store::collections::log::LOG_ENTRIES_MAX;
+use crate::store::history::log::LOG_ENTRIES_MAX;
 use crate::store::read;
 use crate::store::tables::{DEADLINES, DUE, LAYERS, LOG, RETENTIONS};
 use crate::store::testing::*;

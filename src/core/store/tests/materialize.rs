@@ -5,7 +5,7 @@ use ratoon_model::limits::CLONE_DEPTH_MAX;
 use ratoon_model::proto::v1;
 
 use crate::features::integrity::content_digest;
-use crate::store::gc::Planner;
+use crate::store::Planner;
 use crate::store::read::{self, describe};
 use crate::store::stored::Layer;
 use crate::store::tables::{self, LAYERS};

@@ -2,10 +2,11 @@
 
 use ratoon_model::kv::Family;
 
-use crate::store::gc::{HORIZONS_MOVED_MAX, Planner, Step, StepSizes};
+use crate::store::gc::HORIZONS_MOVED_MAX;
 use crate::store::read::{self, describe};
 use crate::store::tables::{EVENTS, LAYERS};
 use crate::store::testing::*;
+use crate::store::{Planner, Step, StepSizes};
 use crate::store::{catalog, stored};
 
 fn purges(done: &[Done]) -> Vec<&Purge> {

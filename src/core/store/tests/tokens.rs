@@ -4,10 +4,10 @@ use ratoon_model::kv::Family;
 use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX};
 use ratoon_model::types::JoinKeys;
 
+use crate::store::cluster::tokens::TOKENS_REMEMBERED_MAX;
 use crate::store::stored::{self, Token};
 use crate::store::tables::JOIN_TOKENS;
 use crate::store::testing::*;
-use crate::store::tokens::TOKENS_REMEMBERED_MAX;
 
 fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<EncodedResponse, Failure> {
     replica.run(Command::create_token(hash, ttl_ms, false, String::new()))

@@ -9,7 +9,7 @@ use crate::features::branches::tables::MERGES;
 use crate::features::mirrors::messages::PageRequest;
 use crate::features::mirrors::state::tests::{fetch, start};
 use crate::features::{mirrors, watches};
-use crate::store::gc::Planner;
+use crate::store::Planner;
 use crate::store::read::{self, ScanBudget};
 use crate::store::tables::PUBLICATIONS;
 use crate::store::testing::*;

@@ -162,7 +162,7 @@ pub fn join_publication(
 
 /// Gives the staged rows the index and the time of this entry. Call it before the window or the
 /// watermark ends.
-pub(super) fn complete_publication(
+pub(crate) fn complete_publication(
     tx: &mut Transaction<'_>,
     layer_id: LayerId,
     layer: &Layer,

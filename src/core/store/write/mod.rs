@@ -26,19 +26,19 @@ use super::change_log;
 use super::error::{RequestError, StateError};
 use super::expiries::upkeep;
 use super::key::{after_prefix, record_row, versions_of};
-use super::overlay::ChainedPut;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
 use super::sizes::{VERSION_OVERHEAD_BYTES, type_charge};
 use super::stored::{self, Change, CollectionEntry, Counts, Layer, Record, Settings, Visible};
+use super::transaction::overlay::ChainedPut;
+use super::transaction::work::WorkBytes;
 use super::transaction::{self, Transaction};
 use super::visibility::{self, publications, times};
-use super::work::WorkBytes;
-use crate::store::hooks::{self, Event, Proposal};
 use crate::store::table::KeyRange;
 use crate::store::tables::LAYERS;
+use crate::store::transaction::hooks::{self, Event, Proposal};
 
 /// Content type of a record that a patch or an increment creates, unless the collection has a default.
 const JSON: &str = "application/json";

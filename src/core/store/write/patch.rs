@@ -11,7 +11,7 @@ use ratoon_model::limits::JSON_DEPTH_MAX;
 use serde_json::value::RawValue;
 
 use crate::store::json::{MEMBER_WORK_BYTES, members, parse};
-use crate::store::work::WorkBytes;
+use crate::store::transaction::work::WorkBytes;
 
 /// Applies `patch` to `document`; an absent document counts as `{}`. The error says which of the
 /// two is invalid. Adds to `work_bytes` what it parses: each level of an object once more.

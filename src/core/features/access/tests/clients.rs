@@ -9,8 +9,9 @@ use ratoon_model::types::{
 
 use crate::FEATURES;
 use crate::features::branches;
-use crate::store::audit::AUDIT_ENTRIES_MAX;
+use crate::store::cluster::tokens;
 use crate::store::testing::*;
+use crate::store::transaction::audit::AUDIT_ENTRIES_MAX;
 use crate::store::{Outcome, State, read};
 
 fn create(replica: &mut Replica, client: &str, grants: &[&str]) {
@@ -270,7 +271,7 @@ fn the_tokens_of_an_administrator_end_with_its_key_or_its_permissions() {
             run_as(&mut replica, client, token).unwrap();
         }
         replica.run(change).unwrap();
-        let left = read::tokens(&replica.view()).unwrap();
+        let left = tokens::tokens(&replica.view()).unwrap();
         assert_eq!(left.iter().map(|token| &token.client).collect::<Vec<_>>(), ["admin"]);
     }
 }

@@ -27,7 +27,7 @@ use crate::store::error::StateError;
 use crate::store::read::lookup::{Lookup, Value};
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::read_view::ReadView;
-use crate::store::work::WorkBytes;
+use crate::store::transaction::work::WorkBytes;
 
 pub struct Difference {
     pub key: Bytes,

@@ -11,7 +11,7 @@ use ratoon_model::types::OnConflict;
 use serde_json::value::RawValue;
 
 use crate::store::json::{self, MEMBER_WORK_BYTES, Member};
-use crate::store::work::WorkBytes;
+use crate::store::transaction::work::WorkBytes;
 
 /// Both sides have changed a field in different ways, or one of the values is no JSON object.
 #[derive(PartialEq, Eq, Debug)]

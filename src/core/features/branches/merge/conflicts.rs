@@ -17,9 +17,9 @@ use ratoon_model::types::{Code, Failure};
 
 use super::messages::{Merge, MergePart};
 use crate::store::error::RequestError;
+use crate::store::staging::window;
 use crate::store::stored::Layer;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::windows;
 use crate::store::write::SortedRecords;
 
 fn written_during_load(part: &MergePart, key: &[u8]) -> RequestError {
@@ -35,7 +35,7 @@ pub(super) fn refuse_written_keys(
     layer: &Layer,
     run: &SortedRecords<'_>,
 ) -> Result<(), RequestError> {
-    match windows::written_in_window(tx, part.target_layer, layer, run)?.first() {
+    match window::written_in_window(tx, part.target_layer, layer, run)?.first() {
         Some(key) => Err(written_during_load(part, key)),
         None => Ok(()),
     }

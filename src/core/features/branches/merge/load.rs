@@ -25,13 +25,13 @@ use super::messages::{Merge, MergePart, Replacing};
 use super::steps::{advance_merge, begin_attempt};
 use super::{ROW_COST_BYTES, describe_merge, merge_after, new_merge, writable_layer};
 use crate::features::branches::tables::MERGES;
-use crate::store::collections::{self, log};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Proposal};
+use crate::store::history::log;
+use crate::store::staging::window;
 use crate::store::stored::Record;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::windows;
-use crate::store::{deadlines, write};
+use crate::store::transaction::hooks::{self, Proposal};
+use crate::store::{deadlines, layers, write};
 
 impl Merge {
     fn receives_from(&self, client: &str) -> bool {
@@ -296,14 +296,14 @@ fn stage_run(
         part.require_size(&layer, key, record.value_bytes())?;
         records.push((key, record));
     }
-    if let Some(key) = windows::first_staged(tx, id, &layer, &records)? {
+    if let Some(key) = window::first_staged(tx, id, &layer, &records)? {
         let message = format!("an earlier run has the {}", part.shown(key));
         return Err(Failure::new(Code::DuplicateKey, message).into());
     }
     refuse_written_keys(tx, part, &layer, &records)?;
     let work_bytes_max = (tx.work_bytes.get() + BATCH_READ_BYTES_MAX) as u64;
-    part.changed += windows::stage(tx, id, &mut layer, records, work_bytes_max)?;
-    Ok(collections::put_layer(tx, id, &layer)?)
+    part.changed += window::stage(tx, id, &mut layer, records, work_bytes_max)?;
+    Ok(layers::put_layer(tx, id, &layer)?)
 }
 
 fn loaded_record<'a>(

@@ -61,15 +61,15 @@ use super::compare::diff::{Choice, Comparison, Difference, Resolver};
 use super::tables::MERGE_OUTCOMES;
 use crate::features::branches::tables::MERGES;
 use crate::store::collections::estimate::{self, ROW_COST_BYTES};
-use crate::store::collections::{clones, log, retention};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Proposal};
+use crate::store::history::{log, retention};
 use crate::store::key::RetainedBy;
 use crate::store::read::lookup::Value;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::read_view::{ReadView, require_applied};
 use crate::store::sizes::with_overhead;
 use crate::store::stored::{Commit, Layer};
+use crate::store::transaction::hooks::{self, Proposal};
 use crate::store::transaction::{FULL_OVERDRAFT, Transaction};
 use crate::store::visibility::require_idle;
 use crate::store::write::{self, Values, shown_key};
@@ -276,7 +276,7 @@ pub fn merge(
 
     let [target, from] = direction.sides(clone, &source);
     let unchanged_since = check_conditions(tx, target, &options)?;
-    let from_index = clones::revision_index(tx, from, &options.revision)?;
+    let from_index = retention::revision_index(tx, from, &options.revision)?;
 
     let kind = match direction {
         Direction::Update => Kind::Update,
@@ -355,7 +355,7 @@ fn check_conditions(
         return Err(Failure::new(Code::ConditionFailed, message).hint(hint).into());
     }
     let Some(revision) = &options.if_unchanged_since else { return Ok(None) };
-    let index = past_index(tx, clones::revision_index(tx, target, revision)?)?;
+    let index = past_index(tx, retention::revision_index(tx, target, revision)?)?;
     require_unchanged(tx, target, index).map(|()| Some(index))
 }
 
@@ -392,13 +392,13 @@ fn content_at(
     index: Index,
 ) -> Result<ReadView, RequestError> {
     if past_index(tx, index)? == tx.index() {
-        return Ok(clones::current_read_view(tx, member.id)?);
+        return Ok(retention::current_read_view(tx, member.id)?);
     }
     match retention::own_revision(tx, &member.name, &Revision::Index(index)) {
         Err(RequestError::Refused(Failure { code: Code::BelowGcHorizon, .. }))
             if !is_changed_since(tx, member.id, index)? =>
         {
-            Ok(clones::current_read_view(tx, member.id)?)
+            Ok(retention::current_read_view(tx, member.id)?)
         }
         found => found.map(|(_, read_view)| read_view),
     }

@@ -11,14 +11,16 @@ use super::messages::{Merge, MergeAddition, MergePart};
 use super::rearrange::{rearrange, recheck_rearrangements, record_arrangement, share_unwritten};
 use crate::features::branches::tables::{MERGE_BASES, MergeBase};
 use crate::features::files::prefixes::{self, ROOT_COLLECTION};
-use crate::store::collections::{self, clones, log, retention};
+use crate::store::collections::clones;
 use crate::store::error::{RequestError, StateError};
+use crate::store::history::{log, retention};
 use crate::store::key::RetainedBy;
+use crate::store::layers;
 use crate::store::read::read_view::ReadView;
+use crate::store::staging::window;
 use crate::store::stored::{Commit, Retention};
 use crate::store::tables::{APPLIED, RETENTIONS};
 use crate::store::transaction::Transaction;
-use crate::store::visibility::windows;
 use crate::store::write::{self, Values};
 
 impl Merge {
@@ -95,10 +97,10 @@ fn publish_part(
     let previous = APPLIED.read(tx)?;
     let before = ReadView::of_layer(id, &layer, previous.index, previous.time);
 
-    windows::publish_staged(tx, id, &mut layer)?;
+    window::publish_staged(tx, id, &mut layer)?;
     let changed =
         part.changed + write::write_values(tx, id, &mut layer, values, u64::MAX)?.rows as u64;
-    collections::put_layer(tx, id, &layer)?;
+    layers::put_layer(tx, id, &layer)?;
 
     if let Some(theirs) = part.theirs {
         move_base(tx, merge, layer.collection_id, theirs)?;

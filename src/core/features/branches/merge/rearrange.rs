@@ -29,13 +29,14 @@ use crate::features::branches::compare::pairing::Arrangement;
 use crate::features::branches::tables::{BRANCH_BASES, MERGES};
 use crate::features::mirrors;
 use crate::store::catalog::{self, is_tagged};
-use crate::store::collections::{self, clones, count_all, log};
+use crate::store::collections::{self, clones};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Event, Proposal};
+use crate::store::history::log::{self, count_all};
 use crate::store::key::Expiring;
 use crate::store::read::read_view::ReadView;
 use crate::store::tables::{APPLIED, COLLECTIONS, DESCRIPTORS, DROPPED};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event, Proposal};
 use crate::store::visibility::require_idle;
 use crate::store::{deadlines, namesakes, protection};
 

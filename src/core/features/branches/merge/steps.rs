@@ -39,14 +39,14 @@ use crate::features::branches::compare::diff::Choice;
 use crate::features::branches::tables::{MERGE_OUTCOMES, MERGES};
 use crate::store::change_log::{Changed, changes_from};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Proposal};
 use crate::store::read::merge_iterator::ScanBudget;
+use crate::store::staging::window;
 use crate::store::stored::Layer;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::windows;
-use crate::store::work::WorkBytes;
+use crate::store::transaction::hooks::{self, Proposal};
+use crate::store::transaction::work::WorkBytes;
 use crate::store::write::{Values, records_of};
-use crate::store::{collections, deadlines};
+use crate::store::{deadlines, layers};
 
 /// The number of catch-up steps after which writers must wait. Without a limit, a client that
 /// writes faster than the merge reads would starve the merge.
@@ -94,8 +94,8 @@ pub(super) fn begin_attempt(
     merge.status_mut().kept_conflicts = merge.kept_collections;
     for part in &mut merge.parts {
         let mut layer = tx.layer(part.target_layer)?;
-        windows::begin_staging(tx, &mut layer, blocks_writers);
-        collections::put_layer(tx, part.target_layer, &layer)?;
+        window::begin_staging(tx, &mut layer, blocks_writers);
+        layers::put_layer(tx, part.target_layer, &layer)?;
         *part = MergePart {
             next_key: Some(Bytes::new()),
             unseen_index: tx.index() + 1,
@@ -207,8 +207,8 @@ fn stage_parts(
         let part = &mut merge.parts[number];
         let mut layer = tx.layer(part.target_layer)?;
         part.changed +=
-            windows::stage(tx, part.target_layer, &mut layer, records_of(&values), u64::MAX)?;
-        collections::put_layer(tx, part.target_layer, &layer)?;
+            window::stage(tx, part.target_layer, &mut layer, records_of(&values), u64::MAX)?;
+        layers::put_layer(tx, part.target_layer, &layer)?;
         part.next_key = next_key;
         if part.next_key.is_some() {
             return Ok(false);
@@ -235,7 +235,7 @@ fn catch_up(
             staging.blocks_writers |= merge.catch_up_steps >= CATCH_UP_STEPS_MAX;
         }
         if layer != before {
-            collections::put_layer(tx, part.target_layer, &layer)?;
+            layers::put_layer(tx, part.target_layer, &layer)?;
         }
         merge.parts[number] = part;
     }
@@ -254,7 +254,7 @@ fn catch_up_part(
     // has deleted.
     written.sort_by(|(one, ..), (other, ..)| one.cmp(other));
     for (key, read_bytes, choice) in written {
-        if windows::unstage(tx, part.target_layer, layer, &key)? {
+        if window::unstage(tx, part.target_layer, layer, &key)? {
             part.changed -= 1;
             merge.count(choice);
         }
@@ -312,7 +312,7 @@ fn compare_written(
         };
         let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
 
-        let staged = windows::staged_row(tx, part.target_layer, layer, &key)?;
+        let staged = window::staged_row(tx, part.target_layer, layer, &key)?;
         if staged.is_some() {
             refuse_loaded_key(merge, part, &key)?;
         }
@@ -364,8 +364,8 @@ fn discard_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress,
         let Some(from) = part.next_key.take() else { continue };
         let mut layer = tx.layer(part.target_layer)?;
         part.next_key =
-            windows::discard_staged_rows(tx, part.target_layer, &mut layer, from, &mut budget)?;
-        collections::put_layer(tx, part.target_layer, &layer)?;
+            window::discard_staged_rows(tx, part.target_layer, &mut layer, from, &mut budget)?;
+        layers::put_layer(tx, part.target_layer, &layer)?;
         if part.next_key.is_some() {
             return Ok(Progress::Continues);
         }
@@ -375,7 +375,7 @@ fn discard_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress,
     }
     for part in &merge.parts {
         let layer = Layer { staging: None, ..tx.layer(part.target_layer)? };
-        collections::put_layer(tx, part.target_layer, &layer)?;
+        layers::put_layer(tx, part.target_layer, &layer)?;
     }
     release_sides(tx, merge).map(|()| Progress::Ended)
 }

@@ -11,11 +11,11 @@ use super::{ROW_COST_BYTES, begin_merge, new_merge, retain_side, writable_layer}
 use crate::features::branches::compare::arrangement::Decision;
 use crate::features::branches::compare::restore::Restore;
 use crate::features::branches::compare::reversal::{Contents, Reversal, reversals};
-use crate::store::collections::{self, log};
 use crate::store::error::RequestError;
-use crate::store::namesakes;
+use crate::store::history::log;
 use crate::store::read::read_view::ReadView;
 use crate::store::transaction::Transaction;
+use crate::store::{collections, namesakes};
 
 pub fn restore(
     tx: &mut Transaction<'_>,

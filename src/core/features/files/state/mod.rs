@@ -35,8 +35,8 @@ use super::prefixes;
 use crate::features::access::s3_keys;
 use crate::features::files::tables::FILE_STORES;
 use crate::features::watches::feed;
-use crate::store::collections::{self, Disposal, clones, limit_reached};
-use crate::store::error::{RequestError, StateError};
+use crate::store::collections::{self, Disposal, clones};
+use crate::store::error::{RequestError, StateError, limit_reached};
 use crate::store::tables::COLLECTIONS;
 use crate::store::transaction::Transaction;
 

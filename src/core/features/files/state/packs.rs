@@ -24,11 +24,11 @@ use super::messages::{ChunkRow, PackRow};
 use super::uploads::charge_upload;
 use super::{is_quorum, is_reusable, miscounted, pack, pack_of, storage, too_late};
 use crate::features::files::tables::{FILE_STORAGE, FILE_STORES, PACKS};
+use crate::store::cluster::membership::node_not_found;
+use crate::store::cluster::tokens;
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::Epoch;
-use crate::store::membership::node_not_found;
-use crate::store::tokens;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::Epoch;
 
 /// What a node says about its copy of a pack.
 #[derive(Clone, Copy)]

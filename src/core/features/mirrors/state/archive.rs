@@ -36,9 +36,9 @@ use super::source::AnswerBudget;
 use crate::features::watches::feed::{FeedEvent, cursor_after, record_feed};
 use crate::store::commits::{last_commit, time_of};
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::Holds;
 use crate::store::tables::LAYERS;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::Holds;
 use crate::store::{catalog, gaps, read};
 
 /// Keeps the GC horizon of each source of an archive below what the archive has yet to receive.

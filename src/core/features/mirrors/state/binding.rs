@@ -27,9 +27,10 @@ use super::quota::register_incoming;
 use super::ranges::want;
 use crate::store::collections::{self, default_settings, updated_settings};
 use crate::store::error::RequestError;
+use crate::store::layers;
 use crate::store::read::read_view::BEFORE_EXPIRY;
+use crate::store::staging::frozen;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::watermarks;
 
 /// The work charged for a new layer, so that a push cannot create collections faster than a client.
 const NEW_LAYER_COST_BYTES: usize = 256 * KIB;
@@ -86,8 +87,8 @@ fn add_hidden_member(
     let mut layer = collections::new_layer(tx, id, updated_settings(default_settings(), &settings));
     // The collection has no change feed before its first publication.
     layer.changes.trimmed_to = u64::MAX;
-    watermarks::set_watermark(tx, id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
-    collections::put_layer(tx, id, &layer)?;
+    frozen::set_watermark(tx, id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
+    layers::put_layer(tx, id, &layer)?;
     let member = Member { layer: id, source: Some(source), is_hidden: true };
     register_incoming(tx, scope, &member)?;
     replication.members.push(member);

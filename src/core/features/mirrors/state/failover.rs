@@ -28,8 +28,8 @@ use super::phase::{Phase, Readiness, Refusal, Successor};
 use super::{delete_replication, put_replication, refused, require_replication, source, status};
 use crate::features::watches::slots;
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{self, Event};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event};
 
 /// Applies an operator's command to a replication.
 pub fn change_replication(

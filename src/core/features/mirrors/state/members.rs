@@ -17,9 +17,10 @@ use super::collections_of;
 use super::messages::{Member, Replication, SourceCollection};
 use super::reservations::{require_no_reservation, require_unreserved};
 use crate::store::error::{RequestError, StateError};
+use crate::store::staging::frozen;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::{require_idle, watermarks};
-use crate::store::{catalog, collections};
+use crate::store::visibility::require_idle;
+use crate::store::{catalog, collections, layers};
 
 /// Freezes the collections of a scope, and makes them the members of its replication. Creates
 /// the namespace if the scope is one that does not exist.
@@ -45,14 +46,8 @@ pub(super) fn freeze(
     for (name, entry) in collections_of(tx, scope)? {
         let mut layer = tx.layer(entry.layer)?;
         require_idle(&name, &layer)?;
-        watermarks::set_watermark(
-            tx,
-            entry.layer,
-            &mut layer,
-            replication.freeze_reason(),
-            tx.time(),
-        )?;
-        collections::put_layer(tx, entry.layer, &layer)?;
+        frozen::set_watermark(tx, entry.layer, &mut layer, replication.freeze_reason(), tx.time())?;
+        layers::put_layer(tx, entry.layer, &layer)?;
 
         // A collection that was a member before keeps what is known about its source.
         let old_member = old_members.iter().find(|member| member.layer == entry.layer);
@@ -73,7 +68,7 @@ pub(super) fn update_reasons(
         if let Some(frozen) = &mut layer.frozen {
             frozen.reason = replication.freeze_reason();
         }
-        collections::put_layer(tx, member.layer, &layer)?;
+        layers::put_layer(tx, member.layer, &layer)?;
     }
     Ok(())
 }
@@ -100,7 +95,7 @@ pub(super) fn release_member(tx: &mut Transaction<'_>, member: &Member) -> Resul
         layer.closed_at = Some(tx.index());
         layer.settings.history_ms = 0;
     } else {
-        watermarks::discard_staged(tx, member.layer, &mut layer)?;
+        frozen::discard_staged(tx, member.layer, &mut layer)?;
     }
-    collections::put_layer(tx, member.layer, &layer)
+    layers::put_layer(tx, member.layer, &layer)
 }

@@ -52,10 +52,8 @@ use self::messages::Replication;
 use crate::features::mirrors::state::messages::Published;
 use crate::features::mirrors::tables::{REMOTES, REPLICATIONS};
 use crate::features::watches::feed::scope_hash;
-use crate::store::collections::limit_reached;
-use crate::store::error::{RequestError, StateError};
-use crate::store::stored::Freshness;
-use crate::store::stored::{CollectionEntry, FreezeReason, Upstream};
+use crate::store::error::{RequestError, StateError, limit_reached};
+use crate::store::stored::{CollectionEntry, FreezeReason, Freshness, Upstream};
 use crate::store::tables::{COLLECTIONS, UPSTREAMS};
 use crate::store::transaction::Transaction;
 

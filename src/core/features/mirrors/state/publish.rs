@@ -22,15 +22,15 @@ use super::quota::{require_quota_to_publish, unregister_incoming};
 use super::receive::{is_beyond_grant, name_beside};
 use super::reservations::move_replication;
 use crate::features::files::prefixes;
-use crate::store::catalog;
 use crate::store::collections::{self, updated_settings};
 use crate::store::error::{RequestError, StateError};
 use crate::store::expiries::set_back;
 use crate::store::read::has_tags;
+use crate::store::staging::frozen;
 use crate::store::stored::Layer;
 use crate::store::tables::COLLECTIONS;
 use crate::store::transaction::Transaction;
-use crate::store::visibility::watermarks;
+use crate::store::{catalog, layers};
 
 /// A mirror compares itself with its source this often.
 const REPLICATION_VERIFY_MS: u64 = 24 * 3600 * 1000;
@@ -56,10 +56,10 @@ pub(super) fn publish(
         has_changes |= is_changed;
 
         if !phase.is_mirror() {
-            watermarks::thaw(tx, member.layer, &mut layer)?;
+            frozen::thaw(tx, member.layer, &mut layer)?;
         } else if is_changed || may_expire(&layer) {
             let time = not_before_watermark(tx, &layer, time);
-            watermarks::set_watermark(tx, member.layer, &mut layer, phase.freeze_reason(), time)?;
+            frozen::set_watermark(tx, member.layer, &mut layer, phase.freeze_reason(), time)?;
         } else {
             continue;
         }
@@ -67,7 +67,7 @@ pub(super) fn publish(
         if member.is_hidden {
             reveal_member(tx, scope, member, layer)?;
         } else {
-            collections::put_layer(tx, member.layer, &layer)?;
+            layers::put_layer(tx, member.layer, &layer)?;
             // The feed holds one event for each collection and entry, and a rename has already
             // stored that event.
             if has_new_settings && !renamed.contains(&member.layer) {

@@ -26,8 +26,7 @@ use super::status::{SILENCE_MS_MAX, remote};
 use crate::features::mirrors::tables::PUSHES;
 use crate::features::watches::feed::short_hash;
 use crate::features::watches::slots;
-use crate::store::collections::limit_reached;
-use crate::store::error::{RequestError, StateError};
+use crate::store::error::{RequestError, StateError, limit_reached};
 use crate::store::transaction::Transaction;
 use crate::store::{catalog, read};
 

@@ -47,9 +47,9 @@ use crate::features::watches::feed::{cursor_after, has_changed};
 use crate::store::catalog;
 use crate::store::collections::clones;
 use crate::store::error::RequestError;
-use crate::store::hooks::{self, Event};
 use crate::store::read::collection_of;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event};
 
 /// The size limit of the wanted ranges. Beyond it, whole collections are compared instead.
 const WANTED_BYTES_MAX: usize = 128 * KIB;

@@ -3,11 +3,11 @@
 
 use ratoon_model::types::{Code, Failure, Index, NodeId, Pin, SnapshotId};
 
-use super::error::RequestError;
-use super::hooks::{self, Event};
 use super::membership::{node_not_found, put_pin};
-use super::tables::PINS;
-use super::transaction::Transaction;
+use crate::store::error::RequestError;
+use crate::store::tables::PINS;
+use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event};
 
 /// Sets or renews a pin. For the same snapshot it only moves forward, so that a delayed renewal
 /// has no effect. A renewal without a snapshot keeps the previous snapshot.

@@ -3,24 +3,82 @@
 //! If a command is refused, its writes are rolled back. The entry then stores only the applied
 //! index, the time, and the refusal in the client's session.
 
+pub mod conf_change;
+pub mod idempotency;
+pub mod retries;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use bytes::Bytes;
 use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
+use ratoon_model::kv::{Batch, View};
 use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
 use ratoon_model::types::{
-    Code, Command, Committed, ConfState, EncodedResponse, Failure, Payload, TEST_LEVEL,
+    Code, Command, Committed, ConfState, EncodedResponse, Failure, Index, Payload, Purged,
+    Register, TEST_LEVEL,
 };
 
-use super::commands::{Effect, Plan, PlannedRequest};
+use super::collections::disposal;
+use super::commands::PlannedRequest;
 use super::commits::put_time;
 use super::error::{RequestError, StateError};
-use super::overlay::Overlay;
-use super::tables::{APPLIED, COUNTERS};
-use super::transaction::Transaction;
-use super::{Outcome, State, audit, membership, protection, sessions, stored, work, write};
-use crate::store::hooks;
+use super::tables::{APPLIED, COUNTERS, SESSIONS};
+use super::transaction::audit::{self, Audit, AuditPart};
+use super::transaction::hooks::Features;
+use super::transaction::overlay::Overlay;
+use super::transaction::plan::{Effect, Plan};
+use super::transaction::state::State;
+use super::transaction::{Transaction, work};
+use super::{protection, read, stored, write};
+use crate::store::transaction::hooks;
+
+impl State {
+    /// The state machine at the applied index of `view`, at any feature level. A node uses
+    /// `load_supported`.
+    pub fn load(view: &dyn View, features: &'static Features) -> Result<State, StateError> {
+        let mut session_uses: BTreeMap<String, BTreeSet<(Index, u64)>> = BTreeMap::new();
+        for row in SESSIONS.scan().rows(view) {
+            let (id, session) = row?;
+            session_uses.entry(session.client).or_default().insert((session.last_use, id));
+        }
+        let clients = read::clients(view)?.into_iter();
+        let clients = clients.map(|client| (client.name.clone(), Arc::new(client))).collect();
+        let (cluster, keyring) = read::cluster(view)?;
+        let mut register = Register { keyring: Arc::new(keyring), clients, ..Register::default() };
+        features.all.iter().try_for_each(|feature| feature.load_register(view, &mut register))?;
+
+        Ok(State {
+            features,
+            cluster,
+            applied: APPLIED.read(view)?,
+            conf_state: read::conf_state(view)?,
+            counters: COUNTERS.read(view)?,
+            nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
+            pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
+            register: Arc::new(register),
+            session_uses,
+        })
+    }
+
+    /// Applies the next committed entry: adds its writes to `batch`, which the caller writes to the
+    /// store behind `view` at any time.
+    ///
+    /// Several entries may share a batch, and any batch may be the last before a crash: each entry
+    /// also writes its own index. `batch` must contain exactly the writes of earlier entries that
+    /// are not yet in `view`.
+    pub fn apply(
+        &mut self,
+        view: &dyn View,
+        batch: &mut Batch,
+        committed: &Committed,
+    ) -> Result<Outcome, StateError> {
+        apply(self, Overlay::new(view, batch), committed)
+    }
+}
 
 /// Applies the entry that follows the last applied one.
-pub fn apply(
+fn apply(
     state: &mut State,
     rows: Overlay<'_>,
     committed: &Committed,
@@ -43,7 +101,7 @@ pub fn apply(
         Payload::Empty => (committed.index, Ok(EncodedResponse::default())),
         Payload::Command(entry) => match open(tx, entry)? {
             Ok(Some((request, bytes))) => {
-                let executed = sessions::admit_and_execute(tx, request, &bytes)?;
+                let executed = retries::admit_and_execute(tx, request, &bytes)?;
                 work::charge_work(tx, bytes.len());
                 executed
             }
@@ -52,7 +110,7 @@ pub fn apply(
             Err(failure) => (committed.index, Err(failure)),
         },
         Payload::ConfChange { context, conf_state } => {
-            let result = membership::change_membership(tx, context, conf_state)?;
+            let result = conf_change::change_membership(tx, context, conf_state)?;
             (committed.index, result.map(|()| EncodedResponse::default()))
         }
     };
@@ -103,7 +161,7 @@ pub fn execute(
         return Ok(Err(refusal));
     }
     let Plan { rules, effect, .. } = plan;
-    let audit = rules.audit.map(|audit| audit::classify(tx, audit)).transpose()?;
+    let audit = rules.audit.map(|audit| classify(tx, audit)).transpose()?;
     let result = tx.attempt(|tx| {
         let reply = perform(tx, effect)?;
         hooks::settle(tx, rules.may_overdraw_quota).map(|()| reply)
@@ -166,4 +224,34 @@ fn members_after(entry: &LoggedEntry, mut members: ConfState) -> ConfState {
         change_membership::Kind::Remove => {}
     }
     members
+}
+
+/// Chooses the part for a line. Call it before the command, which may drop its subject.
+pub fn classify(tx: &Transaction<'_>, audit: Audit) -> Result<Audit, StateError> {
+    Ok(match &audit.subject {
+        Some(scope) if disposal::is_disposable(tx, scope)? => {
+            Audit { part: AuditPart::Clones, ..audit }
+        }
+        _ => audit,
+    })
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Outcome {
+    /// Index at which the command was executed, which is the version of its writes. Lower than the
+    /// entry's index if the entry retries a command of a session.
+    pub index: Index,
+    /// The result of the command, which is the same on every replica.
+    pub reply: Result<EncodedResponse, Failure>,
+    /// Whether `pins()` may have changed.
+    pub pins_changed: bool,
+    /// Whether `nodes()` may have changed.
+    pub nodes_changed: bool,
+    /// Whether a content digest is due. Every replica then keeps a view at this index, so that the
+    /// replicas can be compared.
+    pub digest_due: bool,
+    /// Whether the jobs of the leader have new work.
+    pub starts_work: bool,
+    /// The garbage that the entry has deleted.
+    pub purged: Purged,
 }

@@ -9,12 +9,11 @@ use std::fmt::Display;
 
 use ratoon_model::types::{Index, Scope, escape};
 
-use super::collections::disposal;
-use super::error::StateError;
-use super::stored::{AuditEntry, AuditShare};
-use super::table::Table;
-use super::tables::{ACCESS_AUDIT, AUDIT_SHARES, CLONE_AUDIT, DATA_AUDIT};
-use super::transaction::Transaction;
+use super::Transaction;
+use crate::store::error::StateError;
+use crate::store::stored::{AuditEntry, AuditShare};
+use crate::store::table::Table;
+use crate::store::tables::{ACCESS_AUDIT, AUDIT_SHARES, CLONE_AUDIT, DATA_AUDIT};
 
 /// Entries in each part of the audit log. A new entry beyond this evicts an old entry.
 pub const AUDIT_ENTRIES_MAX: u64 = 100_000;
@@ -71,16 +70,6 @@ pub fn shown_range(start: &[u8], end: &[u8]) -> String {
 pub fn shortened(key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
     if key.len() > SHOWN_BYTES_MAX { escape(&key[..SHOWN_BYTES_MAX]) + "..." } else { escape(key) }
-}
-
-/// Chooses the part for a line. Call it before the command, which may drop its subject.
-pub fn classify(tx: &Transaction<'_>, audit: Audit) -> Result<Audit, StateError> {
-    Ok(match &audit.subject {
-        Some(scope) if disposal::is_disposable(tx, scope)? => {
-            Audit { part: AuditPart::Clones, ..audit }
-        }
-        _ => audit,
-    })
 }
 
 /// Adds a line. The rules of a command usually name it; its effect calls this if only some

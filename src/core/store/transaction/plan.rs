@@ -11,9 +11,9 @@ use ratoon_model::types::{
     TokenId, WriteBatch,
 };
 
-use crate::store::audit::Audit;
 use crate::store::error::RequestError;
 use crate::store::transaction::Transaction;
+use crate::store::transaction::audit::Audit;
 
 /// The result of the function of a command, whose response is `R`.
 pub type Planned<R = EncodedResponse> = Result<Plan<R>, DecodeError>;

@@ -14,19 +14,17 @@ use ratoon_model::types::{
     Scope,
 };
 
-use super::clones::{current_read_view, revision_index};
-use super::{decrement, temporary_tags};
+use super::temporary_tags;
 use crate::store::catalog::{self, below_gc_horizon};
 use crate::store::deadlines::{self, deadline_of};
-use crate::store::error::{RequestError, StateError};
+use crate::store::error::{RequestError, StateError, decrement};
 use crate::store::key::{Expiring, RetainedBy};
-use crate::store::permissions;
 use crate::store::read::read_view::{
     ReadView, index_of, namespace_tags, readable_at, resolve, tag_row,
 };
-use crate::store::stored::{Commit, Retention, Tag};
+use crate::store::stored::{Commit, LayerRef, Retention, Tag};
 use crate::store::tables::{LAYERS, RETENTIONS, TAGS};
-use crate::store::transaction::Transaction;
+use crate::store::transaction::{Transaction, permissions};
 
 /// The work of tagging one collection, without the note.
 const TAG_COST_BYTES: usize = 4 * KIB;
@@ -267,5 +265,34 @@ fn is_counted(owner: &RetainedBy) -> bool {
         RetainedBy::Log(_) | RetainedBy::MergeBase(_) => false,
         RetainedBy::Tag { name, .. } => !name.is_temporary_tag(),
         RetainedBy::Layer(_) | RetainedBy::Merge(_) => true,
+    }
+}
+
+/// Releases the retention references that a clone's layer has on the layers below it.
+pub fn release_all(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    below: &[LayerRef],
+) -> Result<(), StateError> {
+    below
+        .iter()
+        .try_for_each(|below| release(tx, below.layer, below.max_version, RetainedBy::Layer(id)))
+}
+
+/// A collection as of this entry.
+pub fn current_read_view(tx: &Transaction<'_>, id: CollectionId) -> Result<ReadView, StateError> {
+    let layer = tx.descriptor(id)?.layer;
+    Ok(ReadView::published(layer, &tx.layer(layer)?, tx.index(), tx.time()))
+}
+
+/// Resolves a revision to an index. `Now` resolves to the index of this entry.
+pub fn revision_index(
+    tx: &Transaction<'_>,
+    scope: &Scope,
+    revision: &Revision,
+) -> Result<Index, RequestError> {
+    match tx.earlier(revision)? {
+        Revision::Now => Ok(tx.index()),
+        revision => index_of(tx, scope, &revision),
     }
 }

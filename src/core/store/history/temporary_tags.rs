@@ -8,11 +8,11 @@ use ratoon_model::types::{Code, CollectionId, Failure, Name};
 use super::retention;
 use crate::store::catalog;
 use crate::store::error::{RequestError, StateError};
-use crate::store::hooks::{Features, Shortage};
 use crate::store::key::Expiring;
 use crate::store::stored::Tag;
 use crate::store::tables::{DEADLINES, TAGS};
 use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{Features, Shortage};
 
 /// The work of reading one temporary tag.
 const TAG_COST_BYTES: u64 = 256;

@@ -1,5 +1,13 @@
 //! The transaction of one log entry: all that the function of a command receives.
 
+pub mod audit;
+pub mod hooks;
+pub mod overlay;
+pub mod permissions;
+pub mod plan;
+pub mod state;
+pub mod work;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -10,14 +18,15 @@ use ratoon_model::types::{
     Revision,
 };
 
+use super::catalog;
 use super::error::{RequestError, StateError};
-use super::overlay::Overlay;
 use super::sizes::VERSION_OVERHEAD_BYTES;
 use super::stored::{CollectionEntry, Commit, Descriptor, Layer};
 use super::table::Writer;
 use super::tables::APPLIED;
-use super::work::WorkBytes;
-use super::{State, catalog};
+use super::transaction::overlay::Overlay;
+use super::transaction::state::State;
+use super::transaction::work::WorkBytes;
 
 /// The entry being applied. As a [`View`], it shows the rows after all earlier writes, including its
 /// own.

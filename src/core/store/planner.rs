@@ -34,13 +34,12 @@ use ratoon_model::limits::{
 use ratoon_model::proto::internal::v1::{AdvanceLayer, Expire, TrimChanges, TrimTimes};
 use ratoon_model::types::{Command, CommitTime, Index, LayerId, Purge, Request, RunningTime};
 
-use super::rules::{VersionRow, versions};
-use super::{first_to_trim, is_dead, position, retained_commits};
+use super::gc::rules::{VersionRow, versions};
+use super::gc::{first_to_trim, is_dead, position, retained_commits};
 use crate::store::collections::next_step;
-use crate::store::collections::temporary_tags::yielding_tags;
 use crate::store::commits::last_of_age;
 use crate::store::error::StateError;
-use crate::store::hooks::{Features, Holds, Shortage};
+use crate::store::history::temporary_tags::yielding_tags;
 use crate::store::read::lookup::Lookup;
 use crate::store::read::merge_iterator::ScanBudget;
 use crate::store::read::range_deletions::RangeDeletion;
@@ -48,6 +47,7 @@ use crate::store::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::store::stored::{Applied, Commit, FreezeReason, Horizons, Layer, LayerRef, Pass};
 use crate::store::table::KeyRange;
 use crate::store::tables::{self, APPLIED, COUNTERS, LAYERS, TIMES};
+use crate::store::transaction::hooks::{Features, Holds, Shortage};
 use crate::store::{change_log, deadlines, expiries};
 
 /// The number of consecutive steps that a merge or a rollback gets, because clients wait for it.
@@ -680,7 +680,7 @@ impl Inspector<'_> {
     }
 
     fn trim_limit(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<Index, StateError> {
-        super::trim_limit(self.view, &self.holds, (id, layer), horizon.index, self.now)
+        super::gc::trim_limit(self.view, &self.holds, (id, layer), horizon.index, self.now)
     }
 
     /// Deletes the oldest changes of a layer, up to an index.

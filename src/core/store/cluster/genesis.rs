@@ -11,9 +11,9 @@ use ratoon_model::types::{
     Term,
 };
 
-use super::commits::put_time;
-use super::stored::{self, Applied, ClockSteps, Counters};
-use super::tables::{APPLIED, CLIENTS, CLUSTER, CONF_STATE, COUNTERS, NAMESPACES, NODES};
+use crate::store::commits::put_time;
+use crate::store::stored::{self, Applied, ClockSteps, Counters};
+use crate::store::tables::{APPLIED, CLIENTS, CLUSTER, CONF_STATE, COUNTERS, NAMESPACES, NODES};
 
 pub use ratoon_model::types::DEFAULT_NAMESPACE;
 const GENESIS_INDEX: Index = 1;

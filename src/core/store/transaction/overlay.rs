@@ -11,7 +11,7 @@ use ratoon_model::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites,
 use ratoon_model::types::RegisteredClient;
 use twox_hash::XxHash3_64;
 
-use super::table::Writer;
+use crate::store::table::Writer;
 
 /// Adds a write to the hash chain, which is the hash of all writes since the cluster was created. A
 /// deletion has an empty value. The chain is meant to detect accidents, not attacks, so it uses a

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use ratoon_api::limits::KIB;
 use ratoon_model::types::{Code, Failure};
 
-use super::commands::Plan;
-use super::transaction::Transaction;
+use super::Transaction;
+use super::plan::Plan;
 
 /// Rate at which the writes of one client may read and parse old values: 250 MiB/s.
 const WORK_BYTES_PER_MS: usize = 256 * KIB;

@@ -6,13 +6,13 @@
 use ratoon_model::proto::v1::{CreateTagRequest, DropTagRequest};
 use ratoon_model::types::{Command, FileCommand, Index, Keyring, Name};
 
-use super::audit::Audit;
-use super::error::RequestError;
-use super::transaction::Transaction;
-use super::{audit, keyring};
+use super::keyring;
+use crate::store::error::RequestError;
+use crate::store::transaction::Transaction;
+use crate::store::transaction::audit::{self, Audit};
 
 /// Whether a cluster executes the command although it has a rival. A command that is not listed is refused.
-pub(super) fn runs_despite_rivals(command: &Command) -> bool {
+pub(crate) fn runs_despite_rivals(command: &Command) -> bool {
     use Command::*;
     match command {
         // The operator reads and saves both sides.

@@ -5,11 +5,12 @@
 use ratoon_model::kv::View;
 use ratoon_model::types::{Code, Failure, FeatureLevel, NodeId, Release};
 
-use super::audit::{self, Audit};
-use super::error::{RequestError, StateError};
-use super::hooks::Features;
-use super::transaction::Transaction;
-use super::{State, read};
+use crate::store::error::{RequestError, StateError};
+use crate::store::read;
+use crate::store::transaction::Transaction;
+use crate::store::transaction::audit::{self, Audit};
+use crate::store::transaction::hooks::Features;
+use crate::store::transaction::state::State;
 
 /// Fails unless `release` can run a state at this level.
 pub fn require_supported(release: &Release, level: FeatureLevel) -> Result<(), StateError> {

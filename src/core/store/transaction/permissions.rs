@@ -3,8 +3,8 @@
 
 use ratoon_model::types::{Code, Failure, Name, Permission, Principal};
 
-use super::commands::Plan;
-use super::transaction::Transaction;
+use super::Transaction;
+use super::plan::Plan;
 
 /// Fails unless the client may change what `creator` keeps in a namespace.
 pub fn require_creator_or_owner(

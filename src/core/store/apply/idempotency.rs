@@ -6,16 +6,16 @@
 //! Each client has its own keys, and at most `IDEMPOTENCY_KEYS_MAX`, so that no client can make the
 //! cluster evict the keys of another client. A command whose key was evicted is executed again.
 
+use super as apply;
 use ratoon_model::kv::Family;
 use ratoon_model::types::{Code, Failure, Name, SessionSequence};
 
-use super::apply;
-use super::commands::Plan;
-use super::error::StateError;
-use super::sessions::{Executed, fingerprint, is_passing};
-use super::stored::{Answer, Session, UsedKey};
-use super::tables::{KEYED_ANSWERS, USED_KEYS};
-use super::transaction::Transaction;
+use crate::store::apply::retries::{Executed, fingerprint, is_passing};
+use crate::store::error::StateError;
+use crate::store::stored::{Answer, Session, UsedKey};
+use crate::store::tables::{KEYED_ANSWERS, USED_KEYS};
+use crate::store::transaction::Transaction;
+use crate::store::transaction::plan::Plan;
 
 /// Idempotency keys of one client. A new key beyond this evicts the oldest.
 pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
@@ -55,7 +55,7 @@ pub(super) fn run_keyed(
     if !has_dropped_itself && !result.as_ref().is_err_and(is_passing) {
         let outcome = Some(Answer { index, command, outcome: (&result).into() });
         let session = Session { client: String::new(), last_use: index, sequence: key, outcome };
-        super::sessions::put_session(tx, &KEYED_ANSWERS, &row, &session);
+        crate::store::sessions::put_session(tx, &KEYED_ANSWERS, &row, &session);
         note_use(tx, client, key)?;
     }
     Ok((index, result))

@@ -14,11 +14,11 @@ use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::types::{CollectionId, Index, Note};
 
-use super::clones::current_read_view;
 use super::retention::{release, retain_readable};
 use crate::store::commits::last_of_age;
 use crate::store::deadlines::{self, deadline_of};
 use crate::store::error::StateError;
+use crate::store::history::retention::current_read_view;
 use crate::store::key::{Expiring, RetainedBy};
 use crate::store::read::read_view::ReadView;
 use crate::store::stored::{Commit, Layer};
@@ -45,7 +45,7 @@ pub fn log_entry(tx: &Transaction<'_>, kind: Kind, Note { author, message }: Not
 }
 
 /// Logs the drop of each of these collections.
-pub(super) fn log_drops(
+pub(crate) fn log_drops(
     tx: &mut Transaction<'_>,
     dropped: &[CollectionId],
 ) -> Result<(), StateError> {
@@ -219,7 +219,7 @@ pub fn end_undo(
 
 /// Limits what entries retain to this age, so that an operator who needs the space gets it
 /// without a wait.
-pub(super) fn shorten_undo(
+pub(crate) fn shorten_undo(
     tx: &mut Transaction<'_>,
     collection_id: CollectionId,
     undo_ms: u64,

@@ -7,16 +7,17 @@
 
 use ratoon_model::kv::View;
 use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX};
+use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Addresses, Code, CommitTime, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Retry,
     ShownDuration, TokenId,
 };
 
-use super::error::{RequestError, StateError};
 use super::keyring;
-use super::stored::{self, Token};
-use super::tables::{JOIN_TOKENS, NODES};
-use super::transaction::Transaction;
+use crate::store::error::{RequestError, StateError};
+use crate::store::stored::{self, Token};
+use crate::store::tables::{JOIN_TOKENS, NODES};
+use crate::store::transaction::Transaction;
 
 const NEW_TOKEN: &str = "create a new token on any node: ratoon node add";
 /// All join tokens, including used and expired ones. These are kept so that the rejection of such a
@@ -178,7 +179,8 @@ pub fn check_token(
         return Err(refused(Code::TokenUnknown, "the join token is unknown, or was revoked"));
     };
     if let Some(node) = token.used_by.map(NodeId) {
-        let is_same = super::read::cluster(view)?.1.node(node).is_some_and(|keys| keys.key == key);
+        let is_same =
+            crate::store::read::cluster(view)?.1.node(node).is_some_and(|keys| keys.key == key);
         return if is_same { Ok(Some(node)) } else { Err(token_used(node).into()) };
     }
     if has_expired(token, now) {
@@ -210,7 +212,7 @@ fn other_host<'a>(host: &str, addresses: &'a Addresses) -> Option<&'a str> {
 
 /// The unused join tokens that have not expired, by expiry.
 pub fn usable_tokens(view: &dyn View) -> Result<Vec<([u8; 32], Token)>, StateError> {
-    let now = super::read::time(view)?;
+    let now = crate::store::read::time(view)?;
     let mut tokens = JOIN_TOKENS.scan().all(view)?;
     tokens.retain(|(_, token)| token.used_by.is_none() && !has_expired(token, now));
     tokens.sort_by_key(|(hash, token)| (token.expires_ms, *hash));
@@ -240,4 +242,16 @@ fn too_many_tokens(limit: usize) -> Failure {
     let message = format!("the cluster has reached its limit of {limit} join tokens");
     let failure = Failure::new(Code::LimitReached, message).hint("wait until some expire");
     Failure { retry: Retry::Later, ..failure }
+}
+
+/// The join tokens that can still be used, by expiry.
+pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
+    let tokens = usable_tokens(view)?.into_iter().map(|(hash, token)| v1::Token {
+        id: TokenId::of(&hash).to_string(),
+        expires_unix_ms: token.expires_unix_ms,
+        learner: token.learner,
+        host: token.host,
+        client: token.client,
+    });
+    Ok(tokens.collect())
 }

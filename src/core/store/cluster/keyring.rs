@@ -9,11 +9,12 @@ use std::sync::Arc;
 use ratoon_model::codec::keys;
 use ratoon_model::types::{Code, Failure, JoinKeys, Keyring, NodeId, NodeKeys};
 
-use super::error::{RequestError, StateError};
-use super::tables::CLUSTER;
-use super::transaction::Transaction;
-use super::{stored, tokens};
-use crate::store::hooks::{self, Event};
+use super::tokens;
+use crate::store::error::{RequestError, StateError};
+use crate::store::stored;
+use crate::store::tables::CLUSTER;
+use crate::store::transaction::Transaction;
+use crate::store::transaction::hooks::{self, Event};
 
 /// Registers the keys of a joining node, and assigns its id.
 pub fn add_node_keys(tx: &mut Transaction<'_>, keys: &JoinKeys) -> Result<NodeId, RequestError> {

@@ -15,12 +15,12 @@ use ratoon_model::types::{
     CollectionId, CollectionName, Command, CommitTime, Index, Name, NodeId, Register, Scope, Write,
 };
 
-use super::commands::plan::Planned;
-use super::error::{RequestError, StateError};
-use super::stored::{Commit, Layer, Namespace};
-use super::table::AnyTable;
-use super::tables;
-use super::transaction::Transaction;
+use super::Transaction;
+use super::plan::Planned;
+use crate::store::error::{RequestError, StateError};
+use crate::store::stored::{Commit, Layer, Namespace};
+use crate::store::table::AnyTable;
+use crate::store::tables;
 
 /// A change that the store is about to make, unless a feature refuses it.
 #[derive(Clone, Copy)]
@@ -297,7 +297,7 @@ pub fn announce(tx: &mut Transaction<'_>, event: Event<'_>) -> Result<(), StateE
     tx.state.features.all.iter().try_for_each(|feature| feature.react(tx, event))
 }
 
-pub(super) fn meets_condition(tx: &Transaction<'_>, write: &Write) -> Result<bool, StateError> {
+pub(crate) fn meets_condition(tx: &Transaction<'_>, write: &Write) -> Result<bool, StateError> {
     for feature in tx.state.features.all {
         if feature.meets_condition(tx, write)? {
             return Ok(true);
@@ -306,7 +306,7 @@ pub(super) fn meets_condition(tx: &Transaction<'_>, write: &Write) -> Result<boo
     Ok(false)
 }
 
-pub(super) fn count_references(
+pub(crate) fn count_references(
     tx: &mut Transaction<'_>,
     collection: CollectionId,
     chunks: &[ChunkRef],

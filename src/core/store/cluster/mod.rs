@@ -1,0 +1,8 @@
+//! The cluster itself: its nodes, their keys and pins, join tokens, and its feature level.
+pub mod feature_level;
+pub mod genesis;
+pub mod keyring;
+pub mod membership;
+pub mod pins;
+pub mod rivals;
+pub mod tokens;
