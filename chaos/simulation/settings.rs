@@ -264,8 +264,8 @@ impl Settings {
                 grace_ms: *r.pick(&[100, 2_000]),
                 packs: *r.clone().fork().pick(&[
                     PackSizes::default(),
-                    PackSizes { page: 4, repacked_bytes: 16_000 },
-                    PackSizes { page: 16, repacked_bytes: 4_000 },
+                    PackSizes { page: 4, repacked_bytes: 16_000, ..PackSizes::default() },
+                    PackSizes { page: 16, repacked_bytes: 4_000, ..PackSizes::default() },
                 ]),
             },
             replications: ReplicationOptions {

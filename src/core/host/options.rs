@@ -29,13 +29,17 @@ pub struct PackSizes {
     pub page: usize,
     /// The live chunks of packs that are rewritten are gathered up to this size.
     pub repacked_bytes: u64,
+    /// The approximate number of rows that one page of a search for lost content reads.
+    pub searched_rows: usize,
+    /// Chunks are verified in slices of this size, which is more than a batch of an upload.
+    pub verified_bytes: u64,
 }
 
 impl Default for PackSizes {
     /// Returns the default sizes. At one page per second, a round over a million packs takes half
     /// an hour.
     fn default() -> Self {
-        PackSizes { page: 500, repacked_bytes: 8 * MIB as u64 }
+        PackSizes { page: 500, repacked_bytes: 8 * MIB as u64, searched_rows: 10_000, verified_bytes: 8 * MIB as u64 }
     }
 }
 

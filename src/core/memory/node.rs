@@ -187,7 +187,7 @@ impl Machine {
                 files: FileOptions {
                     upload_ms: 60_000,
                     grace_ms: 20_000,
-                    packs: PackSizes { page: 4, ..PackSizes::default() },
+                    packs: PackSizes { page: 4, searched_rows: 5, verified_bytes: 8_000, ..PackSizes::default() },
                 },
                 replications: ReplicationOptions::default(),
                 ranges: RangeOptions {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ratoon_core::host::PackSizes;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -347,7 +348,7 @@ impl Files for Services {
         self.reads
             .answer(client, request, None, |request, state, _| {
                 let list = if request.by_chunk { files::lost_chunks } else { files::corrupt_files };
-                Ok(list(&*state.view, request.cursor)?)
+                Ok(list(&*state.view, request.cursor, PackSizes::default().searched_rows)?)
             })
             .await
     }

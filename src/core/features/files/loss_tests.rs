@@ -117,7 +117,7 @@ fn repair(cluster: &Cluster) {
     let packs = Packs::new(cluster.host());
     each_page(|cursor| cluster.machine.run(packs.check_page(&cursor)).unwrap());
     each_page(|cursor| {
-        let page = lost_chunks(&*cluster.view(), cursor).unwrap();
+        let page = lost_chunks(&*cluster.view(), cursor, 5).unwrap();
         let chunks = cluster.machine.run(Packs::new(source.host()).read(&page.chunks)).unwrap();
         let contents: Vec<_> = chunks.into_iter().map(|chunk| chunk.bytes).collect();
         let twice = [contents.clone(), contents].concat();

@@ -28,8 +28,7 @@ use super::{ChunkRef, Packs, content_bytes, first_chunks, state};
 
 /// The number of packs that are read concurrently.
 const CONCURRENT: usize = 32;
-/// Chunks are verified in slices of this size, which is more than a batch of an upload.
-const VERIFIED_BYTES_MAX: u64 = if cfg!(test) { 8_000 } else { 8 * MIB as u64 };
+else { 8 * MIB as u64 };
 /// The time limit for verifying chunks. After it, no further slice begins, and checking the
 /// outlines must suffice. Otherwise the transfer of a large file could never resume on a connection
 /// that breaks more often than the file can be read.
@@ -126,7 +125,8 @@ impl Packs {
         chunks: &[ChunkRef],
         ms_max: u64,
     ) -> Result<Proof, Failure> {
-        if content_bytes(chunks) <= VERIFIED_BYTES_MAX {
+        let slice_bytes = self.options().packs.verified_bytes;
+        if content_bytes(chunks) <= slice_bytes {
             return self.look_for(view, packs_of(view, chunks)?, ms_max).await?.require_answers();
         }
         let began_ms = self.host.elapsed_ms();
@@ -134,7 +134,7 @@ impl Packs {
             self.look_for(view, outlines_of(view, chunks)?, ms_max).await?.require_answers()?;
         let mut rest = chunks;
         while !rest.is_empty() && self.host.elapsed_ms() - began_ms < VERIFYING_MS_MAX {
-            let slice = first_chunks(rest, VERIFIED_BYTES_MAX);
+            let slice = first_chunks(rest, slice_bytes);
             let verified = self.look_for(view, packs_of(view, slice)?, VERIFYING_MS_MAX).await?;
             proof.lost.extend(verified.require_answers()?.lost);
             rest = &rest[slice.len()..];

@@ -213,7 +213,7 @@ impl Packs {
         let mut extents = Vec::new();
         let mut cursor = Some(Bytes::new());
         while let Some(start) = cursor {
-            cursor = state::find_extents(&*self.host.state()?, id, start, &mut extents)?;
+            cursor = state::find_extents(&*self.host.state()?, id, start, self.options().packs.searched_rows, &mut extents)?;
             self.host.sleep(1).await;
         }
         extents.sort_by_key(|extent| extent.offset);

@@ -166,7 +166,7 @@ impl Walk<'_> {
             let time = read::time(view).unwrap();
             self.check("list", cursor, || read::list_collections(view, None, cursor, |_| true));
             self.check("locks", cursor, || locks::list_locks(view, scope, cursor, time));
-            self.check("losses", cursor, || files::corrupt_files(view, cursor.clone()));
+            self.check("losses", cursor, || files::corrupt_files(view, cursor.clone(), 5));
         }
     }
 

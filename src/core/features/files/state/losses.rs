@@ -13,6 +13,7 @@ use ratoon_model::pack::{Extent, PackId};
 use ratoon_model::proto::v1::{CorruptFile, ListLossesResponse};
 use ratoon_model::types::{Code, CollectionName, Failure, ScanOptions};
 
+use crate::host::PackSizes;
 use super::messages::PackRow;
 use super::{chunk, list, pack_of, storage};
 use crate::features::files::tables::CHUNKS;
@@ -21,8 +22,7 @@ use crate::store::read;
 use crate::store::stored::{self, Record};
 use crate::store::tables::{self, COLLECTIONS, LAYERS};
 
-/// The approximate number of rows that one page reads.
-const PAGE_ROWS: usize = if cfg!(test) { 5 } else { 10_000 };
+else { 10_000 };
 const PAGE_FILES_MAX: usize = 250;
 
 /// Looks for chunks in the packs for which `is_lost` holds.
@@ -55,7 +55,7 @@ impl Search<'_> {
 
     /// Returns one page of the affected files. The cursor is the last record that was read, or a
     /// collection with an empty key.
-    fn page(mut self, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
+    fn page(mut self, cursor: Bytes, page_rows: usize) -> Result<ListLossesResponse, RequestError> {
         let last = CorruptFile::decode(cursor).map_err(|_| invalid_cursor())?;
         let mut collections = COLLECTIONS.scan();
         if !last.collection.is_empty() {
@@ -66,7 +66,7 @@ impl Search<'_> {
             let (name, _) = row?;
             let collection = name.to_string();
             let after = if collection == last.collection { last.key.clone() } else { Bytes::new() };
-            if let Some(key) = self.scan(&name, after, &mut files)? {
+            if let Some(key) = self.scan(&name, after, page_rows, &mut files)? {
                 let cursor = CorruptFile { collection, key }.encode_to_vec().into();
                 return Ok(ListLossesResponse { files, cursor, ..Default::default() });
             }
@@ -80,10 +80,11 @@ impl Search<'_> {
         &mut self,
         collection: &CollectionName,
         after: Bytes,
+        page_rows: usize,
         files: &mut Vec<CorruptFile>,
     ) -> Result<Option<Bytes>, RequestError> {
         self.read_rows += 1;
-        if self.read_rows > PAGE_ROWS {
+        if self.read_rows > page_rows {
             return Ok(Some(after));
         }
 
@@ -99,7 +100,7 @@ impl Search<'_> {
                         key: record.key.clone(),
                     });
                 }
-                if self.read_rows >= PAGE_ROWS || files.len() == PAGE_FILES_MAX {
+                if self.read_rows >= page_rows || files.len() == PAGE_FILES_MAX {
                     return Ok(Some(record.key));
                 }
             }
@@ -124,23 +125,23 @@ pub fn is_corrupt(view: &dyn View, roots: &[ChunkRef]) -> Result<bool, RequestEr
     Search { view, is_lost: &|_, pack| pack.is_corrupt, read_rows: 0 }.lacks_content(roots.to_vec())
 }
 
-/// A page of the current files that have content in corrupt packs.
-pub fn corrupt_files(view: &dyn View, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
+/// A page of the current files that have content in corrupt packs. It reads about `page_rows` rows.
+pub fn corrupt_files(view: &dyn View, cursor: Bytes, page_rows: usize) -> Result<ListLossesResponse, RequestError> {
     if storage(view)?.corrupt_packs == 0 {
         return Ok(ListLossesResponse::default());
     }
-    Search { view, is_lost: &|_, pack| pack.is_corrupt, read_rows: 0 }.page(cursor)
+    Search { view, is_lost: &|_, pack| pack.is_corrupt, read_rows: 0 }.page(cursor, page_rows)
 }
 
 /// A page of the chunks in corrupt packs. The cursor is the digest of the next chunk.
-pub fn lost_chunks(view: &dyn View, cursor: Bytes) -> Result<ListLossesResponse, RequestError> {
+pub fn lost_chunks(view: &dyn View, cursor: Bytes, page_rows: usize) -> Result<ListLossesResponse, RequestError> {
     let mut page = ListLossesResponse::default();
     if storage(view)?.corrupt_packs == 0 {
         return Ok(page);
     }
     for (position, row) in CHUNKS.scan().starting_at(&cursor).rows(view).enumerate() {
         let (digest, row) = row?;
-        if position == PAGE_ROWS {
+        if position == page_rows {
             page.cursor = digest;
             break;
         }
@@ -160,10 +161,11 @@ pub fn incomplete_files(
     if lost.is_empty() {
         return Ok(found);
     }
+    let page_rows = PackSizes::default().searched_rows;
     let mut cursor = Bytes::new();
     loop {
         let page =
-            Search { view, is_lost: &|id, _| lost.contains(&id), read_rows: 0 }.page(cursor)?;
+            Search { view, is_lost: &|id, _| lost.contains(&id), read_rows: 0 }.page(cursor, page_rows)?;
         for file in page.files {
             found.push((file.collection.parse()?, file.key));
         }
@@ -202,12 +204,13 @@ pub fn find_extents(
     view: &dyn View,
     id: PackId,
     start: Bytes,
+    page_rows: usize,
     extents: &mut Vec<Extent>,
 ) -> Result<Option<Bytes>, RequestError> {
     let pack = id.to_bytes();
     for (position, row) in CHUNKS.scan().starting_at(&start).rows(view).enumerate() {
         let (digest, row) = row?;
-        if position == PAGE_ROWS {
+        if position == page_rows {
             return Ok(Some(digest));
         }
         if row.pack == pack {

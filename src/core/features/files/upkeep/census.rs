@@ -40,7 +40,7 @@ impl Census {
             }
             self.corrupt_packs = corrupt_packs;
         }
-        let page = state::corrupt_files(&*view, self.cursor.clone())?;
+        let page = state::corrupt_files(&*view, self.cursor.clone(), host.options().files.packs.searched_rows)?;
         for file in page.files {
             *self.files_by_collection.entry(file.collection).or_default() += 1;
         }

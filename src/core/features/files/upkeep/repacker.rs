@@ -216,7 +216,7 @@ mod tests {
     const OPTIONS: FileOptions = FileOptions {
         upload_ms: 10,
         grace_ms: 10,
-        packs: PackSizes { page: 1, repacked_bytes: 800 },
+        packs: PackSizes { page: 1, repacked_bytes: 800, searched_rows: 0, verified_bytes: 0 },
     };
 
     fn at(monotonic_ms: u64) -> CommitTime {
