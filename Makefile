@@ -83,7 +83,7 @@ book: ## Build the documentation as a site with search, and check its links.
 # ---- Tests
 
 test: prepare ## Run the fast unit tests, and each feature once on real nodes. Or any by name: ARGS=locks.
-	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) --lib --test integration \
+	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) --lib --test in_memory --test integration \
 	  $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
 
 test-all: test test-slow library test-simulation ## Run all tests in Rust, including the slow ones.
@@ -136,8 +136,8 @@ bugs: prepare ## Check that the simulation finds planted bugs. Only some: ARGS='
 	@.ci/prepare python
 	chaos/bugs/run $(ARGS)
 
-# Fuzz targets are unit tests in modules named `fuzz`.
-FUZZ = cargo test $(FLAGS) --lib -- fuzz:: --include-ignored
+# Fuzz targets are tests in modules named `fuzz`.
+FUZZ = cargo test $(FLAGS) --lib --test in_memory -- fuzz:: --include-ignored
 
 fuzz: prepare ## Fuzz every parser, SECONDS=60 each.
 	FUZZ_SECONDS=$(SECONDS) FUZZ_KEEP="$(TARGET)/fuzz" $(FUZZ) --nocapture --test-threads="$$(nproc)"

@@ -1,12 +1,8 @@
 //! Generates `plan`, which passes each command of the Raft log to the function with its name.
 
-include!("../../proto/feature.rs");
+include!("../../proto/compile.rs");
 
 fn main() -> Built<()> {
-    for feature in ["backups", "branches", "files", "mirrors"] {
-        generate_messages_of(feature)?;
-    }
-
     let pool = compile(&["ratoon/v1", "ratoon/internal/v1"])?.descriptor_pool();
     let request = pool.get_message_by_name("ratoon.internal.v1.Request");
     let commands = request.and_then(|request| request.oneofs().next());

@@ -2,19 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use ratoon_access::guests;
 use ratoon_model::proto::{invalid, revision_from, settings_from, v1};
 use ratoon_model::types::{
     CloneCollection, Failure, Name, NamespacePattern, Permission, Scope, SettingsChange, ShownSize,
 };
-
-use crate::features::access::guests;
-use crate::features::files;
-use crate::features::quotas::accounts;
-use crate::store::collections::{clones, disposal};
-use crate::store::commands::collections::{describe_ttl, no_settings, ttl_from};
-use crate::store::transaction::audit::Audit;
-use crate::store::transaction::plan::{Planned, Rules};
-use crate::store::{catalog, protection};
+use ratoon_quotas::accounts;
+use ratoon_store::collections::{clones, disposal};
+use ratoon_store::commands::collections::{describe_ttl, no_settings, ttl_from};
+use ratoon_store::transaction::audit::Audit;
+use ratoon_store::transaction::plan::{Planned, Rules};
+use ratoon_store::{catalog, protection};
 
 /// Guests: clients to which the creator of a cloned namespace grants a permission in it.
 const GUESTS_MAX: usize = 16;
@@ -56,7 +54,7 @@ pub fn configure_namespace(
 
         catalog::require_namespace(tx, &name)?;
         if let Some(url) = file_store {
-            files::set_file_store(tx, &name, &url)?;
+            ratoon_files::set_file_store(tx, &name, &url)?;
         }
         if let Some(is_protected) = is_protected {
             protection::set_protection(tx, &name, is_protected)?;

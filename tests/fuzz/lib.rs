@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt::Debug;
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -146,7 +146,9 @@ const VALID: &str = "valid-";
 
 /// Tests run in the directory of their package. A path from the build could be that of another clone.
 fn folder(target: &str) -> PathBuf {
-    Path::new("../../chaos/corpus/fuzz").join(target)
+    let package = std::env::current_dir().unwrap();
+    let mut corpora = package.ancestors().map(|folder| folder.join("chaos/corpus/fuzz"));
+    corpora.find(|corpus| corpus.is_dir()).unwrap().join(target)
 }
 
 /// A running target.

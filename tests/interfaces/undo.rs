@@ -74,7 +74,7 @@ const GUARDED: &[(&str, &str)] = &[
 const GUARDED_IN: &[(&str, &str, &str)] = &[
     (
         "node remove",
-        include_str!("../../src/core/admin/tests.rs"),
+        include_str!("../../src/core/tests/admin.rs"),
         "a_node_with_packs_that_others_lack_is_not_removed_without_force",
     ),
     (

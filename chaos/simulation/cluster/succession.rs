@@ -8,7 +8,6 @@ use ratoon_core::FEATURES;
 use ratoon_core::features::files;
 use ratoon_core::features::recovery::epochs::{self, ClusterIdentity, NewEpoch};
 use ratoon_core::features::recovery::{replay_log, take_over};
-use ratoon_core::memory::Machine;
 use ratoon_core::store::{gaps, read};
 use ratoon_model::log::{HardState, LogStart, LogStore};
 use ratoon_model::pack::PackId;
@@ -16,6 +15,7 @@ use ratoon_model::proto::internal::v1::Authority;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::storage::{Generations, StateStorage, Storage};
 use ratoon_model::types::{Keyring, Node, NodeId, Role};
+use ratoon_testkit::memory::Machine;
 
 use super::boot::addresses;
 use super::operator::Operator;

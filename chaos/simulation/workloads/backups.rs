@@ -10,11 +10,11 @@ use ratoon_core::features::backups::messages::BackupManifest;
 use ratoon_core::features::backups::{self, ObjectSnapshotStore, Restore, restore_points};
 use ratoon_core::features::integrity::content_digest;
 use ratoon_core::host::Priority;
-use ratoon_core::memory::Machine;
 use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::types::{BackupCommand, Command, Index, Release, Revision};
+use ratoon_testkit::memory::Machine;
 
 use super::files::{Contents, compare, visible_files};
 use super::{Stage, Workload};

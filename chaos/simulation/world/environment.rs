@@ -6,9 +6,9 @@ use std::sync::Arc;
 use anyhow::Result;
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_core::memory::{Executor, MemoryObjects};
 use ratoon_history::random::Random;
 use ratoon_model::types::NodeId;
+use ratoon_testkit::memory::{Executor, MemoryObjects};
 
 use super::NodeHost;
 use crate::figures::Figures;

@@ -14,7 +14,6 @@ use ratoon_core::features::recovery;
 use ratoon_core::host::{
     Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Service,
 };
-use ratoon_core::memory::Machine;
 use ratoon_core::replica::timing::APPLY_WAIT_MS;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
 use ratoon_core::{SERVICES, ranges};
@@ -30,6 +29,7 @@ use ratoon_model::types::{BackupTraffic, Code, CommitTime, Failure, Index, Keyri
 use ratoon_raft::{Answer, ClientRequest, Input, Route};
 use ratoon_snapshot::proto::receiver;
 use ratoon_snapshot::store::{MemorySnapshotStore, SnapshotStore};
+use ratoon_testkit::memory::Machine;
 use slog::Logger;
 
 use super::objects::{FaultyObjects, Location};

@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use ratoon_api::objects::{Objects, PutMode};
-use ratoon_core::memory::MemoryObjects;
 use ratoon_core::replica::admit_pack;
 use ratoon_model::types::{Code, Failure, NodeId};
+use ratoon_testkit::memory::MemoryObjects;
 
 use super::{Effect, Environment, NodeHost, at_once};
 

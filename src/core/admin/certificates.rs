@@ -5,13 +5,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use ratoon_jobs::host::Host;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Command, Digest, Failure, Issued, Keyring, RegisteredClient, Request, SessionSequence, Validity,
 };
-
-use crate::host::Host;
-use crate::replica::shutting_down;
+use ratoon_replica::shutting_down;
 
 /// A cache for the certificate of a node's API. The node keeps this certificate only in memory.
 pub struct CertificateCache<T>(Mutex<Option<(Issued, T)>>);

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
+use ratoon_jobs::host::Host;
 use ratoon_model::types::{
     BearerToken, Code, Command, Failure, Grants, Name, RegisteredClient, Validity,
 };
+use ratoon_replica::not_ready;
 
 use super::within;
-use crate::host::Host;
-use crate::replica::not_ready;
 
 const DENIAL_DELAY_MS_MAX: u64 = 2_000;
 

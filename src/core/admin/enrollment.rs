@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
+use ratoon_jobs::host::Host;
 use ratoon_model::proto::internal::v1::{RedeemToken, RedeemTokenResponse};
 use ratoon_model::types::{
     Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
     MembershipChange, Node, NodeId, Principal, RegisteredClient, Request, SessionSequence,
 };
 use ratoon_raft::{ClientRequest, Route};
+use ratoon_replica::{StateView, refuse_loopback};
+use ratoon_store::cluster::tokens;
+use ratoon_store::read;
 
 use super::issuing_keyring;
 use super::upgrade::ask_release;
-use crate::features::files;
-use crate::host::Host;
-use crate::replica::{StateView, refuse_loopback};
-use crate::store::cluster::tokens;
-use crate::store::read;
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
 /// the token uses it immediately.
@@ -93,7 +92,7 @@ async fn remove_lost(host: &Arc<dyn Host>, old: &Node) -> Result<(), Failure> {
         return Err(Failure::new(Code::MembershipRefused, message)
             .hint("give each machine its own advertise.api"));
     }
-    files::require_removable(&*host.state()?, old.id)?;
+    ratoon_files::require_removable(&*host.state()?, old.id)?;
     let removal = ClientRequest::Membership(MembershipChange::Remove(old.id), None);
     host.request(removal, Route::AnyLeader).await?;
     slog::warn!(host.logger(), "removed a node whose machine has returned without data";

@@ -7,9 +7,7 @@ mod certificates;
 mod clients;
 mod enrollment;
 mod node_changes;
-#[cfg(test)]
-mod tests;
-mod upgrade;
+pub mod upgrade;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,10 +22,10 @@ pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, e
 pub use node_changes::{change_membership, hand_over, remove_node, successor, transfer_leader};
 pub use upgrade::finalize_upgrade;
 
-use crate::host::Host;
+use ratoon_jobs::host::Host;
 
 /// Runs `work` with a timeout of `ms`. Returns `None`, and drops the work, if it times out.
-async fn within<T>(host: &Arc<dyn Host>, ms: u64, work: impl Future<Output = T>) -> Option<T> {
+pub async fn within<T>(host: &Arc<dyn Host>, ms: u64, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), host.sleep(ms)).await {
         Either::Left((result, _)) => Some(result),
         Either::Right(_) => None,

@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
+use ratoon_jobs::host::Host;
 use ratoon_model::types::{
     Code, Consistency, Failure, Index, MembershipChange, NodeId, RegisteredClient, Role,
 };
 use ratoon_raft::{Answer, CheckedClient, ClientRequest, RaftStatus, Route};
+use ratoon_store::read;
 use slog::info;
 
 use super::within;
-use crate::features::files;
-use crate::host::Host;
-use crate::store::read;
 
 /// The longest time that a shutdown waits for the next leader.
 const HANDOVER_MS_MAX: u64 = 2_000;
@@ -51,7 +50,7 @@ pub async fn remove_node(
     force: bool,
 ) -> Result<Index, Failure> {
     if !force {
-        files::require_removable(&*host.view(Consistency::Linearizable).await?.view, node)?;
+        ratoon_files::require_removable(&*host.view(Consistency::Linearizable).await?.view, node)?;
     }
     change_membership(host, client, MembershipChange::Remove(node)).await
 }

@@ -7,23 +7,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use ratoon_jobs::host::Host;
 use ratoon_model::proto::internal::v1::{RaiseFeatureLevel, ScrubAnswer, ScrubCall, scrub_call};
 use ratoon_model::proto::v1::FinalizeUpgradeResponse;
 use ratoon_model::types::{
     Code, Consistency, Failure, FeatureLevel, FeatureLevels, NodeId, RegisteredClient, Request,
 };
-
-use crate::host::Host;
-use crate::store::read;
+use ratoon_store::read;
 
 /// What a node runs now.
-pub(super) struct Running {
-    version: String,
-    levels: FeatureLevels,
-    is_corrupt: bool,
+pub struct Running {
+    pub version: String,
+    pub levels: FeatureLevels,
+    pub is_corrupt: bool,
 }
 
-type Answers = BTreeMap<NodeId, Result<Running, Failure>>;
+pub type Answers = BTreeMap<NodeId, Result<Running, Failure>>;
 
 /// Raises the feature level to the highest level that any node supports. Fails, and changes
 /// nothing, unless all nodes support that level.
@@ -82,60 +81,10 @@ fn require_support(answers: &Answers, level: FeatureLevel) -> Result<(), Failure
 
 /// Fails if a node is corrupt, or if the replicas may differ. The new release may be the cause, and
 /// then a rollback must remain possible.
-fn require_agreement(host: &Arc<dyn Host>, answers: &Answers) -> Result<(), Failure> {
+pub fn require_agreement(host: &Arc<dyn Host>, answers: &Answers) -> Result<(), Failure> {
     let corrupt = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(|it| it.is_corrupt));
     let corruption = corrupt.map(|(node, _)| format!("node {node} is corrupt"));
     let Some(doubt) = host.live().doubt().or(corruption) else { return Ok(()) };
     let message = format!("the data of the nodes may differ: {doubt}");
     Err(Failure::new(Code::ConditionFailed, message).hint("`ratoon status` shows what to do first"))
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use ratoon_model::types::Release;
-
-    use super::*;
-    use crate::memory::testing::Cluster;
-
-    const LEVEL: FeatureLevel = Release::THIS.levels.highest;
-
-    fn finalize(cluster: &Cluster) -> Result<FinalizeUpgradeResponse, Failure> {
-        cluster.machine.run(finalize_upgrade(&cluster.host(), &RegisteredClient::first([0; 32])))
-    }
-
-    #[test]
-    fn a_cluster_at_its_highest_level_gets_no_entry() {
-        let cluster = Cluster::of(3);
-        let applied = read::applied(&*cluster.view());
-        let unchanged = FinalizeUpgradeResponse { previous_level: LEVEL, level: LEVEL };
-        assert_eq!(finalize(&cluster), Ok(unchanged));
-        assert_eq!(read::applied(&*cluster.view()), applied);
-    }
-
-    #[test]
-    fn the_corruption_of_another_node_keeps_the_way_back_open() {
-        let answers = |is_corrupt| {
-            let running =
-                Running { version: String::new(), levels: Release::NEXT.levels, is_corrupt };
-            Answers::from([(NodeId(2), Ok(running))])
-        };
-        let host = Cluster::of(1).host();
-        assert_eq!(require_agreement(&host, &answers(false)), Ok(()));
-        let refusal = require_agreement(&host, &answers(true)).unwrap_err();
-        assert!(refusal.message.ends_with("node 2 is corrupt"), "{refusal}");
-    }
-
-    #[test]
-    fn the_refusal_names_every_node_that_is_old_or_silent() {
-        let cluster = Cluster::of_releases(&[Release::THIS, Release::NEXT, Release::NEXT]);
-        cluster.cut_off(2, true);
-        let Release { version, levels } = Release::THIS;
-        let expected = format!(
-            "not all nodes confirm feature level {}: node 1 runs {version}, which supports only \
-             {levels}; node 3 does not answer",
-            LEVEL + 1
-        );
-        assert_eq!(finalize(&cluster).unwrap_err().message, expected);
-    }
 }

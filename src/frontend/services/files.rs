@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use ratoon_core::host::PackSizes;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -11,6 +10,7 @@ use ratoon_core::features::backups;
 use ratoon_core::features::files::{
     self, Chunk, ChunkSink, FILE_TYPE, chunk_pieces, chunks_of, first_chunks,
 };
+use ratoon_core::host::PackSizes;
 use ratoon_core::store::read::{self, describe};
 use ratoon_model::limits::{
     CHUNKS_PER_CALL_MAX, CHUNKS_READ_BYTES_MAX, LISTS_PER_ENTRY_MAX, PACK_OPEN_MAX,

@@ -7,11 +7,11 @@ use anyhow::{Result, anyhow, ensure};
 use bytes::Buf;
 use ratoon_core::features::files::{self, ChunkSource, File, FileReader, Packs};
 use ratoon_core::host::Host;
-use ratoon_core::memory::MemoryObjects;
 use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::pack::PackId;
 use ratoon_model::types::{Code, Failure, Name, NodeId, Revision, ScanOptions};
+use ratoon_testkit::memory::MemoryObjects;
 
 use super::actors::namespace;
 use super::{Contents, Losses};

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::features::files::{self, File};
-use ratoon_core::memory::MemoryObjects;
 use ratoon_model::kv::View;
 use ratoon_model::pack::PackId;
 use ratoon_model::types::Failure;
+use ratoon_testkit::memory::MemoryObjects;
 
 use crate::world::{Site, World};
 

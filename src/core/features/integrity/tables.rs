@@ -1,9 +1,0 @@
-//! The table of scrubs.
-
-use crate::store::table::{AnyTable, Fate, Table};
-use ratoon_model::proto::internal::v1::ScrubRow;
-
-pub const ALL: &[&dyn AnyTable] = &[&SCRUB];
-
-/// After a takeover, an alarm about the old nodes would keep the new one from building snapshots.
-pub const SCRUB: Table<(), ScrubRow> = Table::of_messages(0x05, Fate::Deleted);

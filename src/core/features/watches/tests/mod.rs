@@ -1,5 +1,0 @@
-//! Tests that apply commands to a state in memory.
-#![allow(clippy::unwrap_used)]
-
-mod cursors;
-pub(crate) mod feeds;

@@ -1,0 +1,3 @@
+mod requests;
+mod rows;
+mod state;

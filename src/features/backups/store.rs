@@ -1,0 +1,293 @@
+//! Reads the objects of one backup destination, and publishes its manifests.
+//!
+//! - A *data object* is immutable. Its name is `data/<job>-<serial>`, after the job that wrote it.
+//!   An `ObjectRef` holds these two numbers, and the digest of the content.
+//! - A *manifest* lists the restore *points*, and refers to their data objects. Its name is
+//!   `manifests/<number>`, and the intact manifest with the highest number is current. It is stored
+//!   as:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 1 | `FORMAT` |
+//! | any | the message `BackupManifest` |
+//! | 32 | the checksum: the digest of all bytes before it |
+//!
+//! The object `reserve` is a ballast file: pruning can use its space when the store is full.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use ratoon_api::objects::{Objects, PutMode};
+use ratoon_files::digest_of;
+use ratoon_model::types::{Code, Digest, Failure, from_earlier_release};
+
+use super::BackupError;
+use super::messages::{BackupManifest, BackupPoint, ObjectRef, PointContents};
+use super::timeline::{Point, Timeline};
+
+pub(super) const MANIFESTS: &str = "manifests";
+pub(super) const DATA: &str = "data";
+pub const RESERVE: &str = "reserve";
+/// A reader gives up after this many corrupt manifests. With a wrong key, all look corrupt.
+const CORRUPT_MANIFESTS_MAX: usize = 8;
+/// The version of the backup format. The releases before 0.5 have lower ones. Every release must be
+/// able to read this byte, so its place, the checksum and the encryption of a manifest never
+/// change.
+const FORMAT: u8 = 5;
+/// An object counts as missing or corrupt after this many failed reads, because a store may return
+/// a wrong response once.
+const ATTEMPTS: usize = 3;
+/// The number of concurrent requests for small objects.
+pub const SMALL_REQUESTS: usize = 16;
+
+/// Snapshots in an object store, with what is needed to bring them up to date.
+#[derive(Clone)]
+pub struct ObjectSnapshotStore(pub Arc<dyn Objects>);
+
+/// The manifests that were found in a store.
+#[derive(Default)]
+pub struct Manifests {
+    /// The newest intact manifest.
+    pub newest: Option<BackupManifest>,
+    /// The names of newer manifests, which are corrupt.
+    pub corrupt: Vec<String>,
+    /// The highest manifest number that is taken; 0 if there is none.
+    pub(super) last_number: u64,
+}
+
+pub(super) fn manifest_name(number: u64) -> String {
+    format!("{MANIFESTS}/{number:012}")
+}
+
+pub fn data_name((job, serial): (u64, u64)) -> String {
+    format!("{DATA}/{job:012}-{serial:09}")
+}
+
+/// The inverse of `data_name`, for a name without its directory.
+pub(super) fn data_id(name: &str) -> Option<(u64, u64)> {
+    let (job, serial) = name.split_once('-')?;
+    job.parse().ok().zip(serial.parse().ok())
+}
+
+pub(super) fn corrupt(problem: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Corrupt, format!("the backup is corrupt: {problem}"))
+        .hint("if it was being pruned, try again; a restore with --allow-missing gives all that is intact")
+}
+
+/// The bytes of a stored manifest before its checksum. None if the checksum is missing or wrong.
+fn without_checksum(stored: &[u8]) -> Option<&[u8]> {
+    let (body, checksum) = stored.split_last_chunk()?;
+    let is_intact = Digest::of(body).0 == *checksum;
+    is_intact.then_some(body)
+}
+
+impl ObjectRef {
+    pub fn id(&self) -> (u64, u64) {
+        (self.job, self.serial)
+    }
+}
+
+impl ObjectSnapshotStore {
+    /// Reads a data object, and verifies its digest.
+    pub async fn read(&self, object: &ObjectRef) -> Result<Bytes, Failure> {
+        let name = data_name(object.id());
+        let mut failure = corrupt(format!("{name} is missing"));
+        for _ in 0..ATTEMPTS {
+            match self.0.get(&name, None).await {
+                Ok(Some(bytes)) if digest_of(&bytes) == object.digest => return Ok(bytes),
+                Ok(None) => {}
+                Ok(Some(_)) | Err(Failure { code: Code::Corrupt, .. }) => {
+                    failure = corrupt(format!("{name} has wrong content"))
+                }
+                Err(other) => failure = other,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Whether an object is missing or corrupt. Fails if the store gives no definite response.
+    pub(super) async fn is_lost(&self, object: &ObjectRef) -> Result<bool, Failure> {
+        match self.read(object).await {
+            Err(Failure { code: Code::Corrupt, .. }) => Ok(true),
+            read => read.map(|_| false),
+        }
+    }
+
+    pub(super) async fn contains(&self, name: &str) -> Result<bool, Failure> {
+        for _ in 0..ATTEMPTS {
+            if self.0.contains(name).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Checks that the store still has an object that was written to it. Fails with
+    /// `BackupError::Vanished` otherwise.
+    pub(super) async fn require(&self, name: String) -> Result<(), BackupError> {
+        if self.contains(&name).await? { Ok(()) } else { Err(BackupError::Vanished(name)) }
+    }
+
+    pub(super) async fn decode<M: Message + Default>(
+        &self,
+        object: ObjectRef,
+    ) -> Result<M, Failure> {
+        M::decode(self.read(&object).await?).map_err(corrupt)
+    }
+
+    async fn manifest(&self, number: u64) -> Result<Option<BackupManifest>, Failure> {
+        let name = manifest_name(number);
+        let Some(bytes) = self.0.get(&name, None).await? else { return Ok(None) };
+        let Some(body) = without_checksum(&bytes) else {
+            return Err(corrupt(format!("{name} has wrong content")));
+        };
+        match body.split_first() {
+            Some((&FORMAT, encoded)) => Ok(Some(BackupManifest::decode(encoded).map_err(corrupt)?)),
+            Some((..FORMAT, _)) => Err(from_earlier_release("the backup")),
+            _ => Err(Failure::new(Code::Incompatible, "a newer release has written this backup")
+                .hint("restore it with that release")),
+        }
+    }
+
+    pub(super) async fn manifest_numbers(&self) -> Result<Vec<u64>, Failure> {
+        Ok(self.0.list(MANIFESTS).await?.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// Like `manifest`, but retries before it concludes that the manifest is missing or corrupt.
+    async fn expected_manifest(&self, number: u64) -> Result<Option<BackupManifest>, Failure> {
+        for _ in 1..ATTEMPTS {
+            if let Ok(Some(manifest)) = self.manifest(number).await {
+                return Ok(Some(manifest));
+            }
+        }
+        self.manifest(number).await
+    }
+
+    /// Returns the newest intact manifest. `known` is the number of a manifest that is known to
+    /// have been written.
+    pub async fn newest(&self, known: u64) -> Result<Option<BackupManifest>, Failure> {
+        Ok(self.manifests(known).await?.newest)
+    }
+
+    /// Finds the newest intact manifest, and the corrupt manifests after it. Fails if there are
+    /// manifests, but none is intact.
+    pub async fn manifests(&self, known: u64) -> Result<Manifests, Failure> {
+        let mut found = self.search_manifests(known).await?;
+        // If a volume is remounted during a search, the search misses the newest manifest and finds
+        // an older manifest. So a doubtful result counts only once the next search has found no
+        // newer manifest.
+        while !found.corrupt.is_empty() || found.last_number < known {
+            let earlier = std::mem::replace(&mut found, self.search_manifests(known).await?);
+            if found.last_number <= earlier.last_number {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Searches the manifests once, from the highest number down.
+    async fn search_manifests(&self, known: u64) -> Result<Manifests, Failure> {
+        let mut numbers = BTreeSet::from_iter(self.manifest_numbers().await?);
+        numbers.extend([known.saturating_sub(1), known].into_iter().filter(|number| *number > 0));
+        // A listing may be incomplete.
+        let mut next = numbers.last().map_or(1, |last| last + 1);
+        while self.0.contains(&manifest_name(next)).await? {
+            numbers.insert(next);
+            next += 1;
+        }
+        let mut found = Manifests::default();
+        let mut first_failure = None;
+        for number in numbers.into_iter().rev() {
+            match self.expected_manifest(number).await {
+                Ok(None) => continue,
+                Ok(intact) => found.newest = intact,
+                Err(failure @ Failure { code: Code::Corrupt, .. }) => {
+                    first_failure.get_or_insert(failure);
+                    found.corrupt.push(manifest_name(number));
+                }
+                Err(failure) => return Err(failure),
+            }
+            found.last_number = found.last_number.max(number);
+            if found.newest.is_some() || found.corrupt.len() == CORRUPT_MANIFESTS_MAX {
+                break;
+            }
+        }
+        match first_failure {
+            Some(failure) if found.newest.is_none() => Err(failure),
+            _ => Ok(found),
+        }
+    }
+
+    /// Stores a manifest, unless its number is taken. Returns the manifest that has this number
+    /// afterwards.
+    pub(super) async fn publish(
+        &self,
+        manifest: &BackupManifest,
+    ) -> Result<BackupManifest, Failure> {
+        let body = [vec![FORMAT], manifest.encode_to_vec()].concat();
+        let checksum = digest_of(&body);
+        let name = manifest_name(manifest.number);
+        match self.0.put(&name, vec![body.into(), checksum], PutMode::Create).await {
+            Ok(()) => Ok(manifest.clone()),
+            Err(failure) => {
+                // Another leader may have taken the number, or this write may have succeeded
+                // without a response. Only the stored manifest can show which.
+                let stored = self.manifest(manifest.number).await?;
+                stored.ok_or(Failure::new(Code::StoreFailed, failure.message))
+            }
+        }
+    }
+
+    /// Reads and decodes the contents of a point. If the object is lost, the inner `Err` returns
+    /// its reference.
+    async fn unless_lost(
+        &self,
+        object: ObjectRef,
+    ) -> Result<Result<PointContents, ObjectRef>, Failure> {
+        match self.decode(object.clone()).await {
+            Err(Failure { code: Code::Corrupt, .. }) => Ok(Err(object)),
+            decoded => decoded.map(Ok),
+        }
+    }
+
+    /// The contents of a point with all its packs, or the first of its objects that is lost.
+    async fn contents(
+        &self,
+        object: ObjectRef,
+    ) -> Result<Result<PointContents, ObjectRef>, Failure> {
+        let mut contents = match self.unless_lost(object).await? {
+            Ok(contents) => contents,
+            lost => return Ok(lost),
+        };
+        let lists = stream::iter(contents.pack_lists.clone()).map(|list| self.unless_lost(list));
+        let mut lists = lists.buffered(SMALL_REQUESTS);
+        while let Some(list) = lists.try_next().await? {
+            match list {
+                Ok(list) => contents.added_packs.extend(list.added_packs),
+                lost => return Ok(lost),
+            }
+        }
+        Ok(Ok(contents))
+    }
+
+    /// Reads the contents of the points that a manifest lists. Also returns the objects that are
+    /// lost. A point whose contents are lost stays in the timeline, but is empty.
+    pub async fn load(
+        &self,
+        summaries: Vec<BackupPoint>,
+    ) -> Result<(Timeline, Vec<ObjectRef>), Failure> {
+        let points = stream::iter(summaries).map(|summary| async move {
+            let object = summary.contents.clone().unwrap_or_default();
+            Ok::<_, Failure>(match self.contents(object).await? {
+                Ok(contents) => (Point { summary, contents }, None),
+                Err(lost) => (Point::emptied(summary), Some(lost)),
+            })
+        });
+        let (points, lost): (Vec<_>, Vec<_>) =
+            points.buffered(SMALL_REQUESTS).try_collect().await?;
+        Ok((Timeline { points }, lost.into_iter().flatten().collect()))
+    }
+}

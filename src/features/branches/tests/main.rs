@@ -1,0 +1,13 @@
+//! Tests that apply commands to a state in memory.
+#![allow(clippy::unwrap_used)]
+
+mod ancestry;
+mod branches;
+mod diffs;
+mod loads;
+mod merges;
+mod rearrangements;
+mod replacements;
+mod restores;
+mod reverts;
+mod serial_order;

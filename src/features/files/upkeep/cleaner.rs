@@ -1,0 +1,139 @@
+//! Deletes orphaned packs, which no row names, from this node's disk and from object stores. It
+//! finds them by paginated listings, one page per step.
+
+use futures::{StreamExt, TryStreamExt};
+use ratoon_api::fault::{self, Point};
+use ratoon_api::objects::{Listing, PutMode};
+use ratoon_jobs::host::Place;
+use ratoon_jobs::host::epochs::{EPOCHS, marked_epochs, record_rivals};
+use ratoon_model::pack::PackId;
+use ratoon_model::proto::internal::v1::HoldPacks;
+use ratoon_model::types::{Code, Failure, FileCommand};
+use ratoon_store::read;
+
+use crate::replica::Packs;
+use crate::state;
+
+const LOST_PACKS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+
+/// One pass over the objects of one place.
+pub struct Cleaner {
+    packs: Packs,
+    place: Place,
+    listing: Listing,
+    has_ended: bool,
+}
+
+impl Cleaner {
+    pub async fn of_disk(packs: &Packs) -> Result<Cleaner, Failure> {
+        Cleaner::of(packs, Place::Node(packs.host.id())).await
+    }
+
+    /// Begins a pass over an object store, and claims the store for this epoch (see `claim_store`).
+    /// Returns `None` if nothing may be deleted there yet.
+    pub async fn of_store(packs: &Packs, url: &str) -> Result<Option<Cleaner>, Failure> {
+        let place = packs.store_place(url)?;
+        claim_store(packs, &place).await?;
+        if keeps_lost_packs(packs) {
+            return Ok(None);
+        }
+        Cleaner::of(packs, place).await.map(Some)
+    }
+
+    async fn of(packs: &Packs, place: Place) -> Result<Cleaner, Failure> {
+        let listing = packs.objects(&place)?.scan("").await?;
+        Ok(Cleaner { packs: packs.clone(), place, listing, has_ended: false })
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Cleans the next page. Only a failure of the listing ends the pass, so that one object that
+    /// cannot be deleted does not block the deletion of all later objects.
+    pub async fn step(&mut self) -> Result<(), Failure> {
+        let count = self.packs.options().packs.page;
+        let names: Result<Vec<_>, _> = self.listing.by_ref().take(count).try_collect().await;
+        self.has_ended = !names.as_ref().is_ok_and(|names| names.len() == count);
+        let found = names?.iter().filter_map(|name| PackId::from_name(name)).collect();
+        delete_unused(&self.packs, &self.place, found).await
+    }
+}
+
+/// Whether a takeover is so recent that packs without a row must be kept. A takeover may lose the
+/// latest writes, and with them the rows of their packs. These packs stay in their stores for a
+/// while, so that an operator can still read their files with the disk of an old node.
+fn keeps_lost_packs(packs: &Packs) -> bool {
+    let register = packs.host.live().register();
+    let now_unix_ms = packs.host.now().unix_ms;
+    let take_over = register.keyring.take_over.as_ref();
+    take_over.is_some_and(|take_over| now_unix_ms < take_over.unix_ms + LOST_PACKS_KEPT_MS)
+}
+
+/// Claims a store for this cluster's epoch, and fails if the store has the marker of a later epoch.
+/// A cluster deletes the packs that it does not know, so only the newest epoch may delete in a
+/// store. Each takeover therefore leaves a marker there.
+async fn claim_store(packs: &Packs, place: &Place) -> Result<(), Failure> {
+    let objects = packs.objects(place)?;
+    let own = packs.host.live().register().keyring.epoch();
+    let epochs = marked_epochs(&*objects, EPOCHS).await?;
+    // The packs of a rival have no rows here, and the operator may choose that side.
+    record_rivals(&packs.host, &epochs).await?;
+    packs.host.live().register().keyring.require_no_rival()?;
+    match epochs.into_iter().max().unwrap_or(0) {
+        newest if newest > own => {
+            let message = format!("the cluster of epoch {newest} has taken over the packs");
+            Err(Failure::new(Code::WrongCluster, message).hint("stop all nodes of this one"))
+        }
+        newest if newest < own => {
+            objects.put(&format!("{EPOCHS}/{own}"), Vec::new(), PutMode::Overwrite).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Deletes each pack in `found` that has no row and whose deadline has passed.
+async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Result<(), Failure> {
+    let host = &packs.host;
+    let view = host.state()?;
+    let applied_ms = read::time(&*view)?.monotonic_ms;
+    let now_ms = host.now().monotonic_ms;
+
+    let mut needs_newer_commit_time = false;
+    let mut unused = Vec::new();
+    for id in found {
+        if state::pack(&*view, id)?.is_some() {
+            continue;
+        }
+        let is_expired_only_by_clock = (applied_ms..now_ms).contains(&id.deadline_ms);
+        needs_newer_commit_time |= is_expired_only_by_clock;
+        // Only the commit time proves that no row will come. The clock does not, because this node may
+        // not have applied the entry with the row yet.
+        if id.deadline_ms < applied_ms {
+            unused.push(id);
+        }
+    }
+    drop(view);
+
+    // A listing may take days, and another cluster may have taken over since it began.
+    if matches!(place, Place::Store(_)) && !unused.is_empty() {
+        claim_store(packs, place).await?;
+    }
+
+    // If this node's state may be corrupt, a missing row proves nothing.
+    let is_trusted = || host.live().doubt().is_none();
+    let objects = packs.objects(place)?;
+    for id in unused {
+        if is_trusted() {
+            fault::point(Point::PackDoomed);
+            objects.delete(&id.to_string()).await?;
+        }
+    }
+
+    if needs_newer_commit_time && is_trusted() {
+        // Only an entry advances the commit time, so an idle cluster needs one that changes nothing.
+        let empty = HoldPacks { node: host.id().0, ..HoldPacks::default() };
+        packs.commit(FileCommand::Hold(empty)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,215 @@
+//! Lists the deadlines that pass in one span of a feed, in order. `store/expiries` explains their index.
+//!
+//! It merges all series of the layers that the collection reads. The results are only *candidates*: a version
+//! may have been replaced before its deadline, or be invisible to a clone.
+//!
+//! Where the time of a mirror goes back, it also lists the deadlines that have no longer passed, because
+//! readers see these records again.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, RunningTime};
+use ratoon_store::catalog;
+use ratoon_store::error::{RequestError, StateError};
+use ratoon_store::expiries::{ExpiryKey, ExpiryTable, LayerClock};
+use ratoon_store::read::read_view::BEFORE_EXPIRY;
+
+/// The maximum number of series that a page merges, beyond the first of each table. Clocks never
+/// step so often, but a client that pushes records can choose their deadlines.
+pub const EXTRA_SERIES_MAX: usize = 50_000;
+
+/// The order of the expiries of one index. It names no layer and no table, so a cursor stays valid when a clone
+/// is materialized, or a version is collected.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    deadline_ms: u64,
+    pub version: Index,
+    pub key: Bytes,
+}
+
+pub struct Candidate {
+    pub position: Position,
+    /// The layers that have this version. One batch can write a key to a clone and its source, so
+    /// the version alone does not identify the row.
+    pub layers: Vec<LayerId>,
+    /// Set if garbage collection has deleted the version: an index by which it had expired.
+    pub expired_by: Option<Index>,
+    /// Whether the time has gone back before the deadline, instead of passing it.
+    pub is_revived: bool,
+}
+
+pub struct Candidates<'a> {
+    clock: LayerClock<'a>,
+    /// A row of each series, with the shift of its layer.
+    series: Vec<(ExpiryKey, RunningTime)>,
+    last_index: Index,
+    /// The rest of the stretch that is being read; see `LayerClock::end_of_stretch`.
+    stretch: RangeInclusive<Index>,
+    /// The time at the index before the stretch.
+    time_before: CommitTime,
+    /// The next row of each series, with the shift of its layer. During a materialization, a version and its
+    /// copy have the same place.
+    heads: BTreeMap<(Index, Position), Vec<(ExpiryKey, RunningTime)>>,
+    /// Whether the time before the first index is no longer known. If so, candidates may have
+    /// expired earlier, and are reported at a later index than their own.
+    pub is_approximate: bool,
+}
+
+impl Position {
+    /// The size of the encoded position without its key.
+    pub const OVERHEAD_BYTES: usize = size_of::<u64>() + size_of::<Index>();
+
+    pub fn encode(&self) -> Bytes {
+        [&self.deadline_ms.to_be_bytes()[..], &self.version.to_be_bytes(), &self.key]
+            .concat()
+            .into()
+    }
+
+    pub fn decode(bytes: &Bytes) -> Option<Position> {
+        let (deadline_ms, rest) = bytes.split_first_chunk()?;
+        let (version, key) = rest.split_first_chunk()?;
+        Some(Position {
+            deadline_ms: u64::from_be_bytes(*deadline_ms),
+            version: u64::from_be_bytes(*version),
+            key: bytes.slice_ref(key),
+        })
+    }
+
+    /// The key at which this position lies in a series; None if the whole series comes after the
+    /// position.
+    fn in_series(&self, series: &ExpiryKey, shift: RunningTime) -> Option<ExpiryKey> {
+        let ms = self.deadline_ms.checked_sub(shift.ms)?;
+        Some(ExpiryKey { ms, version: self.version, key: self.key.clone(), ..*series })
+    }
+}
+
+impl<'a> Candidates<'a> {
+    /// Opens the candidates for these indexes; None if there cannot be any. At the first index, the
+    /// candidates before `start` are left out.
+    pub fn open(
+        clock: LayerClock<'a>,
+        indexes: RangeInclusive<Index>,
+        start: Option<Position>,
+        series_left: &mut usize,
+    ) -> Result<Option<Self>, RequestError> {
+        let tables = tables_of(clock)?;
+        if tables.is_empty() || indexes.is_empty() {
+            return Ok(None);
+        }
+        let mut series = Vec::new();
+        for (table, layer, shift) in tables {
+            let rows = table.series(clock.view, layer, *series_left + 2)?;
+            let extra = rows.len().saturating_sub(1);
+            *series_left = series_left.checked_sub(extra).ok_or_else(too_many_series)?;
+            series.extend(rows.into_iter().map(|row| (row, shift)));
+        }
+        let (first, last_index) = indexes.into_inner();
+        let mut candidates = Candidates {
+            clock,
+            series,
+            last_index,
+            stretch: first..=first,
+            time_before: BEFORE_EXPIRY,
+            heads: BTreeMap::new(),
+            is_approximate: !clock.is_known_from(first - 1)?,
+        };
+        candidates.begin_stretch(first, start)?;
+        candidates.skip_empty_stretches()?;
+        Ok(Some(candidates))
+    }
+
+    pub fn next_index(&self) -> Option<Index> {
+        self.heads.first_key_value().map(|((index, _), _)| *index)
+    }
+
+    /// The next candidate, if it belongs to this index.
+    pub fn pop_at(&mut self, index: Index) -> Result<Option<Candidate>, StateError> {
+        let Some(head) = self.heads.first_entry().filter(|head| head.key().0 == index) else {
+            return Ok(None);
+        };
+        let ((_, position), rows) = head.remove_entry();
+        let is_revived =
+            rows.iter().all(|(row, shift)| row.deadline(*shift).has_passed(self.time_before));
+        self.stretch = index..=*self.stretch.end();
+        for (row, shift) in &rows {
+            self.add_head(&row.successor(), *shift)?;
+        }
+        self.skip_empty_stretches()?;
+        let expired_by = match &rows[..] {
+            [(row, _)] if row.table == ExpiryTable::Collected => row.value(self.clock.view)?,
+            _ => None,
+        };
+        let layers = rows.iter().map(|(row, _)| row.layer).collect();
+        Ok(Some(Candidate { position, layers, expired_by, is_revived }))
+    }
+
+    fn skip_empty_stretches(&mut self) -> Result<(), StateError> {
+        while self.heads.is_empty() && *self.stretch.end() < self.last_index {
+            self.begin_stretch(*self.stretch.end() + 1, None)?;
+        }
+        Ok(())
+    }
+
+    fn begin_stretch(&mut self, first: Index, start: Option<Position>) -> Result<(), StateError> {
+        self.stretch = first..=self.clock.end_of_stretch(first)?.min(self.last_index);
+        self.time_before = self.clock.time_at(first - 1)?.unwrap_or(BEFORE_EXPIRY);
+        let time = self.clock.time_at(first)?;
+        for (series, shift) in self.series.clone() {
+            // The rows between these two keys belong to the first index.
+            let mut bounds = [self.time_before, time.unwrap_or(self.time_before)]
+                .map(|time| series.bound_at(time, shift));
+            bounds.sort();
+            let [mut from, later] = bounds;
+            if let Some(unsent) = start.as_ref().and_then(|start| start.in_series(&series, shift)) {
+                // A row before the position is still to come if it expires at a later index.
+                from = unsent.clamp(from, later);
+            }
+            self.add_head(&from, shift)?;
+        }
+        Ok(())
+    }
+
+    fn add_head(&mut self, from: &ExpiryKey, shift: RunningTime) -> Result<(), StateError> {
+        let Some(row) = from.seek(self.clock.view)? else { return Ok(()) };
+        let deadline = row.deadline(shift);
+        let index = if deadline.has_passed(self.time_before) {
+            // The time has gone back, so the stretch has only this index.
+            Some(*self.stretch.start())
+        } else {
+            self.clock.first_past(deadline, self.stretch.clone())?
+        };
+        if let Some(index) = index {
+            let position =
+                Position { deadline_ms: deadline.ms, version: row.version, key: row.key.clone() };
+            self.heads.entry((index, position)).or_default().push((row, shift));
+        }
+        Ok(())
+    }
+}
+
+/// The tables to merge, each with its layer and that layer's shift. A clone retains what it
+/// inherits, so only its own versions can have been collected.
+fn tables_of(
+    clock: LayerClock<'_>,
+) -> Result<Vec<(ExpiryTable, LayerId, RunningTime)>, StateError> {
+    let mut tables = Vec::new();
+    if clock.layer.stored.has_expiry {
+        tables.push((ExpiryTable::Stored, clock.id, RunningTime::default()));
+        tables.push((ExpiryTable::Collected, clock.id, RunningTime::default()));
+    }
+    for below in &clock.layer.below {
+        if catalog::layer(clock.view, below.layer)?.stored.has_expiry {
+            tables.push((ExpiryTable::Stored, below.layer, below.shift));
+        }
+    }
+    Ok(tables)
+}
+
+fn too_many_series() -> Failure {
+    let message =
+        format!("the watched records expire by more than {EXTRA_SERIES_MAX} different clocks");
+    Failure::new(Code::LimitReached, message)
+        .hint("watch fewer collections, or write these records again")
+}

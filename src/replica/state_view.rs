@@ -1,0 +1,63 @@
+//! A view of the state, with the time at which it is read.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use ratoon_model::kv::View;
+use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision};
+use ratoon_store::{Features, gaps, read};
+
+/// An immutable view of the state at one applied index.
+#[derive(Clone)]
+pub struct StateView {
+    /// Input of the functions in `store::read`.
+    pub view: Arc<dyn View>,
+    pub features: &'static Features,
+    /// The last applied index in the view.
+    pub index: Index,
+    /// Wall-clock times (Unix ms) at which the state equals this view: from its last entry until
+    /// now. If the view may be stale, only the time of its last entry.
+    quiet: RangeInclusive<u64>,
+    /// The current time by the clocks of the cluster.
+    pub now: CommitTime,
+}
+
+impl StateView {
+    /// `view` must satisfy the consistency.
+    pub fn new(
+        view: Arc<dyn View>,
+        features: &'static Features,
+        now: CommitTime,
+        consistency: Consistency,
+    ) -> Result<StateView, Failure> {
+        let index = read::applied(&*view)?;
+        if let Consistency::Stale { min_index } = consistency
+            && (1..index).contains(&min_index)
+        {
+            gaps::require_kept(&*view, min_index)?;
+        }
+        let last_unix_ms = read::time(&*view)?.unix_ms;
+        let quiet_until = match consistency {
+            Consistency::Linearizable => now.unix_ms,
+            Consistency::Stale { .. } => last_unix_ms,
+        };
+        Ok(StateView { view, features, index, quiet: last_unix_ms..=quiet_until, now })
+    }
+
+    /// Resolves a time after the last entry to the index of this view. The state alone cannot do
+    /// this, because it only knows the times of its entries.
+    pub fn resolve(&self, revision: Revision) -> Revision {
+        match revision {
+            Revision::Time(time) if self.quiet.contains(&time) => Revision::Index(self.index),
+            Revision::Ago(ms) => match self.now.unix_ms.saturating_sub(ms) {
+                // A stale view shows the newest state that it has.
+                time if time >= *self.quiet.start() => Revision::Index(self.index),
+                time => Revision::Time(time),
+            },
+            Revision::Within(ms) => Revision::Within(
+                ms.saturating_sub(self.now.unix_ms.saturating_sub(*self.quiet.start())),
+            ),
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Applies one committed entry: its time, its command, and the rows that every entry changes.
+//!
+//! If a command is refused, its writes are rolled back. The entry then stores only the applied
+//! index, the time, and the refusal in the client's session.
+
+pub mod conf_change;
+pub mod idempotency;
+pub mod retries;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
+use ratoon_model::kv::{Batch, View};
+use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
+use ratoon_model::types::{
+    Code, Command, Committed, ConfState, EncodedResponse, Failure, Index, Payload, Purged,
+    Register, TEST_LEVEL,
+};
+
+use super::collections::disposal;
+use super::commands::PlannedRequest;
+use super::commits::put_time;
+use super::error::{RequestError, StateError};
+use super::tables::{APPLIED, COUNTERS, SESSIONS};
+use super::transaction::audit::{self, Audit, AuditPart};
+use super::transaction::hooks::Features;
+use super::transaction::overlay::Overlay;
+use super::transaction::plan::{Effect, Plan};
+use super::transaction::state::State;
+use super::transaction::{Transaction, work};
+use super::{protection, read, stored, write};
+use crate::transaction::hooks;
+
+impl State {
+    /// The state machine at the applied index of `view`, at any feature level. A node uses
+    /// `load_supported`.
+    pub fn load(view: &dyn View, features: &'static Features) -> Result<State, StateError> {
+        let mut session_uses: BTreeMap<String, BTreeSet<(Index, u64)>> = BTreeMap::new();
+        for row in SESSIONS.scan().rows(view) {
+            let (id, session) = row?;
+            session_uses.entry(session.client).or_default().insert((session.last_use, id));
+        }
+        let clients = read::clients(view)?.into_iter();
+        let clients = clients.map(|client| (client.name.clone(), Arc::new(client))).collect();
+        let (cluster, keyring) = read::cluster(view)?;
+        let mut register = Register { keyring: Arc::new(keyring), clients, ..Register::default() };
+        features.all.iter().try_for_each(|feature| feature.load_register(view, &mut register))?;
+
+        Ok(State {
+            features,
+            cluster,
+            applied: APPLIED.read(view)?,
+            conf_state: read::conf_state(view)?,
+            counters: COUNTERS.read(view)?,
+            nodes: read::nodes(view)?.into_iter().map(|node| (node.id, node)).collect(),
+            pins: read::pins(view)?.into_iter().map(|pin| (pin.receiver, pin)).collect(),
+            register: Arc::new(register),
+            session_uses,
+        })
+    }
+
+    /// Applies the next committed entry: adds its writes to `batch`, which the caller writes to the
+    /// store behind `view` at any time.
+    ///
+    /// Several entries may share a batch, and any batch may be the last before a crash: each entry
+    /// also writes its own index. `batch` must contain exactly the writes of earlier entries that
+    /// are not yet in `view`.
+    pub fn apply(
+        &mut self,
+        view: &dyn View,
+        batch: &mut Batch,
+        committed: &Committed,
+    ) -> Result<Outcome, StateError> {
+        apply(self, Overlay::new(view, batch), committed)
+    }
+}
+
+/// Applies the entry that follows the last applied one.
+fn apply(
+    state: &mut State,
+    rows: Overlay<'_>,
+    committed: &Committed,
+) -> Result<Outcome, StateError> {
+    let applied = &mut state.applied;
+    if committed.index != applied.index.saturating_add(1) || committed.term < applied.term {
+        return Err(StateError::OutOfOrder {
+            index: committed.index,
+            term: committed.term,
+            applied: applied.index,
+            applied_term: applied.term,
+        });
+    }
+
+    applied.term = committed.term;
+    let counters = state.counters.clone();
+    let tx = &mut Transaction::at(state, rows, committed.index);
+
+    let (index, reply) = match &committed.payload {
+        Payload::Empty => (committed.index, Ok(EncodedResponse::default())),
+        Payload::Command(entry) => match open(tx, entry)? {
+            Ok(Some((request, bytes))) => {
+                let executed = retries::admit_and_execute(tx, request, &bytes)?;
+                work::charge_work(tx, bytes.len());
+                executed
+            }
+            // The only purpose of an entry without a request is to expire records.
+            Ok(None) => (committed.index, Ok(EncodedResponse::default())),
+            Err(failure) => (committed.index, Err(failure)),
+        },
+        Payload::ConfChange { context, conf_state } => {
+            let result = conf_change::change_membership(tx, context, conf_state)?;
+            (committed.index, result.map(|()| EncodedResponse::default()))
+        }
+    };
+
+    close(tx, &counters);
+    let Transaction { pins_changed, nodes_changed, digest_due, starts_work, purged, .. } = *tx;
+    Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due, starts_work, purged })
+}
+
+/// Sets the commit time, and returns the entry's request, planned and encoded; None if the
+/// entry only advances the time.
+///
+/// Every replica refuses malformed bytes in the same way. If only a newer release can read the
+/// bytes, this node halts, because other nodes may have executed them.
+pub fn open(
+    tx: &mut Transaction<'_>,
+    entry: &Bytes,
+) -> Result<Result<Option<(PlannedRequest, Bytes)>, Failure>, StateError> {
+    let (monotonic_ms, request) = match decode_entry(entry.clone()) {
+        Ok(entry) => entry,
+        Err(error) => return refuse(tx, error),
+    };
+    tx.state.applied.pass_time(monotonic_ms);
+    if request.is_empty() {
+        return Ok(Ok(None));
+    }
+    match tx.state.features.plan_request(request.clone()) {
+        Ok(planned) => Ok(Ok(Some((planned, request)))),
+        Err(error) => refuse(tx, error),
+    }
+}
+
+fn refuse<T>(tx: &Transaction<'_>, error: DecodeError) -> Result<Result<T, Failure>, StateError> {
+    match error {
+        DecodeError::Unknown { .. } => {
+            Err(StateError::TooOld { problem: format!("entry {}: {error}", tx.index()) })
+        }
+        DecodeError::Malformed { .. } | DecodeError::Refused(_) => Ok(Err(error.into())),
+    }
+}
+
+/// Executes a command, regardless of its session.
+pub fn execute(
+    tx: &mut Transaction<'_>,
+    plan: Plan,
+) -> Result<Result<EncodedResponse, Failure>, StateError> {
+    if let Err(refusal) = protection::check_protection(tx, &plan)? {
+        return Ok(Err(refusal));
+    }
+    let Plan { rules, effect, .. } = plan;
+    let audit = rules.audit.map(|audit| classify(tx, audit)).transpose()?;
+    let result = tx.attempt(|tx| {
+        let reply = perform(tx, effect)?;
+        hooks::settle(tx, rules.may_overdraw_quota).map(|()| reply)
+    })?;
+    if let (Ok(_), Some(audit)) = (&result, audit) {
+        audit::audit(tx, audit)?;
+    }
+    Ok(result)
+}
+
+fn perform(tx: &mut Transaction<'_>, effect: Effect) -> Result<EncodedResponse, RequestError> {
+    match effect {
+        Effect::Write(batch) => Ok(EncodedResponse::of(&write::write(tx, &batch)?)),
+        Effect::Call(call) => call(tx),
+        Effect::Membership(_) => {
+            // An ordinary command would change this state, but not Raft's membership.
+            let message = "a membership change must be in a conf change entry";
+            Err(Failure::new(Code::InvalidArgument, message).into())
+        }
+    }
+}
+
+/// Writes the rows that every entry changes.
+pub fn close(tx: &mut Transaction<'_>, counters_before: &stored::Counters) {
+    let has_test_level = tx.state.feature_level() >= TEST_LEVEL;
+    if tx.state.counters != *counters_before || has_test_level {
+        COUNTERS.put(&mut tx.rows, &(), &tx.state.counters);
+    }
+    put_time(&mut tx.rows, &tx.state.applied);
+    tx.state.applied.chain = tx.rows.chain;
+    APPLIED.put(&mut tx.rows, &(), &tx.state.applied);
+}
+
+/// Converts an entry of a log to the form in which it is applied to `state`.
+pub fn to_committed(entry: LoggedEntry, state: &State) -> Committed {
+    let payload = if entry.is_conf_change {
+        let conf_state = members_after(&entry, state.conf_state().clone());
+        Payload::ConfChange { context: entry.data, conf_state }
+    } else if entry.data.is_empty() {
+        Payload::Empty
+    } else {
+        Payload::Command(entry.data)
+    };
+    Committed { index: entry.index, term: entry.term, payload }
+}
+
+/// The membership after an entry. A replay runs without Raft, which would normally compute
+/// it.
+fn members_after(entry: &LoggedEntry, mut members: ConfState) -> ConfState {
+    let request = decode_entry(entry.data.clone()).and_then(|(_, request)| decode_request(request));
+    let Ok(Command::ChangeMembership(change)) = request.map(|request| request.command) else {
+        return members;
+    };
+
+    members.voters.retain(|id| *id != change.node);
+    members.learners.retain(|id| *id != change.node);
+    match change.kind() {
+        change_membership::Kind::AddLearner => members.learners.push(change.node),
+        change_membership::Kind::Promote => members.voters.push(change.node),
+        change_membership::Kind::Remove => {}
+    }
+    members
+}
+
+/// Chooses the part for a line. Call it before the command, which may drop its subject.
+pub fn classify(tx: &Transaction<'_>, audit: Audit) -> Result<Audit, StateError> {
+    Ok(match &audit.subject {
+        Some(scope) if disposal::is_disposable(tx, scope)? => {
+            Audit { part: AuditPart::Clones, ..audit }
+        }
+        _ => audit,
+    })
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Outcome {
+    /// Index at which the command was executed, which is the version of its writes. Lower than the
+    /// entry's index if the entry retries a command of a session.
+    pub index: Index,
+    /// The result of the command, which is the same on every replica.
+    pub reply: Result<EncodedResponse, Failure>,
+    /// Whether `pins()` may have changed.
+    pub pins_changed: bool,
+    /// Whether `nodes()` may have changed.
+    pub nodes_changed: bool,
+    /// Whether a content digest is due. Every replica then keeps a view at this index, so that the
+    /// replicas can be compared.
+    pub digest_due: bool,
+    /// Whether the jobs of the leader have new work.
+    pub starts_work: bool,
+    /// The garbage that the entry has deleted.
+    pub purged: Purged,
+}

@@ -1,0 +1,68 @@
+//! Reads that limit how far a copy may be behind the cluster that it follows.
+
+use ratoon_model::kv::View;
+use ratoon_model::types::{Code, CollectionName, Failure, Revision, ShownDuration};
+
+use crate::error::{RequestError, StateError};
+use crate::stored::Upstream;
+use crate::tables::{APPLIED, UPSTREAMS};
+
+/// Fails unless a collection is as fresh as a read requires. `Revision::Within` limits the age of the
+/// content, and `Revision::SourceIndex` names an index of the source that it must have reached.
+pub fn require_fresh(
+    view: &dyn View,
+    name: &CollectionName,
+    revision: &Revision,
+) -> Result<(), RequestError> {
+    let upstream = governing_upstream(view, name)?;
+    let is_writable = !upstream.is_some_and(|upstream| upstream.is_read_only);
+    if is_writable && matches!(revision, Revision::Within(_)) {
+        // A collection that accepts writes always has the newest content.
+        return Ok(());
+    }
+
+    let Some(Upstream { content: Some(content), source_has_ended, .. }) = upstream else {
+        if is_writable {
+            let message = format!("{name} is not a mirror");
+            return Err(Failure::new(Code::ReplicationNotFound, message).into());
+        }
+        return behind(format!("{name} has no content of the cluster that accepts the writes"));
+    };
+
+    let now_ms = APPLIED.read(view)?.time.assumed_ms;
+    let age_ms = now_ms.saturating_sub(content.at_ms).saturating_add(content.age_ms);
+    let reached = content.source_index;
+    match *revision {
+        Revision::SourceIndex(index) if reached < index => {
+            behind(format!("{name} has reached index {reached} of its source, not {index}"))
+        }
+        // Another cluster may accept the writes now, so the age of the content is unknown.
+        Revision::Within(_) if source_has_ended => {
+            behind(format!("{name} follows a source that is fenced"))
+        }
+        Revision::Within(age_ms_max) if age_ms >= age_ms_max => behind(format!(
+            "{name} may be too far behind its source: over {}",
+            ShownDuration(age_ms)
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// A collection and its namespace can both have an upstream. A read-only one has priority, because it
+/// supplies the content. If both are of the same kind, the collection's own has priority.
+fn governing_upstream(
+    view: &dyn View,
+    name: &CollectionName,
+) -> Result<Option<Upstream>, StateError> {
+    let of_namespace = UPSTREAMS.get(view, &(&name.namespace).into())?;
+    let of_collection = UPSTREAMS.get(view, &name.into())?;
+    let is_read_only = |upstream: Option<Upstream>| upstream.is_some_and(|it| it.is_read_only);
+    if is_read_only(of_namespace) && !is_read_only(of_collection) {
+        return Ok(of_namespace);
+    }
+    Ok(of_collection.or(of_namespace))
+}
+
+fn behind(message: String) -> Result<(), RequestError> {
+    Err(Failure::new(Code::MirrorBehind, message).into())
+}

@@ -1,0 +1,261 @@
+//! Reads single keys: the nearest layer with a version of the key determines the result.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ratoon_model::kv::{Cursor, View};
+use ratoon_model::limits::RANGE_CACHE_BYTES_MAX;
+use ratoon_model::types::{CommitTime, Index, LayerId, Record, RunningTime};
+
+use super::merge_iterator::VisibleRecord;
+use super::range_deletions::RangeDeletionMap;
+use super::read_view::ReadView;
+use crate::error::StateError;
+use crate::key::{split_version, version_row, versions_of};
+use crate::stored::{LayerRef, Record as Row, decode_stamped};
+use crate::visibility::{Publications, Published};
+
+/// The value of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Found<T> {
+    /// The version under which the row is stored. Clients see `published.index`.
+    pub version: Index,
+    pub published: Published,
+    /// The expiry, as the read view sees it.
+    pub expires: Option<RunningTime>,
+    pub is_expired: bool,
+    /// Position of the layer in the read view; 0: the collection's own.
+    pub depth: usize,
+    /// What `take` returned.
+    pub taken: T,
+}
+
+impl<T> Found<T> {
+    pub fn map<U>(&self, take: impl FnOnce(&T) -> U) -> Found<U> {
+        let Found { version, published, expires, is_expired, depth, .. } = *self;
+        Found { version, published, expires, is_expired, depth, taken: take(&self.taken) }
+    }
+}
+
+/// A record without its key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Value {
+    /// The version under which the row is stored. Clients see `published.index`.
+    pub version: Index,
+    pub published: Published,
+    pub expires: Option<RunningTime>,
+    pub content_type: String,
+    pub bytes: Bytes,
+}
+
+impl Value {
+    pub fn size(&self) -> usize {
+        self.bytes.len() + self.content_type.len()
+    }
+
+    pub fn into_record(self, key: Bytes, now: CommitTime) -> Record {
+        let Value { published, expires, content_type, bytes: value, .. } = self;
+        let expires_unix_ms = expires.map(|deadline| deadline.unix_at(now));
+        Record { key, value, version: published.index, content_type, expires_unix_ms }
+    }
+}
+
+impl From<&VisibleRecord<'_>> for Value {
+    fn from(record: &VisibleRecord<'_>) -> Value {
+        let VisibleRecord { version, published, expires, content_type, value, .. } = *record;
+        let content_type = content_type.to_owned();
+        let bytes = Bytes::copy_from_slice(value);
+        Value { version, published, expires, content_type, bytes }
+    }
+}
+
+/// Looks up any number of keys in one view.
+pub struct Lookup<'a> {
+    view: &'a dyn View,
+    /// A pool of cursors, which the layers use round-robin, from the lowest layer up.
+    cursors: Vec<VersionCursor<'a>>,
+    deletions: BTreeMap<LayerId, RangeDeletionMap>,
+    pub publications: Publications<'a>,
+    /// The layers whose range deletions are never evicted.
+    pinned: Vec<LayerId>,
+    /// The cost of the maps in `deletions`.
+    cached_bytes: u64,
+    /// The cost of all range deletions that were loaded.
+    pub range_bytes: u64,
+}
+
+/// A cursor that avoids the seek if it is asked for an earlier version of the same key.
+struct VersionCursor<'a> {
+    records: Box<dyn Cursor + 'a>,
+    /// The row key that was sought last. The cursor is at the first row from this key on.
+    target: Vec<u8>,
+}
+
+impl VersionCursor<'_> {
+    /// The newest version of a key that a reader of the layer sees, and its row.
+    fn find(&mut self, layer: &LayerRef, key: &[u8]) -> Result<Option<(Index, &[u8])>, StateError> {
+        let versions = versions_of(layer.layer, key);
+        let target = version_row(&versions, layer.max_version);
+        let is_near = self.target.starts_with(&versions) && self.target <= target;
+        let is_too_new = |records: &dyn Cursor| {
+            records.entry().is_some_and(|(row, _)| row.starts_with(&versions) && *row < *target)
+        };
+        if is_near && is_too_new(&*self.records) {
+            self.records.next();
+        }
+        if !is_near || is_too_new(&*self.records) {
+            self.records.seek(&target);
+        }
+        self.target = target;
+        if let (Some(hidden), Some((row, _))) = (layer.hidden, self.records.entry())
+            && *row == version_row(&versions, hidden)
+        {
+            self.records.next();
+            self.target = version_row(&versions, hidden - 1);
+        }
+        match self.records.entry().filter(|(row, _)| row.starts_with(&versions)) {
+            Some((row, value)) => Ok(Some((split_version(row)?.1, value))),
+            None => Ok(self.records.status().map(|()| None)?),
+        }
+    }
+}
+
+impl<'a> Lookup<'a> {
+    pub fn new(view: &'a dyn View) -> Self {
+        Self::with_cursors(view, 1, Vec::new())
+    }
+
+    /// Creates a lookup for keys that are each looked up in all these read views, the newest view
+    /// first. It has a cursor for each layer of the deepest view, which saves seeks.
+    pub fn across<'r>(view: &'a dyn View, read_views: impl Iterator<Item = &'r ReadView>) -> Self {
+        let mut depth = 1;
+        let mut layers = Vec::new();
+        for read_view in read_views {
+            depth = depth.max(read_view.layers.len());
+            layers.extend(read_view.layers.iter().map(|layer| layer.layer));
+        }
+        Self::with_cursors(view, depth, layers)
+    }
+
+    fn with_cursors(view: &'a dyn View, count: usize, pinned: Vec<LayerId>) -> Self {
+        let cursor = |_| VersionCursor { records: view.version_cursor(), target: Vec::new() };
+        let cursors = (0..count).map(cursor).collect();
+        Lookup {
+            view,
+            cursors,
+            deletions: BTreeMap::new(),
+            publications: Publications::new(view),
+            pinned,
+            cached_bytes: 0,
+            range_bytes: 0,
+        }
+    }
+
+    /// Finds the value of `key`; `take` extracts what the caller needs from its content type and
+    /// bytes. Expired values are returned, too: they hide older ones and those in layers below.
+    pub fn find<T>(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+        take: impl Fn(&str, &[u8]) -> T,
+    ) -> Result<Option<Found<T>>, StateError> {
+        self.search(read_view, key, take, |lookup, layer| lookup.deleted_at(read_view, layer, key))
+    }
+
+    /// Like `find`, for a caller that knows the newest range deletion over the key in each layer.
+    pub fn find_covered<T>(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+        deleted_at: impl Fn(LayerId) -> Option<Index>,
+        take: impl Fn(&str, &[u8]) -> T,
+    ) -> Result<Option<Found<T>>, StateError> {
+        self.search(read_view, key, take, |_, layer| Ok(deleted_at(layer.layer)))
+    }
+
+    fn search<T>(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+        take: impl Fn(&str, &[u8]) -> T,
+        deleted_at: impl Fn(&mut Self, &LayerRef) -> Result<Option<Index>, StateError>,
+    ) -> Result<Option<Found<T>>, StateError> {
+        for (depth, layer) in read_view.layers.iter().enumerate() {
+            let deleted_at = if layer.ranges { deleted_at(self, layer)? } else { None };
+            let cursor = (read_view.layers.len() - 1 - depth) % self.cursors.len();
+            let Some((version, value)) = self.cursors[cursor].find(layer, key)? else {
+                match deleted_at {
+                    Some(_) => return Ok(None),
+                    None => continue,
+                }
+            };
+
+            if deleted_at.is_some_and(|index| index > version) {
+                return Ok(None);
+            }
+            let (Row::Value { expires, content_type, value }, stamp) = decode_stamped(value)?
+            else {
+                return Ok(None);
+            };
+
+            let nearer = read_view.layers[..depth].iter().map(|nearer| nearer.layer);
+            let published = self.publications.of_row(nearer, layer.layer, version, stamp)?;
+            let expires = layer.shifted(expires);
+            let is_expired = expires.is_some_and(|deadline| deadline.has_passed(read_view.time));
+            let taken = take(content_type, value);
+            return Ok(Some(Found { version, published, expires, is_expired, depth, taken }));
+        }
+        Ok(None)
+    }
+
+    /// The value of a key, unless it has expired.
+    pub fn value(&mut self, read_view: &ReadView, key: &[u8]) -> Result<Option<Value>, StateError> {
+        let take = |kind: &str, value: &[u8]| (kind.to_owned(), Bytes::copy_from_slice(value));
+        let found = self.find(read_view, key, take)?.filter(|found| !found.is_expired);
+        Ok(found.map(
+            |Found { version, published, expires, taken: (content_type, bytes), .. }| Value {
+                version,
+                published,
+                expires,
+                content_type,
+                bytes,
+            },
+        ))
+    }
+
+    /// The newest version of a key in the first layer, which may be a tombstone, and its size.
+    pub fn own_version(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+    ) -> Result<Option<(Index, u64)>, StateError> {
+        let found = self.cursors[0].find(&read_view.layers[0], key)?;
+        Ok(found.map(|(version, value)| (version, value.len() as u64)))
+    }
+
+    fn deleted_at(
+        &mut self,
+        read_view: &ReadView,
+        layer: &LayerRef,
+        key: &[u8],
+    ) -> Result<Option<Index>, StateError> {
+        if !self.deletions.contains_key(&layer.layer) {
+            if self.cached_bytes > RANGE_CACHE_BYTES_MAX {
+                self.evict_all_but(read_view);
+            }
+            let map = RangeDeletionMap::of(self.view, layer)?;
+            self.cached_bytes += map.cost_bytes;
+            self.range_bytes += map.cost_bytes;
+            self.deletions.insert(layer.layer, map);
+        }
+        Ok(self.deletions[&layer.layer].over(key, layer.max_version))
+    }
+
+    /// Evicts cached range deletions. The range deletions of the layers in use stay whatever their
+    /// size, because the next key would load them again.
+    fn evict_all_but(&mut self, read_view: &ReadView) {
+        let is_read = |id: &LayerId| read_view.layers.iter().any(|layer| layer.layer == *id);
+        self.deletions.retain(|id, _| is_read(id) || self.pinned.contains(id));
+        self.cached_bytes = self.deletions.values().map(|map| map.cost_bytes).sum();
+    }
+}
