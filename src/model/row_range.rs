@@ -18,12 +18,6 @@ pub fn go_on_if(condition: bool) -> ControlFlow<()> {
 }
 
 impl RowSum {
-    /// The hash as a number. The hashes of rows are added, so the total for a state does not depend on
-    /// how the state was divided into ranges.
-    pub fn number(&self) -> u128 {
-        self.hash[..].try_into().map_or(0, u128::from_le_bytes)
-    }
-
     /// Whether the read has reached the end of its range.
     pub fn is_whole(&self) -> bool {
         !self.is_unreadable && self.rest.is_empty()
@@ -70,6 +64,11 @@ impl RowRange {
         while let Some((key, value)) = cursor.entry().filter(|(key, _)| self.ends_after(key)) {
             if on_row(key, value).is_break() {
                 return Ok(false);
+            }
+            // If no further key fits into the range, the cursor must not move on: corruption in the
+            // next row would count against this range.
+            if self.end.strip_suffix(&[0]) == Some(key) {
+                return Ok(true);
             }
             cursor.next();
         }

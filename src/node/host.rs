@@ -8,16 +8,16 @@ use futures::future::BoxFuture;
 use prost::Message;
 use ratoon_api::objects::Objects;
 use ratoon_core::SERVICES;
-use ratoon_core::features::integrity::{CallKind, ScrubAnswer, ScrubCall};
+use ratoon_core::features::integrity::{ScrubAnswer, ScrubCall};
 use ratoon_core::host::{
     Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Service,
 };
 use ratoon_core::replica::LiveState;
-use ratoon_core::replica::calls::{decode_response, encode_scrub, scrub_answer};
+use ratoon_core::replica::calls::{encode_scrub, scrub_answer};
 use ratoon_core::replica::timing::scrub_call_ms_max;
 use ratoon_model::codec::bulk::BulkFile;
 use ratoon_model::limits::BULK_CONTENT_BYTES_MAX;
-use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall, RowsRequest};
+use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     BackupTraffic, Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
@@ -154,12 +154,6 @@ impl Host for Handle {
     }
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
-        if let Some(CallKind::Rows(range)) = call.kind {
-            let request =
-                RowsRequest { index: call.index, is_stale: call.is_stale, range: Some(range) };
-            let rows = self.shared.bulk.read_rows(node, request).await?;
-            return scrub_answer(decode_response(node, rows)?);
-        }
         let limit = Duration::from_millis(scrub_call_ms_max(&call));
         scrub_answer(calls::call(&self.shared, node, encode_scrub(call), limit).await?)
     }

@@ -5,14 +5,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use prost::Message;
 use ratoon_api::objects::{Listing, Objects, PutMode};
-use ratoon_core::features::integrity::{CallKind, ScrubCall};
 use ratoon_core::ranges;
 use ratoon_core::replica::admit_pack;
-use ratoon_core::replica::calls::encode_response;
 use ratoon_model::codec::bulk::BulkFile;
 use ratoon_model::limits::BULK_CONTENT_BYTES_MAX;
 use ratoon_model::pack::{Pack, PackId};
-use ratoon_model::proto::internal::v1::{RangeCall, RowsRequest, peer_response};
+use ratoon_model::proto::internal::v1::RangeCall;
 use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_storage::objects::PackDirectory;
 
@@ -111,12 +109,5 @@ impl Holder for Handle {
             .map_err(|error| Failure::new(Code::InvalidArgument, error.to_string()))?;
         let live = self.shared.live.clone();
         spawn(async move { Ok(ranges::answer(&*live, &call)?.encode_to_vec().into()) }).await
-    }
-
-    async fn read_rows(&self, request: RowsRequest) -> Bytes {
-        let RowsRequest { index, is_stale, range } = request;
-        let call = ScrubCall { index, is_stale, kind: range.map(CallKind::Rows) };
-        let answer = self.clone().answer_scrub(call).await;
-        encode_response(answer.map(|answer| Some(peer_response::Body::Scrub(answer))))
     }
 }

@@ -19,8 +19,11 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
+use ratoon_jobs::ranges::difference::{self, Difference, OwnRow};
 use ratoon_model::kv::View;
-use ratoon_model::proto::internal::v1::{OpenedView, RowRange, RowRanges, RowSum};
+use ratoon_model::proto::internal::v1::{
+    OpenedView, RangeCall, RowRange, RowRanges, RowSum, SourceView, StoredRow,
+};
 use ratoon_model::types::{Code, Command, Failure, Index, NodeId};
 use ratoon_replica::health::{Findings, VIEW_IDLE_MS};
 
@@ -196,17 +199,9 @@ impl<'a> Copies<'a> {
         let is_stale = self.stale_views.contains(&node);
         let call = ScrubCall { index: self.index, is_stale, kind: Some(kind) };
         let result = ask(self.host, node, &call, self.patience_ms).await;
+        let answer = self.unless_lost(node, result)?;
+
         let mut tally = self.tally();
-        let answer = match result {
-            Ok(answer) => answer,
-            Err(failure) => {
-                if failure.code == Code::Corrupt {
-                    tally.corrupt.insert(node);
-                }
-                tally.lost.insert(node, failure);
-                return None;
-            }
-        };
         if answer.is_corrupt {
             tally.corrupt.insert(node);
         }
@@ -218,6 +213,50 @@ impl<'a> Copies<'a> {
             tally.wire_bytes += (call.encoded_len() + answer.encoded_len()) as u64;
         }
         Some(answer)
+    }
+
+    /// Turns `own`, this node's rows of a range, into the rows of `source`, and transfers only their
+    /// difference. The result is sorted, and unverified. Returns `None` if the source is lost.
+    pub async fn fetch(
+        &self,
+        source: NodeId,
+        range: &RowRange,
+        own: &[StoredRow],
+    ) -> Option<Vec<StoredRow>> {
+        let stale_name = if self.stale_views.contains(&source) { self.index } else { 0 };
+        let view = Some(SourceView { index: self.index, stale_name });
+        let call = |kind| async move {
+            let call = RangeCall { view, kind: Some(kind), is_voted: true };
+            let answer = self.host.read_ranges(source, &call, &|_| {}).await?;
+            self.tally().wire_bytes += (call.encoded_len() + answer.encoded_len()) as u64;
+            Ok(answer)
+        };
+
+        let hashed =
+            |row: &StoredRow| OwnRow::new(self.index, range.column_family(), &row.key, &row.value);
+        let compared: Vec<_> = own.iter().map(hashed).collect();
+        let result =
+            self.host.retry(self.patience_ms, || difference::fetch(range, &compared, call)).await;
+        let Difference { lacking, surplus } = self.unless_lost(source, result)?;
+
+        let mut rows: BTreeMap<_, _> = own.iter().map(|row| (&row.key[..], row)).collect();
+        for row in surplus {
+            rows.remove(&row.key[..]);
+        }
+        rows.extend(lacking.iter().map(|row| (&row.key[..], row)));
+        Some(rows.into_values().cloned().collect())
+    }
+
+    /// Notes that a node is lost, if its call has failed.
+    fn unless_lost<T>(&self, node: NodeId, result: Result<T, Failure>) -> Option<T> {
+        let note = |failure: Failure| {
+            let mut tally = self.tally();
+            if failure.code == Code::Corrupt {
+                tally.corrupt.insert(node);
+            }
+            tally.lost.insert(node, failure);
+        };
+        result.map_err(note).ok()
     }
 
     /// For each range, the sums of all nodes that respond.

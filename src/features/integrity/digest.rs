@@ -15,8 +15,8 @@
 
 use std::collections::BTreeSet;
 
+use ratoon_model::hasher::Hasher;
 use ratoon_model::kv::{Family, View};
-use ratoon_model::limits::KIB;
 use ratoon_model::types::{Digest, Index, LayerId};
 use ratoon_store::error::StateError;
 use ratoon_store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
@@ -29,8 +29,6 @@ use ratoon_store::{catalog, sessions};
 /// The domain separator. It is hashed before the content, so that digests of different algorithms
 /// differ. Change it together with the algorithm.
 const DOMAIN: &[u8] = b"ratoon content digest 4";
-/// Small pieces are buffered up to this size, because BLAKE3 is several times faster on long input.
-const BUFFER_BYTES: usize = 64 * KIB;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ContentDigest {
@@ -45,7 +43,7 @@ pub struct ContentDigest {
 /// An unfinished content digest.
 pub struct DigestRun {
     applied: Applied,
-    hasher: BufferedHasher,
+    hasher: Hasher,
     position: Position,
     /// The layers that clones read, and that are not hashed yet.
     layers: BTreeSet<LayerId>,
@@ -88,7 +86,7 @@ pub fn content_digest(view: &dyn View) -> Result<ContentDigest, StateError> {
 impl DigestRun {
     /// Begins a digest of `view`. Every step must then get the same view.
     pub fn new(view: &dyn View) -> Result<DigestRun, StateError> {
-        let mut hasher = BufferedHasher::default();
+        let mut hasher = Hasher::default();
         hasher.frame(DOMAIN);
         Ok(DigestRun {
             applied: APPLIED.read(view)?,
@@ -241,39 +239,5 @@ impl DigestRun {
             records: self.records,
             bytes: self.bytes,
         }
-    }
-}
-
-#[derive(Default)]
-struct BufferedHasher {
-    hasher: blake3::Hasher,
-    buffer: Vec<u8>,
-}
-
-impl BufferedHasher {
-    /// Hashes the piece with a length prefix, so that different lists of pieces have different
-    /// digests.
-    fn frame(&mut self, piece: &[u8]) {
-        self.add(&(piece.len() as u64).to_le_bytes());
-        self.add(piece);
-    }
-
-    fn add(&mut self, piece: &[u8]) {
-        if self.buffer.len() + piece.len() > BUFFER_BYTES {
-            self.hasher.update(&self.buffer);
-            self.buffer.clear();
-        }
-        match piece.len() {
-            0..BUFFER_BYTES => self.buffer.extend_from_slice(piece),
-            _ => {
-                self.hasher.update(piece);
-            }
-        }
-    }
-
-    fn finish(&mut self) -> Digest {
-        self.hasher.update(&self.buffer);
-        self.buffer.clear();
-        Digest(*self.hasher.finalize().as_bytes())
     }
 }

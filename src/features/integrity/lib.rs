@@ -7,7 +7,7 @@
 //! | notice that a file of the running node is gone | `own_files.rs` |
 //! | read and compare all stored rows | `scrub.rs` |
 //! | decide which rows are right | `copies.rs`, `reconcile.rs` |
-//! | stage a new state | `repair.rs`, `staged.rs` |
+//! | stage a new state | `repair.rs` |
 //! | switch to it | `raft/repaired.rs` |
 //! | start with a corrupt state | `boot.rs` |
 //! | serve the calls of other nodes | `serve.rs`, `ranges.rs` |

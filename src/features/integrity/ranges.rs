@@ -1,20 +1,14 @@
-//! Reads, hashes and splits ranges of the rows in a node's database, so that nodes can compare
-//! their data, and narrow a difference down to single rows. It never writes.
+//! Walks and splits ranges of the rows in a node's database, so that nodes can narrow a difference
+//! down to single rows. `ratoon_jobs::ranges::rows` reads and hashes them.
 //!
-//! - A *range* (`RowRange`) is the keys of one column family from `start` to before `end`. An empty
-//!   `end` is the end of the family.
-//! - A *sum* (`RowSum`) is the hash, number and size of the rows that one read has seen. If the read
-//!   stopped early, `rest` is the key after its last row. Otherwise `rest` is empty.
-//! - A *cut* is a key at which a range is divided into *parts*.
-//!
-//! Values are hashed as `compared` returns them: without what may differ between healthy nodes.
+//! A range (`RowRange`) is the keys of one column family from `start` to before `end`. An empty `end`
+//! is the end of the family. A *cut* is a key at which a range is divided into *parts*.
 
 use bytes::Bytes;
-use ratoon_model::kv::{KvError, StoreFault, View};
+use ratoon_jobs::ranges::rows::{read, sum_of};
+use ratoon_model::kv::{KvError, View};
 use ratoon_model::proto::internal::v1::{RowRange, RowSum, StoredRow};
 use ratoon_model::row_range::after;
-use ratoon_store::sessions::compared;
-use twox_hash::{XxHash3_64, XxHash3_128};
 
 /// A range that differs is split into about this many parts.
 pub(super) const PARTS: u64 = 8;
@@ -24,14 +18,6 @@ const CUTS_MAX: usize = 2 * PARTS as usize;
 pub(super) struct Sweep {
     /// The unread rows of the current column family; `None` after the last family.
     unread: Option<RowRange>,
-}
-
-/// Why a read of a range has stopped.
-#[derive(Clone, Copy, PartialEq)]
-enum Stop {
-    EndOfRange,
-    SizeLimit,
-    Corruption,
 }
 
 impl Sweep {
@@ -47,81 +33,10 @@ impl Sweep {
         bytes_max: u64,
     ) -> Result<Option<(RowRange, RowSum)>, KvError> {
         let Some(range) = self.unread.take() else { return Ok(None) };
-        let sum = sum_of(&range, view, bytes_max)?;
+        let sum = sum_of(view, &range, bytes_max)?;
         self.unread = range.rest_after(sum.rest.clone()).or(range.next_family());
         Ok(Some((range, sum)))
     }
-}
-
-fn row_hash(key: &[u8], value: &[u8]) -> u128 {
-    XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot(key), value)
-}
-
-/// The hash that the sum of `range` has if the range contains exactly these rows.
-pub(super) fn hash_of(range: &RowRange, rows: &[StoredRow]) -> u128 {
-    let hash = |StoredRow { key, value }: &StoredRow| {
-        row_hash(key, &compared(range.column_family(), key, value))
-    };
-    rows.iter().map(hash).fold(0, u128::wrapping_add)
-}
-
-/// Passes each row to `on_row`, until the rows exceed `bytes_max`, and returns their sum. A
-/// corrupt block is not an error: it ends the read, and the sum reports it.
-fn visit(
-    range: &RowRange,
-    view: &dyn View,
-    bytes_max: u64,
-    mut on_row: impl FnMut(&[u8], &[u8]),
-) -> Result<RowSum, KvError> {
-    let family = range.column_family();
-    let mut rows = 0;
-    let mut bytes = 0;
-    let mut hash = 0_u128;
-    let mut after_last_row = Vec::new();
-
-    let mut cursor = view.cursor(family);
-    cursor.seek(&range.start);
-    let stop = loop {
-        let row_in_range = cursor.entry().filter(|(key, _)| range.ends_after(key));
-        let Some((key, value)) = row_in_range else {
-            match cursor.status() {
-                Ok(()) => break Stop::EndOfRange,
-                Err(error) if error.fault == StoreFault::Corrupt => break Stop::Corruption,
-                Err(error) => return Err(error),
-            }
-        };
-        on_row(key, value);
-
-        let value = compared(family, key, value);
-        hash = hash.wrapping_add(row_hash(key, &value));
-        rows += 1;
-        bytes += (key.len() + value.len()) as u64;
-
-        // This is `after(key)`, without an allocation for each row.
-        key.clone_into(&mut after_last_row);
-        after_last_row.push(0);
-        // No further key fits into the range. The cursor must not move on, because corruption
-        // in the next row would then count against this range.
-        if after_last_row == range.end {
-            break Stop::EndOfRange;
-        }
-        if bytes > bytes_max {
-            break Stop::SizeLimit;
-        }
-        cursor.next();
-    };
-
-    let rest = match stop {
-        Stop::EndOfRange => Bytes::new(),
-        Stop::Corruption if rows == 0 => Bytes::new(),
-        Stop::Corruption | Stop::SizeLimit => after_last_row.into(),
-    };
-    let hash = hash.to_le_bytes().to_vec().into();
-    Ok(RowSum { hash, rows, bytes, rest, is_unreadable: stop == Stop::Corruption })
-}
-
-pub(super) fn sum_of(range: &RowRange, view: &dyn View, bytes_max: u64) -> Result<RowSum, KvError> {
-    visit(range, view, bytes_max, |_, _| {})
 }
 
 pub(super) fn rows_of(
@@ -130,7 +45,7 @@ pub(super) fn rows_of(
     bytes_max: u64,
 ) -> Result<(RowSum, Vec<StoredRow>), KvError> {
     let mut rows = Vec::new();
-    let sum = visit(range, view, bytes_max, |key, value| {
+    let sum = read(view, range, bytes_max, |key, value| {
         rows.push(StoredRow { key: key.to_vec().into(), value: value.to_vec().into() });
     })?;
     Ok((sum, rows))
@@ -146,7 +61,7 @@ pub(super) fn cuts_of(
     let mut cuts = Vec::new();
     let mut last_key = Vec::new();
     let mut bytes_in_part = 0;
-    visit(range, view, bytes_max, |key, value| {
+    read(view, range, bytes_max, |key, value| {
         let row_bytes = (key.len() + value.len()) as u64;
         let is_part_full = bytes_in_part > 0 && bytes_in_part + row_bytes > part_bytes;
         if is_part_full && cuts.len() < CUTS_MAX {

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | no verdict | splits it, if the sums differ | splits it |
 //! | a verdict that this node shares | is done | keeps its own rows |
-//! | another verdict | is done | fetches it if it is small, or else splits it |
+//! | another verdict | is done | fetches the difference, like a pull of key ranges |
 //!
 //! The parts of a split range are treated in the same way, down to single rows. So every node may
 //! be corrupt, as long as they are corrupt at different rows.
@@ -20,23 +20,23 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use ratoon_jobs::ranges::rows::{COMPARED_ROWS_MAX, sum_of_rows};
 use ratoon_model::proto::internal::v1::{RowRange, RowSum, SplitRange, StoredRow};
 use ratoon_model::types::{Code, Failure, NodeId};
 
 use super::copies::{Copies, Sums};
-use super::ranges::{PARTS, hash_of, rows_of};
+use super::ranges::{PARTS, rows_of};
 use super::state::describe;
 use super::{CallKind, listed};
 
 /// The number of ranges that are examined concurrently.
 const CALLS_MAX: usize = 8;
-/// If this node has some rows of a part, one call fetches at most `range_bytes` divided by this.
-const MIXED_DIVISOR: u64 = 1_024;
-/// Like `MIXED_DIVISOR`, for a part of which this node has no row. No byte is fetched needlessly
-/// then, so a call may fetch more.
-const LACKING_DIVISOR: u64 = 16;
+/// A range that this node cannot read is split down to `range_bytes` divided by this, so that the
+/// node keeps the rows behind the corruption.
+const UNREADABLE_DIVISOR: u64 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
@@ -146,31 +146,28 @@ impl Copies<'_> {
     }
 
     /// Gets the rows that have the `right` sum. If this node's rows have that sum, it takes them.
-    /// Otherwise it turns to a node that has the sum: it fetches a small range from that node, and
-    /// asks it to split a large range.
+    /// Otherwise it turns to a node that has the sum.
     async fn obtain_rows(
         &self,
         range: &RowRange,
         sums: &Sums,
         right: &RowSum,
     ) -> Result<Outcome, Failure> {
-        let (own, rows) = self.own_rows(range)?;
+        let (own, mut rows) = self.own_rows(range, right)?;
         if own == *right {
             return Ok(Outcome::Rows(rows));
         }
-        // The wrong rows must not occupy memory during the calls.
-        drop(rows);
-        let divisor = if own.rows == 0 { LACKING_DIVISOR } else { MIXED_DIVISOR };
-        let fetch_bytes_max = self.host.options().scrub.range_bytes / divisor;
-        let is_small = right.rows == 1 || right.bytes <= fetch_bytes_max;
-        let sources: Vec<_> =
-            sums.iter().filter(|(_, sum)| *sum == right).map(|(node, _)| *node).collect();
-        for source in sources {
-            let outcome = if is_small {
-                self.fetch(range, source, right).await
+        rows.truncate(COMPARED_ROWS_MAX);
+
+        let small_bytes = self.host.options().scrub.range_bytes / UNREADABLE_DIVISOR;
+        let hides_rows = own.is_unreadable && right.rows > 1 && right.bytes > small_bytes;
+        let needs_split = hides_rows || right.rows > COMPARED_ROWS_MAX as u64;
+        let sources = sums.iter().filter(|(node, sum)| *sum == right && **node != self.host.id());
+        for (source, _) in sources {
+            let outcome = if needs_split {
+                self.split(range, &[*source], small_bytes.max(right.bytes / PARTS)).await
             } else {
-                let part_bytes = fetch_bytes_max.max(right.bytes / PARTS);
-                self.split(range, &[source], part_bytes).await
+                self.fetch_right(*source, range, &rows, right).await
             };
             if let Some(outcome) = outcome {
                 return Ok(outcome);
@@ -203,24 +200,45 @@ impl Copies<'_> {
     /// Reads the rows of this node. A corrupt block also hides the rows of other files, so after
     /// corruption it reads again from a *salvaged* copy of the database, which lacks the corrupt
     /// file.
-    fn own_rows(&self, range: &RowRange) -> Result<(RowSum, Vec<StoredRow>), Failure> {
+    fn own_rows(
+        &self,
+        range: &RowRange,
+        right: &RowSum,
+    ) -> Result<(RowSum, Vec<StoredRow>), Failure> {
         let bytes_max = self.host.options().scrub.range_bytes;
         // A node without a view has no rows to keep, and fetches all of them.
         let Ok(view) = self.own_view() else { return Ok(Default::default()) };
-        let (sum, rows) = rows_of(range, &*view, bytes_max)?;
-        if sum.is_unreadable
-            && let Some(salvaged) = self.host.disk().salvage()
-        {
-            return Ok(rows_of(range, &*salvaged, bytes_max)?);
+        let (sum, mut rows) = rows_of(range, &*view, bytes_max)?;
+        if !sum.is_unreadable {
+            return Ok((sum, rows));
+        }
+
+        if let Some(salvaged) = self.host.disk().salvage() {
+            let (salvaged_sum, salvaged_rows) = rows_of(range, &*salvaged, bytes_max)?;
+            if salvaged_sum == *right {
+                return Ok((salvaged_sum, salvaged_rows));
+            }
+            rows.extend(salvaged_rows.into_iter().filter(|row| row.key >= sum.rest));
         }
         Ok((sum, rows))
     }
 
-    /// Fetches the rows of a range from `source`. Returns `None` if the source is lost, or if its
-    /// rows do not have the right hash.
-    async fn fetch(&self, range: &RowRange, source: NodeId, right: &RowSum) -> Option<Outcome> {
-        let rows = self.ask_one(source, CallKind::Rows(range.clone())).await?.rows;
-        (hash_of(range, &rows) == right.number()).then_some(Outcome::Rows(rows))
+    /// Returns `None` if the source is lost, or if its rows do not have the right sum.
+    async fn fetch_right(
+        &self,
+        source: NodeId,
+        range: &RowRange,
+        own: &[StoredRow],
+        right: &RowSum,
+    ) -> Option<Outcome> {
+        // After a collision of two fingerprints, only all rows of the source give the right sum.
+        for own in [own, &[]] {
+            let rows = self.fetch(source, range, own).await?;
+            if sum_of_rows(range.column_family(), &rows) == *right {
+                return Some(Outcome::Rows(rows));
+            }
+        }
+        None
     }
 
     /// Asks `nodes` where to divide the range, and then asks all nodes for the sums of the parts.
@@ -271,7 +289,9 @@ impl Copies<'_> {
             None => "no answer".to_owned(),
             Some(sum) if !sum.is_whole() => "unreadable".to_owned(),
             Some(sum) if sum.rows == 0 => "readable, no row".to_owned(),
-            Some(sum) => format!("readable, hash {:08x}", sum.number() as u32),
+            Some(sum) => {
+                format!("readable, hash {}", HEXLOWER.encode(&sum.hash[..sum.hash.len().min(4)]))
+            }
         }
     }
 }

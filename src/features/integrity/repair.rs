@@ -26,9 +26,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ratoon_api::fault::{self, Point};
 use ratoon_jobs::host::{Job, JobStep};
+use ratoon_jobs::ranges::rows::{sum_of, sum_of_rows};
 use ratoon_jobs::ranges::staged::{clear, describe};
 use ratoon_model::kv::{Batch, Family};
-use ratoon_model::proto::internal::v1::{OpenedView, RowRange};
+use ratoon_model::proto::internal::v1::{OpenedView, RowRange, RowSum};
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StagedState;
 use ratoon_model::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
@@ -36,7 +37,7 @@ use ratoon_raft::Input;
 use slog::{error, info, warn};
 
 use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS, Sums};
-use super::ranges::{Sweep, hash_of, sum_of};
+use super::ranges::Sweep;
 use super::reconcile::Goal;
 use super::scrub::notify_outvoted;
 use super::{Cause, Host, own_view};
@@ -314,27 +315,29 @@ impl Running {
         let db = copies.host.disk().open_rebuild()?;
         let health = copies.host.live().health();
         health.update(|findings| findings.repair_failure.clear());
-        let mut written_hashes = Vec::new();
+
+        let mut written = Vec::new();
         for family in Family::ALL {
             let copied = self.copy_family(copies, family, &*db).await;
             // Flush even after a failure, so that the next attempt finds these rows.
             db.flush()?;
-            written_hashes.push(copied?);
+            written.extend(copied?);
         }
+
         self.obstacle = None;
-        self.verify(&*db, &written_hashes).await?;
+        self.verify(&*db, written).await?;
         Ok(db)
     }
 
-    /// Writes the right rows of one column family into `db`, and returns the sum of their hashes.
+    /// Writes the right rows of one column family into `db`, and returns the sum of each part.
     async fn copy_family(
         &mut self,
         copies: &Copies<'_>,
         family: Family,
         db: &dyn StagedState,
-    ) -> Result<u128, Failure> {
+    ) -> Result<Vec<(RowRange, RowSum)>, Failure> {
         let health = copies.host.live().health();
-        let mut hash = 0_u128;
+        let mut written = Vec::new();
         let mut uncopied = Some(RowRange::whole(family));
         while let Some(range) = uncopied {
             if health.lock().corruption.is_none() {
@@ -344,29 +347,29 @@ impl Running {
             uncopied = range.rest_after(part.end.clone());
             // If anything below fails, the next attempt begins by checking this part.
             self.obstacle = Some(part.clone());
-            let (part_hash, bytes) = stage_part(copies, db, part, sums).await?;
-            hash = hash.wrapping_add(part_hash);
-            health.lock().rebuilt_bytes += bytes;
+            let sum = stage_part(copies, db, &part, sums).await?;
+            health.lock().rebuilt_bytes += sum.bytes;
+            written.push((part, sum));
         }
-        Ok(hash)
+        Ok(written)
     }
 
-    /// Reads the new state back from its files. Each column family must have the hash that was written.
-    async fn verify(&self, db: &dyn StagedState, written_hashes: &[u128]) -> Result<(), Failure> {
+    /// Reads the new state back from its files. Each part must have the sum that was written.
+    async fn verify(
+        &self,
+        db: &dyn StagedState,
+        written: Vec<(RowRange, RowSum)>,
+    ) -> Result<(), Failure> {
         let view = db.view();
-        let mut sweep = Sweep::new();
-        let mut read_hashes = vec![0_u128; written_hashes.len()];
-        while let Some((range, sum)) = sweep.next(&*view, self.host.options().scrub.range_bytes)? {
-            let hash = &mut read_hashes[range.family as usize];
-            *hash = hash.wrapping_add(sum.number());
+        for (part, sum) in written {
+            if sum_of(&*view, &part, u64::MAX)? != sum {
+                return Err(Failure::new(
+                    Code::LocalFault,
+                    "the disk has corrupted the new state, too",
+                ));
+            }
             // Let other tasks run.
             self.host.sleep(0).await;
-        }
-        if read_hashes != written_hashes {
-            return Err(Failure::new(
-                Code::LocalFault,
-                "the disk has corrupted the new state, too",
-            ));
         }
         Ok(())
     }
@@ -394,28 +397,31 @@ impl Running {
     }
 }
 
-/// Gives a part of the staged state the right rows. Returns the sum of their hashes, and their size.
+/// Gives a part of the staged state the right rows, and returns their sum.
 async fn stage_part(
     copies: &Copies<'_>,
     db: &dyn StagedState,
-    part: RowRange,
+    part: &RowRange,
     sums: Sums,
-) -> Result<(u128, u64), Failure> {
+) -> Result<RowSum, Failure> {
     let host = copies.host;
-    let staged = sum_of(&part, &*db.view(), host.options().scrub.range_bytes)?;
+    let staged = sum_of(&*db.view(), part, host.options().scrub.range_bytes)?;
     if staged.rows > 0 && copies.quorum.verdict(&sums) == Some(&staged) {
-        return Ok((staged.number(), staged.bytes));
+        return Ok(staged);
     }
-    let rows = copies.reconcile(part.clone(), sums, Goal::Repair).await?;
+
+    let mut rows = copies.reconcile(part.clone(), sums, Goal::Repair).await?;
     notify_outvoted(copies).await;
-    let hash = hash_of(&part, &rows);
+    rows.sort_by(|one, other| one.key.cmp(&other.key));
+    let sum = sum_of_rows(part.column_family(), &rows);
+
     let mut batch = Batch::default();
     for row in rows {
         batch.put(part.column_family(), row.key.into(), row.value.into());
     }
     db.check_space(batch.bytes() as u64)?;
-    clear(host, db, &part, |deletions| db.write(deletions)).await?;
+    clear(host, db, part, |deletions| db.write(deletions)).await?;
     db.write(&batch)?;
     fault::point(Point::RepairRangeWritten);
-    Ok((hash, batch.bytes() as u64))
+    Ok(sum)
 }

@@ -1,11 +1,11 @@
-//! Serves the calls with which nodes compare and repair their data.
+//! Serves the calls with which nodes compare their data. A repair fetches rows like a pull of key
+//! ranges, through `ratoon_jobs::ranges::answer`.
 //!
 //! | call | this node |
 //! |---|---|
 //! | `Open` | confirms that it has a view for the later calls |
 //! | `Sums` | hashes ranges of rows |
 //! | `Split` | proposes keys that divide a range |
-//! | `Rows` | sends the rows of a range, for a repair |
 //! | `VerifyPack` | checks its copy of a *pack*, an object with the content of files |
 //! | `Outvoted` | learns that its rows differ from the majority's rows |
 //! | `Trust` | learns that an operator has declared one node's data right |
@@ -19,12 +19,13 @@
 use std::sync::Arc;
 
 use ratoon_files::Packs;
+use ratoon_jobs::ranges::rows::sum_of;
 use ratoon_model::kv::StoreFault;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Verdict;
 use ratoon_model::types::{Code, Failure, Index};
 
-use super::ranges::{cuts_of, rows_of, sum_of};
+use super::ranges::cuts_of;
 use super::state::opened;
 use super::{CallKind, Cause, Host, ScrubAnswer, ScrubCall, own_view};
 
@@ -49,21 +50,20 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
         }
         CallKind::Sums(wanted) => {
             let view = view()?;
-            let sums = wanted.ranges.iter().map(|range| sum_of(range, &*view, bytes_max));
+            let sums = wanted.ranges.iter().map(|range| sum_of(&*view, range, bytes_max));
             answer.sums = sums.collect::<Result<_, _>>()?;
         }
         CallKind::Split(split) => {
             let range = split.range.ok_or_else(malformed)?;
             answer.cuts = cuts_of(&range, &*view()?, split.part_bytes, bytes_max)?;
         }
-        CallKind::Rows(range) => answer.rows = rows_of(&range, &*view()?, bytes_max)?.1,
         CallKind::VerifyPack(id) => {
             let id = PackId::from_bytes(&id).ok_or_else(malformed)?;
             answer.is_pack_corrupt = !Packs::new(host.clone()).verify(id).await?;
         }
         CallKind::Outvoted(Verdict { range, sum, reason }) => {
             // Check the claim first: this node may have been repaired since the vote.
-            let own = sum_of(&range.ok_or_else(malformed)?, &*view()?, bytes_max)?;
+            let own = sum_of(&*view()?, &range.ok_or_else(malformed)?, bytes_max)?;
             if own.is_whole() && Some(own) != sum {
                 health.note_corruption(Cause::Outvoted, reason);
             }

@@ -1,19 +1,16 @@
 //! Makes one range of the staged state equal to the same range of the view, with the rows of one
 //! source.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use ratoon_model::kv::{Batch, Family, KvError};
-use ratoon_model::proto::internal::v1::range_call::Kind;
-use ratoon_model::proto::internal::v1::{
-    Bucket, Buckets, RangeSummary, RowRange, RowsCall, StoredRow,
-};
-use ratoon_model::row_range::go_on_if;
-use ratoon_model::types::{Code, Failure, NodeId};
+use ratoon_model::kv::{Batch, Family, KvError, StoreFault};
+use ratoon_model::proto::internal::v1::{RowRange, RowSum, StoredRow};
+use ratoon_model::types::{Failure, NodeId};
 
+use super::difference::{self, Difference, OwnRow};
 use super::plan::Work;
 use super::pull::Pull;
-use super::rows::{self, BUCKET_ROWS, COMPARED_ROWS_MAX, RowHashes, Summarizer, summarize};
+use super::rows::{self, COMPARED_ROWS_MAX};
 use crate::ranges::staged::{clear, delete};
 
 /// A receiver does not compare a range of which it has this many times more bytes than the source.
@@ -40,14 +37,6 @@ impl From<KvError> for Fault {
     }
 }
 
-struct OwnRow {
-    key: Vec<u8>,
-    hashes: RowHashes,
-}
-
-/// The rows of the receiver in the buckets that differ, by the number of the bucket.
-type Differing<'a> = BTreeMap<u32, Vec<&'a OwnRow>>;
-
 impl Pull<'_> {
     /// Makes the range of `work` equal to the view, with rows from `source`. It may be cancelled at
     /// any `await`.
@@ -66,25 +55,30 @@ impl Pull<'_> {
             self.staged.check_space(summary.bytes)?;
             self.fetch_difference(source, range, &own).await?;
         }
-        let is_right = summarize(&*self.staged.view(), range)? == *summary;
-        is_right.then_some(Filled::BySource).ok_or(Fault::Mismatch)
+
+        let filled = rows::sum_of(&*self.staged.view(), range, u64::MAX)?;
+        if filled.is_unreadable {
+            let attempted = "read a staged range back".to_owned();
+            let cause = "it is corrupt".to_owned();
+            return Err(KvError { attempted, cause, fault: StoreFault::Corrupt }.into());
+        }
+        (filled == *summary).then_some(Filled::BySource).ok_or(Fault::Mismatch)
     }
 
-    /// Reads the receiver's own rows of the range, with their summary. Returns `None` if there are
-    /// too many rows to compare.
-    fn read_own(&self, work: &Work) -> Result<Option<(RangeSummary, Vec<OwnRow>)>, KvError> {
+    /// Reads the receiver's own rows of the range, with their sum. Returns `None` if they cannot be
+    /// compared, usually because they are too many.
+    fn read_own(&self, work: &Work) -> Result<Option<(RowSum, Vec<OwnRow>)>, KvError> {
         let family = work.range.column_family();
         let bytes_max =
             COMPARED_FACTOR_MAX * work.summary.bytes.max(self.host.options().ranges.range_bytes);
-        let mut summarizer = Summarizer::default();
         let mut own = Vec::new();
-        let has_ended = work.range.scan(&*self.staged.view(), |key, value| {
-            summarizer.add(family, key, value);
-            let hashes = RowHashes::of(self.view.index, family, key, value);
-            own.push(OwnRow { key: key.to_vec(), hashes });
-            go_on_if(own.len() <= COMPARED_ROWS_MAX && summarizer.bytes <= bytes_max)
+        let sum = rows::read(&*self.staged.view(), &work.range, bytes_max, |key, value| {
+            if own.len() < COMPARED_ROWS_MAX {
+                own.push(OwnRow::new(self.view.index, family, key, value));
+            }
         })?;
-        Ok(has_ended.then(|| (summarizer.finish(), own)))
+        let has_all_rows = sum.is_whole() && sum.rows == own.len() as u64;
+        Ok(has_all_rows.then_some((sum, own)))
     }
 
     async fn fetch_difference(
@@ -93,53 +87,18 @@ impl Pull<'_> {
         range: &RowRange,
         own: &[OwnRow],
     ) -> Result<(), Fault> {
-        let buckets =
-            Buckets { range: Some(range.clone()), count: (own.len() / BUCKET_ROWS + 1) as u32 };
-        let differing = self.find_differing(source, &buckets, own).await?;
-        let wanted = differing.iter().map(|(number, rows)| Bucket {
-            number: *number,
-            fingerprints: rows.iter().map(|row| row.hashes.fingerprint).collect(),
-        });
-        let call = RowsCall { buckets: Some(buckets), wanted: wanted.collect() };
-        let answer = self.call(source, Kind::Rows(call)).await.map_err(Fault::Source)?;
-        let lacking = answer.rows.and_then(rows::unpack).ok_or_else(corrupt)?.rows;
+        let fetched = difference::fetch(range, own, |kind| self.call(source, kind)).await;
+        let Difference { lacking, surplus } = fetched.map_err(Fault::Source)?;
         // Without this check, a source could change ranges that are already verified.
         if lacking.iter().any(|row| row.key < range.start || !range.ends_after(&row.key)) {
             return Err(Fault::Mismatch);
         }
-        let asked: Vec<_> = differing.into_values().flatten().collect();
-        let surplus = answer.surplus.iter().map(|position| asked.get(*position as usize).copied());
-        let surplus = surplus.collect::<Option<Vec<_>>>().ok_or_else(corrupt)?;
-        let batch = changes(range.column_family(), own, &surplus, &lacking);
-        self.write(&batch)?;
+
+        self.write(&changes(range.column_family(), own, &surplus, &lacking))?;
         let fetched_bytes =
             lacking.iter().map(|row| (row.key.len() + row.value.len()) as u64).sum();
         self.progress.lock().note_fetched(source, fetched_bytes);
         Ok(())
-    }
-
-    async fn find_differing<'a>(
-        &self,
-        source: NodeId,
-        buckets: &Buckets,
-        own: &'a [OwnRow],
-    ) -> Result<Differing<'a>, Fault> {
-        // The digests differ, so if there is a single bucket, it differs too.
-        if buckets.count == 1 {
-            return Ok([(0, own.iter().collect())].into());
-        }
-        let sums =
-            self.call(source, Kind::Sums(buckets.clone())).await.map_err(Fault::Source)?.sums;
-        let mut own_sums = vec![0; buckets.count as usize];
-        own.iter().for_each(|row| row.hashes.add_to(&mut own_sums));
-        let differs =
-            |number: &u32| sums.get(*number as usize) != Some(&own_sums[*number as usize]);
-        let mut differing: Differing<'_> =
-            (0..buckets.count).filter(differs).map(|number| (number, Vec::new())).collect();
-        for row in own {
-            differing.entry(row.hashes.bucket(buckets.count)).and_modify(|rows| rows.push(row));
-        }
-        Ok(differing)
     }
 }
 
@@ -156,8 +115,4 @@ fn changes(family: Family, own: &[OwnRow], surplus: &[&OwnRow], lacking: &[Store
         batch.put(family, key.to_vec(), value.to_vec());
     }
     batch
-}
-
-fn corrupt() -> Fault {
-    Fault::Source(Failure::new(Code::Unavailable, "its answer has arrived corrupt"))
 }

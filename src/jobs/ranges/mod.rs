@@ -23,24 +23,24 @@
 //! | begin, resume and end a pull | `job.rs`, `views.rs` |
 //! | begin with a backup instead | `from_backup.rs` |
 //! | share the work among the sources | `pull.rs`, `plan.rs` |
-//! | bring one range up to date | `fill.rs`, `rows.rs` |
+//! | bring one range up to date | `fill.rs`, `difference.rs`, `rows.rs` |
 //! | serve the calls | `serve.rs` |
 //! | see how progress is reported | `progress.rs` |
 
+pub mod difference;
 mod fill;
 mod from_backup;
 mod job;
 mod plan;
 mod progress;
 mod pull;
-mod rows;
+pub mod rows;
 mod serve;
 pub mod staged;
 mod views;
 
 pub use from_backup::{BackupPull, Download};
 pub use job::RangePull;
-pub use rows::COMPARED_ROWS_MAX;
 pub use serve::answer;
 
 use ratoon_model::kv::{KvError, StoreFault};

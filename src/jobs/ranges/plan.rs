@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ratoon_api::backoff::Backoff;
 use ratoon_model::kv::Family;
 use ratoon_model::limits::PULL_STREAMS_DEFAULT;
-use ratoon_model::proto::internal::v1::{OutlinedRange, RangeSummary, RowRange};
+use ratoon_model::proto::internal::v1::{OutlinedRange, RowRange, RowSum};
 use ratoon_model::types::{Failure, NodeId, Retry};
 
 use super::fill::Filled;
@@ -51,7 +51,7 @@ pub struct Plan {
 pub struct Work {
     number: u64,
     pub range: RowRange,
-    pub summary: RangeSummary,
+    pub summary: RowSum,
     /// Whether two sources agree on the summary.
     pub is_confirmed: bool,
     /// Whether all rows must be fetched, because fetching only the difference has not led to the
@@ -249,8 +249,7 @@ mod tests {
         const NODE: NodeId = NodeId(1);
         let mut plan = Plan::new();
         plan.begin_attempt(&[NODE]);
-        let range =
-            |end| OutlinedRange { end: vec![end].into(), summary: Some(RangeSummary::default()) };
+        let range = |end| OutlinedRange { end: vec![end].into(), summary: Some(RowSum::default()) };
         assert!(plan.add_outline((1..=50).map(range).collect(), true));
         let mut now_ms = 0;
         rounds_ms.map(|round_ms| {

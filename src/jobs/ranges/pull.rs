@@ -138,7 +138,7 @@ impl Pull<'_> {
     }
 
     pub(super) async fn call(&self, source: NodeId, kind: Kind) -> Result<RangeAnswer, Failure> {
-        let call = RangeCall { view: Some(self.view), kind: Some(kind) };
+        let call = RangeCall { view: Some(self.view), kind: Some(kind), is_voted: false };
         let on_arrival =
             |bytes| self.progress.lock().note_arrival(self.host.elapsed_ms(), bytes as u64);
         let answer = self.host.read_ranges(source, &call, &on_arrival).await?;

@@ -30,7 +30,13 @@ const READ_BYTES_MAX: usize = BULK_CONTENT_BYTES_MAX / 4 * 3;
 /// the view, with `not_ready` if it may still get it, and with `corrupt` if its rows may be wrong.
 pub fn answer(live: &dyn LiveState, call: &RangeCall) -> Result<RangeAnswer, Failure> {
     let name = call.view.ok_or_else(malformed)?;
-    let view = view(live, name)?;
+    let (key, is_stale) = name.key();
+    let view = if call.is_voted {
+        live.health().lock().view(key, is_stale)?
+    } else {
+        undoubted_view(live, name)?
+    };
+
     let answer = match call.kind.as_ref().ok_or_else(malformed)? {
         Kind::Outline(call) => outline(&*view, call),
         Kind::Sums(buckets) => sums(&*view, name.index, buckets),
@@ -40,7 +46,7 @@ pub fn answer(live: &dyn LiveState, call: &RangeCall) -> Result<RangeAnswer, Fai
     answer
 }
 
-fn view(live: &dyn LiveState, name: SourceView) -> Result<Arc<dyn View>, Failure> {
+fn undoubted_view(live: &dyn LiveState, name: SourceView) -> Result<Arc<dyn View>, Failure> {
     if let Some(doubt) = live.doubt() {
         return Err(Failure::new(Code::Corrupt, format!("its state may be wrong: {doubt}")));
     }

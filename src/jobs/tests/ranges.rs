@@ -201,7 +201,7 @@ fn wrong_surplus_and_missing_rows_of_the_receiver_are_corrected() {
 fn any_number_of_rows_that_the_sources_have_dropped_is_removed() {
     let mut test = Return::of(3, 10);
     let mut batch = Batch::default();
-    for number in 0..2 * ratoon_jobs::ranges::COMPARED_ROWS_MAX as u32 {
+    for number in 0..2 * ratoon_jobs::ranges::rows::COMPARED_ROWS_MAX as u32 {
         batch.put(Family::Changes, [&[0xf0][..], &number.to_be_bytes()].concat(), Vec::new());
     }
     test.receiver.db.write(&batch).unwrap();

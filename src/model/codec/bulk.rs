@@ -24,7 +24,6 @@ pub enum BulkRequest {
     Pull(PullRequest),
     Read(ReadRequest),
     Write(WriteRequest),
-    Rows(wire::RowsRequest),
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -78,7 +77,6 @@ pub fn encode_bulk_request(request: &BulkRequest) -> Vec<u8> {
             offset: write.offset as u64,
             pipeline: write.pipeline.iter().map(|node| node.0).collect(),
         }),
-        BulkRequest::Rows(rows) => Body::Rows(rows.clone()),
     };
     wire::BulkRequest { body: Some(body) }.encode_to_vec()
 }
@@ -109,7 +107,6 @@ pub fn decode_bulk_request(bytes: &[u8]) -> Result<BulkRequest, WireError> {
         }
         Body::Read(request) => BulkRequest::Read(read_from_wire(request)?),
         Body::Write(request) => BulkRequest::Write(write_from_wire(request)?),
-        Body::Rows(request) => BulkRequest::Rows(request),
     })
 }
 
@@ -219,8 +216,7 @@ mod tests {
 
     #[test]
     fn requests_for_content_round_trip() {
-        let rows = BulkRequest::Rows(wire::RowsRequest { index: 8, is_stale: true, range: None });
-        for request in [read(BulkFile::Pack(PACK), 1..9), write(9, 9, 2), rows] {
+        for request in [read(BulkFile::Pack(PACK), 1..9), write(9, 9, 2)] {
             assert_eq!(decode_bulk_request(&encode_bulk_request(&request)), Ok(request));
         }
     }

@@ -23,10 +23,10 @@ const CHANNELS_FIELD: u32 = 28;
 const ADDRESSES_FIELDS: [u32; 2] = [7, 5];
 const NODES_FIELD: u32 = 1;
 /// The field numbers that lead to the ranges in a `ScrubCall`. The next constants locate a
-/// `ScrubAnswer`, and its sums, cuts and rows.
+/// `ScrubAnswer`, and its sums and cuts.
 const SCRUB_RANGES_PATH: [u32; 2] = [8, 4];
 const SCRUB_ANSWER_FIELD: u32 = 6;
-const SCRUB_LIST_FIELDS: [u32; 3] = [2, 3, 4];
+const SCRUB_LIST_FIELDS: [u32; 2] = [2, 3];
 const SCRUB_ITEMS_MAX: usize = 1 << 16;
 const PROPOSE_CALL_FIELD: u32 = 1;
 const FORWARDED_FIELD: u32 = 11;

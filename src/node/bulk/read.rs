@@ -8,7 +8,6 @@ use ratoon_core::features::files::Piece;
 use ratoon_model::codec::bulk::{
     BulkFile, BulkRequest, ContentResponse, ReadRequest, encode_bulk_request,
 };
-use ratoon_model::proto::internal::v1::RowsRequest;
 use ratoon_model::types::{Digest, Failure, NodeId};
 use tokio::time::Instant;
 
@@ -74,18 +73,6 @@ impl Transport {
             }
         };
 
-        peer.unless_stalled(reading).await.map_err(|error| self.explain(node, error))
-    }
-
-    /// Reads rows from another node. Returns an encoded `PeerResponse`.
-    pub async fn read_rows(&self, node: NodeId, request: RowsRequest) -> Result<Bytes, Failure> {
-        let peer = self.peer(node);
-        let reading = async {
-            let request = BulkRequest::Rows(request);
-            let rows =
-                self.read_once(node, &peer, &request, &mut Arriving::default(), &drop).await?;
-            rows.ok_or_else(TransportError::unexpected_response)
-        };
         peer.unless_stalled(reading).await.map_err(|error| self.explain(node, error))
     }
 

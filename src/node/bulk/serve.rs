@@ -11,7 +11,6 @@ use ratoon_model::codec::bulk::{
 };
 use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_STALL_TIMEOUT, CHUNKS_READ_BYTES_MAX};
 use ratoon_model::pack::PackId;
-use ratoon_model::proto::internal::v1::RowsRequest;
 use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_net::{Connection, NetError, RecvStream, SendStream};
 use ratoon_snapshot::runtime::{SenderHandle, Session};
@@ -33,9 +32,6 @@ pub trait Holder: Send + Sync {
 
     /// Verifies a pack, and stores it durably.
     async fn store_pack(&self, id: PackId, content: Bytes) -> Result<(), Failure>;
-
-    /// Reads rows of the state. Returns an encoded `PeerResponse`.
-    async fn read_rows(&self, request: RowsRequest) -> Bytes;
 
     /// Takes an encoded `RangeCall`, and returns an encoded `RangeAnswer`.
     async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure>;
@@ -105,9 +101,6 @@ impl Server {
                 return Ok(());
             }
             Ok(BulkRequest::Read(request)) => unless_disk_hangs(self.read(request)).await,
-            Ok(BulkRequest::Rows(request)) => {
-                unless_disk_hangs(async { follows(self.holder.read_rows(request).await, 0) }).await
-            }
             Ok(BulkRequest::Write(request)) => {
                 let streams = (&mut send, &mut stream);
                 match self.transport.receive_write(&*self.holder, peer, request, streams).await {

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use ratoon_core::replica::AddressBook;
 use ratoon_model::pack::PackId;
-use ratoon_model::proto::internal::v1::RowsRequest;
 use ratoon_model::types::{Addresses, Digest, Failure, NodeId};
 use ratoon_net::testing::{endpoint, identity, logger};
 use ratoon_net::{Channel, Identity};
@@ -93,10 +92,6 @@ impl Holder for MemoryPacks {
 
     async fn read_ranges(&self, call: Bytes) -> Result<Bytes, Failure> {
         Ok(call)
-    }
-
-    async fn read_rows(&self, request: RowsRequest) -> Bytes {
-        content(request.index as usize).into()
     }
 }
 

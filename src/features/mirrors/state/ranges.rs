@@ -31,6 +31,7 @@
 //! both times.
 
 use bytes::Bytes;
+use ratoon_model::hasher::Hasher;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{KIB, PAGE_BYTES_MAX};
 use ratoon_model::types::{CommitTime, RunningTime};
@@ -156,28 +157,20 @@ impl WantedRange {
 
 /// The checksum of the records of a range. It omits versions, because each cluster has its own.
 #[derive(Default)]
-pub struct RangeSum {
-    hasher: blake3::Hasher,
-    /// A buffer for the input, because BLAKE3 is several times faster on long inputs.
-    pending: Vec<u8>,
-}
+pub struct RangeSum(Hasher);
 
 impl RangeSum {
     pub fn add(&mut self, record: &VisibleRecord<'_>, offset: ClockOffset) {
         let expires = record.expires.map(|local| offset.to_lineage(local)).unwrap_or_default();
-        self.pending.extend(expires.ms.to_le_bytes());
-        self.pending.extend(expires.assumed_ahead_ms.to_le_bytes());
+        self.0.add(&expires.ms.to_le_bytes());
+        self.0.add(&expires.assumed_ahead_ms.to_le_bytes());
         for part in [&record.key, record.content_type.as_bytes(), record.value] {
-            self.pending.extend((part.len() as u32).to_le_bytes());
-            self.pending.extend(part);
-        }
-        if self.pending.len() >= 64 * KIB {
-            self.hasher.update(self.pending.drain(..).as_slice());
+            self.0.frame(part);
         }
     }
 
     pub fn finish(mut self) -> Bytes {
-        Bytes::copy_from_slice(self.hasher.update(&self.pending).finalize().as_bytes())
+        Bytes::copy_from_slice(&self.0.finish().0)
     }
 }
 

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use ratoon_model::codec::bulk::BulkFile;
 use ratoon_model::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
 use ratoon_model::manifest::{self, is_immutable};
-use ratoon_model::proto::internal::v1::RowsRequest;
 use ratoon_model::types::{ClusterId, ConfState, NodeId, SnapshotId};
 use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
@@ -296,16 +295,13 @@ async fn a_receiver_is_served_again_after_repeated_disconnects() {
     assert_eq!(fs::read(parts.join("000012.sst")).unwrap(), source.content);
 }
 
-/// Moves 1 MiB of each kind from `source` to `sink`: rows, and then at the same time a snapshot, a
-/// pack that is read, and one that is written. The rows go first, because the end of the pull would
-/// interrupt them.
+/// Moves 1 MiB of each kind from `source` to `sink`: a snapshot, a pack that is read, and one that is
+/// written, all at once.
 async fn move_all_kinds(source: &Source, sink: &mut Sink) {
     source.node.learn(sink.node.id(), sink.node.address());
     sink.node.learn(source.node.id(), source.node.address());
     let transport = sink.node.transport.clone();
     let from = source.node.id();
-    let rows = RowsRequest { index: MIB as u64, ..RowsRequest::default() };
-    assert!(transport.read_rows(from, rows).await.unwrap() == content(MIB));
     assert!(sink.offer(source.reference(&[(1, source)])));
     let read = BulkFile::Pack(source.node.packs.add(content(MIB)));
     let written = vec![content(MIB).into()];
@@ -333,7 +329,7 @@ async fn the_limit_holds_for_the_sum_of_all_that_a_node_sends() {
         source.node.transport.admit_message(1).await;
     };
     tokio::join!(move_all_kinds(&source, &mut sink), to_other_clusters);
-    assert!(began.elapsed().as_secs_f64() >= 2.5 - AHEAD_SECONDS, "{:?}", began.elapsed());
+    assert!(began.elapsed().as_secs_f64() >= 2.0 - AHEAD_SECONDS, "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -346,5 +342,5 @@ async fn the_limit_holds_for_the_sum_of_all_that_a_node_receives() {
     let began = Instant::now();
     sink.node.transport.set_rate(2 * MIB as u64);
     move_all_kinds(&source, &mut sink).await;
-    assert!(began.elapsed().as_secs_f64() >= 2.0 - AHEAD_SECONDS, "{:?}", began.elapsed());
+    assert!(began.elapsed().as_secs_f64() >= 1.5 - AHEAD_SECONDS, "{:?}", began.elapsed());
 }
