@@ -34,7 +34,7 @@ impl Collector {
     }
 
     fn plan(&mut self, now_ms: u64) -> Result<Option<Step>, Failure> {
-        if !self.host.live().register().keyring.rivals().is_empty() {
+        if !self.host.register().keyring.rivals().is_empty() {
             return Ok(None);
         }
         let view = self.host.state()?;
@@ -89,7 +89,7 @@ impl Job for Collector {
             self.pacer.hurry();
         }
         let began_ms = self.host.elapsed_ms();
-        self.host.jobs().load.lock().note_job_proposal();
+        self.host.note_job_proposal();
         let answer =
             self.host.request(proposal(self.host.features(), step), Route::OnlyThisNode).await;
         // Only copies and merges are refused. Collecting garbage instead makes space for them.

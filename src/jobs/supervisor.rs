@@ -56,7 +56,7 @@ pub async fn supervise(host: Arc<dyn Host>) {
 
     let mut of_leader = LeaderJobs::default();
     loop {
-        let started = host.jobs().started.next();
+        let started = host.next_work();
         of_leader.update(&host);
         // The meter averages between its calls, so it needs regular ones.
         host.is_busy();

@@ -395,11 +395,7 @@ impl Handle {
             files,
             backups,
             now_unix_ms: state.as_ref().map_or(0, |it| it.now.unix_ms),
-            repaired_packs: self
-                .shared
-                .jobs
-                .repaired_packs
-                .load(std::sync::atomic::Ordering::Relaxed),
+            repaired_packs: self.shared.pack_notes().repaired_count(),
             replications: replications.chain(pushes.into_iter().flatten()).collect(),
             // Metrics must be served even if the slots cannot be read.
             slots: state

@@ -65,7 +65,7 @@ impl Objects for NodePacks {
         }
         let range = range.unwrap_or(0..BULK_CONTENT_BYTES_MAX as u64);
         let on_progress = |bytes: usize| {
-            shared.jobs.join.lock().handle_received(shared.clock.now(), bytes as u64);
+            shared.pack_notes().join.lock().handle_received(shared.clock.now(), bytes as u64);
         };
         shared.bulk.read(self.node, BulkFile::Pack(pack_id(name)), range, on_progress).await
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use ratoon_core::admin::CertificateCache;
+use ratoon_core::features::files::PackNotes;
 use ratoon_core::host::JobState;
 use ratoon_core::replica::{
     AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
@@ -132,6 +133,10 @@ impl Drop for CancelOnDrop<'_> {
 }
 
 impl Shared {
+    pub fn pack_notes(&self) -> &PackNotes {
+        self.jobs.notes.get()
+    }
+
     pub fn id(&self) -> NodeId {
         self.identity.node()
     }

@@ -342,7 +342,7 @@ impl Node {
             api_certificate: CertificateCache::default(),
             commit_clock: Arc::new(CommitClock::new(last_time, clock.now())),
             files: super::files::Files::open(&options)?,
-            jobs: JobState::default(),
+            jobs: JobState::new(ratoon_core::SERVICES),
             pending: PendingRequests::default(),
             requests: Arc::new(Requests::new(options.slow_request, logger.clone())),
             timeline: Timeline::default(),
@@ -366,7 +366,7 @@ impl Node {
             failures,
             runtime: tokio::runtime::Handle::current(),
         });
-        shared.jobs.join.lock().restore(shared.snapshots.records.pack_counters());
+        shared.pack_notes().join.lock().restore(shared.snapshots.records.pack_counters());
 
         let mut node = Node::without_threads(&shared, failures_receiver);
         node.start_threads(&shared, disk, core, inbox_receiver, runtimes)?;

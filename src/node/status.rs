@@ -81,7 +81,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         clock_ahead_ms: published.clock_ahead_ms,
         ca_rotations: shared.keyring.borrow().rotations,
         integrity: Some(v1::Integrity {
-            suspect_packs: shared.jobs.suspect_packs.lock().len() as u64,
+            suspect_packs: shared.pack_notes().suspect_count(),
             ..shared.live.health.status()
         }),
         channels: shared.channels.status(),
@@ -112,7 +112,7 @@ fn transfers(shared: &Shared) -> Vec<v1::Transfer> {
     if let Ok(view) = shared.live.admitted_view() {
         // The job for packs reports a state that cannot be read.
         let _noted = files::update_join(
-            &mut shared.jobs.join.lock(),
+            &mut shared.pack_notes().join.lock(),
             &*view,
             shared.id(),
             shared.clock.now(),
@@ -120,7 +120,7 @@ fn transfers(shared: &Shared) -> Vec<v1::Transfer> {
     }
     let mut transfers = shared.snapshots.transfers();
     for transfer in &mut transfers {
-        shared.jobs.join.lock().add_to(shared.clock.now(), transfer);
+        shared.pack_notes().join.lock().add_to(shared.clock.now(), transfer);
     }
     transfers
 }

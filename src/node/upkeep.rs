@@ -46,7 +46,7 @@ pub(super) async fn keep_pack_counters(shared: Arc<Shared>) {
     let mut saved = None;
     loop {
         tokio::time::sleep(PACK_COUNTERS_EVERY).await;
-        let counters = shared.jobs.join.lock().counters();
+        let counters = shared.pack_notes().join.lock().counters();
         if counters != saved
             && let Some(counters) = counters
         {

@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_api::objects::Objects;
+use ratoon_core::features::files::PackNotes;
 use ratoon_core::features::integrity::{Corruption, ScrubAnswer, ScrubCall};
 use ratoon_core::features::mirrors::Direct;
 use ratoon_core::features::recovery;
@@ -106,7 +107,7 @@ impl NodeHost {
             owner,
             own: own.clone(),
             parts,
-            jobs: Arc::default(),
+            jobs: Arc::new(JobState::new(ratoon_core::SERVICES)),
             readings: Arc::new(Mutex::new(readings)),
             effects: Mutex::default(),
             is_immediate: false,
@@ -120,7 +121,7 @@ impl NodeHost {
         self.environment.lock().hosts.remove(&(self.owner.site, self.owner.node));
         self.environment.executor.cancel(|owner| *owner == Some(self.owner));
         self.effects.lock().clear();
-        let repaired = self.jobs.repaired_packs.load(std::sync::atomic::Ordering::Relaxed);
+        let repaired = self.jobs.notes.get::<PackNotes>().repaired_count();
         self.environment.lock().figures.repaired_packs += repaired;
     }
 

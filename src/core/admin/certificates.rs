@@ -30,7 +30,7 @@ impl<T: Clone> CertificateCache<T> {
         issue: impl FnOnce(&Keyring, u64) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut cached = self.0.lock();
-        let register = host.live().register();
+        let register = host.register();
         let now_unix_ms = issuing_unix_ms(host);
         if let Some((issued, certificate)) = &*cached
             && issued.validity(&register.keyring, now_unix_ms) == Validity::Valid
@@ -47,7 +47,7 @@ impl<T: Clone> CertificateCache<T> {
 /// Returns the keyring with which this node issues certificates. Fails if this node was removed,
 /// because it can then no longer decrypt the authority's key.
 pub fn issuing_keyring(host: &Arc<dyn Host>) -> Result<Arc<Keyring>, Failure> {
-    let keyring = host.live().register().keyring.clone();
+    let keyring = host.register().keyring.clone();
     if keyring.is_removed(host.id()) {
         return Err(shutting_down());
     }
@@ -85,7 +85,7 @@ pub async fn rotate_authority(
 
 /// Returns the names of the clients that have an S3 key, sorted.
 fn clients_with_s3_keys(host: &Arc<dyn Host>) -> Vec<String> {
-    let register = host.live().register();
+    let register = host.register();
     let clients = register.clients.values().filter(|client| register.s3_key_of(client).is_some());
     clients.map(|client| client.name.to_string()).collect()
 }

@@ -30,16 +30,16 @@ pub async fn authenticate(
     has_new_administrator: impl FnOnce() -> bool,
 ) -> Result<Arc<RegisteredClient>, Failure> {
     let Credentials { name, key_hash, validity } = credentials;
-    if let Ok(client) = host.live().register().client(name, key_hash) {
+    if let Ok(client) = host.register().client(name, key_hash) {
         return Ok(client);
     }
-    host.live().health().condition().admit_client()?;
-    host.live().generation().ok_or_else(not_ready)?;
+    host.condition().admit_client()?;
+    host.generation().ok_or_else(not_ready)?;
     if *name == Name::of_local_administrator(host.id()) && has_new_administrator() {
         let message = "this node is registering a new administrator";
         return Err(Failure::new(Code::NotReady, message).hint("try again in a moment"));
     }
-    let register = host.live().register();
+    let register = host.register();
     let is_known = register.clients.get(name).is_some_and(|client| client.key == *key_hash);
     if validity == Validity::Outdated && !is_known {
         // Anyone can make a certificate like this, so rejecting it must cause no work, and must not
@@ -49,7 +49,7 @@ pub async fn authenticate(
             .hint("ask an administrator of the cluster"));
     }
     host.catch_up().await?;
-    host.live().register().client(name, key_hash)
+    host.register().client(name, key_hash)
 }
 
 /// The enabled client that has this access token.
@@ -57,15 +57,15 @@ pub async fn authenticate_bearer(
     host: &Arc<dyn Host>,
     token: &BearerToken,
 ) -> Result<RegisteredClient, Failure> {
-    if let Ok(client) = host.live().register().bearer(token, host.now()) {
+    if let Ok(client) = host.register().bearer(token, host.now()) {
         return Ok(client);
     }
-    host.live().generation().ok_or_else(not_ready)?;
+    host.generation().ok_or_else(not_ready)?;
     within(host, DENIAL_DELAY_MS_MAX, host.catch_up()).await.unwrap_or_else(|| {
         let message = "this node cannot verify the access token without a leader";
         Err(Failure::new(Code::Unavailable, message))
     })?;
-    host.live().register().bearer(token, host.now())
+    host.register().bearer(token, host.now())
 }
 
 /// Rechecks a denied request after catching up with the leader. Fails with a retryable error if the
@@ -74,10 +74,10 @@ pub async fn confirm_denial(
     host: &Arc<dyn Host>,
     client: &RegisteredClient,
 ) -> Result<(), Failure> {
-    host.live().generation().ok_or_else(not_ready)?;
+    host.generation().ok_or_else(not_ready)?;
     // Without a leader, the state of this node decides.
     let _caught_up = within(host, DENIAL_DELAY_MS_MAX, host.catch_up()).await;
-    host.live().register().confirm_denial(client, host.now())
+    host.register().confirm_denial(client, host.now())
 }
 
 /// Makes a client an enabled administrator with a key, on the authority of this node. `read` returns its
@@ -89,7 +89,7 @@ pub async fn register_administrator(
     // The command depends on the register, which is stale after a restart.
     host.catch_up().await?;
     let (name, key) = read()?;
-    let command = match host.live().register().clients.get(&name) {
+    let command = match host.register().clients.get(&name) {
         None => Command::create_client(name.clone(), key, Grants::admin()),
         // An attacker with a stolen administrator's key may have taken the name to prevent this.
         Some(_) => {

@@ -122,7 +122,7 @@ async fn commit_token(
     // Afterwards this node knows the authority that the token must name.
     host.commit(Request { session, client, command }).await?;
     Ok(TokenFacts {
-        ca_fingerprint: Digest::of(&host.live().register().keyring.ca_certificate).0,
+        ca_fingerprint: Digest::of(&host.register().keyring.ca_certificate).0,
         expires_unix_ms: host.now().after(token.ttl_ms).unix_ms,
     })
 }

@@ -26,7 +26,7 @@ pub async fn change_membership(
     // permissions are checked here. The leader refuses the change if an entry after `index`
     // modifies a client.
     let index = host.view(Consistency::Linearizable).await?.index;
-    host.live().register().confirm(client, host.now())?;
+    host.register().confirm(client, host.now())?;
     let checked = CheckedClient { name: client.name.clone(), index };
     let request = ClientRequest::Membership(change, Some(checked));
     match (host.request(request, Route::AnyLeader).await, change) {

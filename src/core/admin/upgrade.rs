@@ -50,8 +50,8 @@ pub async fn finalize_upgrade(
 
 pub(super) async fn ask_release(host: &Arc<dyn Host>, node: NodeId) -> Result<Running, Failure> {
     if node == host.id() {
-        let own = host.live().release();
-        let is_corrupt = host.live().health().mark().is_none();
+        let own = host.release();
+        let is_corrupt = host.applied().is_none();
         return Ok(Running { version: own.version.to_owned(), levels: own.levels, is_corrupt });
     }
     let call = ScrubCall { kind: Some(scrub_call::Kind::Release(true)), ..ScrubCall::default() };
@@ -84,7 +84,7 @@ fn require_support(answers: &Answers, level: FeatureLevel) -> Result<(), Failure
 pub fn require_agreement(host: &Arc<dyn Host>, answers: &Answers) -> Result<(), Failure> {
     let corrupt = answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(|it| it.is_corrupt));
     let corruption = corrupt.map(|(node, _)| format!("node {node} is corrupt"));
-    let Some(doubt) = host.live().doubt().or(corruption) else { return Ok(()) };
+    let Some(doubt) = host.doubt().or(corruption) else { return Ok(()) };
     let message = format!("the data of the nodes may differ: {doubt}");
     Err(Failure::new(Code::ConditionFailed, message).hint("`ratoon status` shows what to do first"))
 }

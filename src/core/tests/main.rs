@@ -16,6 +16,7 @@ mod protection;
 mod rows;
 mod sources;
 mod staging;
+mod structure;
 mod upgrade;
 mod validation;
 mod visibility;

@@ -156,14 +156,14 @@ fn not_found(host: &Arc<dyn Host>, backup: &Backup) -> BackupError {
 /// over from the same lost cluster. The rival's backup stays untouched until the operator has
 /// chosen between the two.
 async fn refuse_rival(host: &Arc<dyn Host>, manifest: &BackupManifest) -> Result<(), Failure> {
-    let Some(own) = host.live().register().keyring.take_over.clone() else { return Ok(()) };
+    let Some(own) = host.register().keyring.take_over.clone() else { return Ok(()) };
     let Some(authority) = &manifest.authority else { return Ok(()) };
     let author = authority.take_over();
     if own.includes(author.epoch) || author.includes(own.epoch) {
         return Ok(());
     }
     epochs::record_rivals(host, &[author.epoch]).await?;
-    host.live().register().keyring.require_no_rival()
+    host.register().keyring.require_no_rival()
 }
 
 impl BackupManifest {
@@ -487,7 +487,7 @@ impl Writer {
             monotonic_ms: time.monotonic_ms,
             fingerprint: state::fingerprint(&*view)?,
             feature_level: read::feature_level(&*view)?,
-            version: self.host.live().release().version.to_owned(),
+            version: self.host.release().version.to_owned(),
             corrupt_packs: ratoon_files::storage(&*view)?.corrupt_packs,
             ..BackupPoint::default()
         };

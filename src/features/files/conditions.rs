@@ -1,4 +1,4 @@
-//! The health conditions of packs.
+//! The health conditions of packs and object stores.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use ratoon_model::types::{ConditionCode as Code, NodeId};
 use ratoon_store::StateError;
 
 use super::state::storage;
+use crate::notes::{PackNotes, StoreHealth};
 
 const NAMED_COLLECTIONS_MAX: usize = 5;
 
@@ -20,11 +21,18 @@ impl HealthRules for Rules {
         view: &dyn View,
         observation: &Observation<'_>,
     ) -> Result<Vec<Finding>, StateError> {
-        Ok(packs(
-            &storage(view)?,
-            NodeId(observation.status.id),
-            observation.corrupt_files.as_ref(),
-        ))
+        let corrupt_files = observation.notes.get::<PackNotes>().corrupt_files.lock().clone();
+        Ok(packs(&storage(view)?, NodeId(observation.status.id), corrupt_files.as_ref()))
+    }
+
+    fn findings_of_node(&self, observation: &Observation<'_>) -> Vec<Finding> {
+        let node = node_name(observation.status.id);
+        let finding = |store: &StoreHealth| {
+            let failure = store.failure()?;
+            let message = format!("{node} cannot use an object store: {}", failure.message);
+            Some(Finding::new(Code::StoreUnreachable, &store.url, message).advising(&failure.hint))
+        };
+        observation.notes.get::<PackNotes>().stores.lock().values().filter_map(finding).collect()
     }
 
     fn is_undecided(

@@ -1,5 +1,7 @@
 //! Counts the references of versions to chunks, and keeps each S3 prefix in one place.
 
+use std::any::Any;
+
 use ratoon_api::files::ChunkRef;
 use ratoon_jobs::conditions::HealthRules;
 use ratoon_jobs::host::{JobKind, Priority, Runs, Service};
@@ -11,6 +13,7 @@ use ratoon_store::{RequestError, StateError};
 
 use super::state::{self, chunks, packs, uploads};
 use super::{StoreProbes, Upkeep, prefixes};
+use crate::PackNotes;
 
 pub struct Hooks;
 
@@ -74,6 +77,10 @@ const JOBS: &[JobKind] = &[
 impl Service for Hooks {
     fn jobs(&self) -> &'static [JobKind] {
         JOBS
+    }
+
+    fn new_notes(&self) -> Option<Box<dyn Any + Send + Sync>> {
+        Some(Box::new(PackNotes::default()))
     }
 
     fn health_rules(&self) -> Option<&'static dyn HealthRules> {

@@ -17,6 +17,8 @@ pub mod commands;
 mod conditions;
 pub mod hooks;
 mod local;
+mod notes;
+mod pipeline;
 pub mod prefixes;
 mod proof;
 mod reading;
@@ -31,6 +33,7 @@ pub mod upkeep;
 pub use ratoon_api::files::*;
 
 pub use local::LocalChunks;
+pub use notes::PackNotes;
 pub use replica::{Packs, User};
 pub use state::*;
 pub use stores::StoreProbes;

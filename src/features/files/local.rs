@@ -59,7 +59,7 @@ impl LocalChunks {
 impl ChunkSource for LocalChunks {
     async fn read(&self, wanted: &[ChunkRef]) -> Result<Vec<Chunk>, Failure> {
         if let Some(client) = &self.user.client {
-            self.packs.host.live().register().confirm(client, self.packs.host.now())?;
+            self.packs.host.register().confirm(client, self.packs.host.now())?;
         }
         let wanted = wanted.to_vec();
         self.spawn(|own| async move { own.packs.read(&wanted).await }).await

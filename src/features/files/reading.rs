@@ -25,6 +25,7 @@ use ratoon_store::read;
 use super::replica::{Packs, User};
 use super::state::messages::PackRow;
 use super::{Chunk, ChunkRef, ChunkSource, first_chunks, state};
+use crate::PackNotes;
 
 /// The number of concurrent reads of one pack.
 const FETCH_READS: usize = 2;
@@ -152,7 +153,7 @@ impl Packs {
             ));
         }
         if !row.is_corrupt {
-            self.host.jobs().has_met_loss.store(true, Ordering::Relaxed);
+            self.host.notes::<PackNotes>().has_met_loss.store(true, Ordering::Relaxed);
             self.suspects().insert(id);
         }
         Ok(())

@@ -35,6 +35,7 @@ use super::proof::{Lists, PROOF_MS_MAX, Proof};
 use super::state::messages::ChunkRow;
 use super::state::{self, UPLOAD_BYTES_MIN, Wait};
 use super::{Chunk, ChunkRef};
+use crate::PackNotes;
 
 /// The time that must be left before the deadline of a stored pack, for the entry that adds it.
 const ADD_MS: u64 = 2_000;
@@ -124,7 +125,7 @@ impl Packs {
 
     /// The packs that this node has failed to read, and will fetch again.
     pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<PackId>> {
-        self.host.jobs().suspect_packs.lock()
+        self.host.notes::<PackNotes>().suspect_packs.lock()
     }
 
     /// For each chunk, whether the user must send it. A list is missing unless all content below it was

@@ -16,10 +16,11 @@ use futures::stream::FuturesUnordered;
 use ratoon_jobs::host::Place;
 use ratoon_model::pack::Pack;
 use ratoon_model::types::{Code, Failure, NodeId};
-use ratoon_replica::pipeline::{PackRoute, patience_ms};
 use ratoon_store::read;
 
 use super::{Packs, state};
+use crate::PackNotes;
+use crate::pipeline::{PackRoute, patience_ms};
 
 /// The minimum number of chunks for a pack to use a pipeline. For smaller packs, round trips matter
 /// more than bandwidth.
@@ -43,7 +44,7 @@ impl Packs {
             return self.send_to_each(&voters, pack, linger_ms).await;
         }
 
-        let pipeline = &self.host.jobs().pipeline;
+        let pipeline = &self.host.notes::<PackNotes>().pipeline;
         // The guard counts this pack as in flight until the function returns.
         let (_queued, bytes) = pipeline.queue(pack.size() as u64);
         match pipeline.route(&other_voters, bytes, began_ms) {

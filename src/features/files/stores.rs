@@ -16,11 +16,13 @@ use bytes::Bytes;
 use futures::future::{Either, join_all, select};
 use futures::{StreamExt, TryStreamExt, stream};
 use ratoon_api::objects::{Listing, Objects, PutMode};
-use ratoon_jobs::host::{Host, Job, JobStep, Place, StoreHealth};
+use ratoon_jobs::host::{Host, Job, JobStep, Place};
 use ratoon_model::types::{Code, Failure, ShownDuration};
 use ratoon_store::read;
 
 use super::{Packs, state};
+use crate::PackNotes;
+use crate::notes::StoreHealth;
 
 const PROBE_EVERY_MS: u64 = 10_000;
 const PROBE_MS_MAX: u64 = 10_000;
@@ -66,7 +68,7 @@ impl StoreProbes {
     fn needed_stores(&self) -> Result<BTreeMap<Place, String>, Failure> {
         let view = self.packs.host.state()?;
         let stores = state::stores(&*view)?;
-        let emptied = self.packs.host.jobs().emptied_stores.lock().clone();
+        let emptied = self.packs.host.notes::<PackNotes>().emptied_stores.lock().clone();
         let mut needed = BTreeMap::new();
         for url in stores.used {
             if !emptied.contains(&url) || stores.current.values().any(|current| *current == url) {
@@ -126,10 +128,10 @@ impl Job for StoreProbes {
         if are_all_due {
             self.due_ms = host.elapsed_ms() + PROBE_EVERY_MS;
         }
-        host.jobs().stores.lock().retain(|place, _| needed.contains_key(place));
+        host.notes::<PackNotes>().stores.lock().retain(|place, _| needed.contains_key(place));
         let mut probes = Vec::new();
         for (place, url) in needed {
-            let mut stores = host.jobs().stores.lock();
+            let mut stores = host.notes::<PackNotes>().stores.lock();
             let health = stores
                 .entry(place.clone())
                 .or_insert(StoreHealth { url, ..StoreHealth::default() });
@@ -144,14 +146,14 @@ impl Job for StoreProbes {
 }
 
 fn update(host: &Arc<dyn Host>, place: &Place, change: impl FnOnce(&mut StoreHealth)) {
-    if let Some(health) = host.jobs().stores.lock().get_mut(place) {
+    if let Some(health) = host.notes::<PackNotes>().stores.lock().get_mut(place) {
         change(health);
     }
 }
 
 impl Watched {
     fn outage(&self) -> Option<Failure> {
-        self.host.jobs().stores.lock().get(&self.place)?.outage.clone()
+        self.host.notes::<PackNotes>().stores.lock().get(&self.place)?.outage.clone()
     }
 
     /// Removes the URL of the store from a failure, if the cluster uses several stores. Namespaces

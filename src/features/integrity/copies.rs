@@ -205,7 +205,7 @@ impl<'a> Copies<'a> {
         if answer.is_corrupt {
             tally.corrupt.insert(node);
         }
-        if answer.version != self.host.live().release().version {
+        if answer.version != self.host.release().version {
             tally.other_releases.insert(node, answer.version.clone());
         }
         tally.work_ms = tally.work_ms.max(answer.work_ms);

@@ -80,7 +80,7 @@ impl Job for HealthReport {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let host = self.host.clone();
         let health = host.live().health();
-        let is_doubted = host.live().doubt().is_some();
+        let is_doubted = host.doubt().is_some();
         host.live().note_failed_reads();
         let condition = health.condition();
         let began_ms = host.elapsed_ms();

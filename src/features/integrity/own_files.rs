@@ -30,14 +30,14 @@ impl Job for OwnFiles {
         let health = host.live().health();
         let mut needs_new_log = false;
         let mut step = Ok(JobStep::Idle { pause_ms: CHECK_EVERY_MS });
-        let generation = host.live().generation();
+        let generation = host.generation();
         for lost in host.disk().check_files() {
             match lost {
                 Ok(LostFile::Rewritten(problem)) => {
                     error!(host.logger(), "a file of this node was lost, and is written again"; "problem" => problem);
                 }
                 // A repair has just replaced that state.
-                Ok(LostFile::OfState(_)) if host.live().generation() != generation => {}
+                Ok(LostFile::OfState(_)) if host.generation() != generation => {}
                 Ok(LostFile::OfState(problem)) => {
                     health.note_corruption(Cause::Unreadable, problem)
                 }

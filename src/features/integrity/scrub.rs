@@ -170,7 +170,7 @@ impl Scrubber {
     }
 
     fn is_in_charge(&self) -> bool {
-        self.host.leads() && self.host.live().health().condition() < Condition::Quarantined
+        self.host.leads() && self.host.condition() < Condition::Quarantined
     }
 
     /// Works on the most urgent scrub, and returns the command that records its progress. If no scrub
@@ -221,7 +221,7 @@ impl Scrubber {
         let position = match self.read_from(&copies, &mut scrub, position).await {
             // Corruption prevents this node from finding out what to read. It still leads, so no
             // other node can take over. The scrub ends, and reports all nodes as missed.
-            Err(_) if host.live().health().condition() == Condition::Corrupt => {
+            Err(_) if host.condition() == Condition::Corrupt => {
                 add_nodes(&mut scrub.missed_nodes, copies.nodes.iter().map(|node| node.0));
                 None
             }

@@ -81,7 +81,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
     }
 
     host.live().note_failed_reads();
-    let release = host.live().release();
+    let release = host.release();
     Ok(ScrubAnswer {
         version: release.version.to_owned(),
         levels: Some(release.levels),

@@ -136,7 +136,7 @@ impl Job for Fetch {
 async fn replication_changed(host: Arc<dyn Host>, scope: Scope, replication_index: Index) {
     loop {
         // Every entry that gives the leader new work raises this signal.
-        let next_command = host.jobs().started.next();
+        let next_command = host.next_work();
         match replication_request(&host, &scope, LOCAL_READ).await {
             Ok((_, Some(request))) if request.step == replication_index => next_command.await,
             _ => return,

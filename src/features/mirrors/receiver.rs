@@ -72,7 +72,7 @@ pub(super) async fn apply_pages(
         };
 
         let command = Command::ReceivePage(receive);
-        host.jobs().load.lock().note_job_proposal();
+        host.note_job_proposal();
         let (index, _) =
             host.commit(Request { session: None, client: client.clone(), command }).await?;
         *step = index;

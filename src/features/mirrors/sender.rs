@@ -226,7 +226,7 @@ impl PushSource for NodeSource {
         let host = &self.packs.host;
         // A client that has lost a permission must ask again.
         if let Driver::Client(client) = &self.driver {
-            let confirmed = host.live().register().confirm(client, host.now());
+            let confirmed = host.register().confirm(client, host.now());
             confirmed.map_err(|failure| Failure { retry: Retry::Never, ..failure })?;
         }
         self.connection.remote(host, self.target.remote.as_str()).await

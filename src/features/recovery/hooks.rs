@@ -31,5 +31,5 @@ impl Service for Hooks {
 }
 
 fn after_takeover(host: &Arc<dyn Host>, job: Assignment) -> Result<Vec<Assignment>, Failure> {
-    Ok(Vec::from_iter(host.live().register().keyring.take_over.is_some().then_some(job)))
+    Ok(Vec::from_iter(host.register().keyring.take_over.is_some().then_some(job)))
 }

@@ -57,7 +57,7 @@ pub async fn answer_announcement(
         Ok(endpoints) => return Ok(AnnounceTakeOverResponse { endpoints, lineage: None }),
         Err(refusal) => refusal,
     };
-    let own = host.live().register().keyring.take_over.clone();
+    let own = host.register().keyring.take_over.clone();
     let Some((own, sender)) = own.zip(request.lineage) else { return Err(refusal) };
     if own.verifies(&sender) {
         // The sender must get the response even if this fails, and it calls again later.
@@ -75,7 +75,7 @@ pub fn accept_notice(
     host: &Arc<dyn Host>,
     notices: &[TakeOverNotice],
 ) -> Result<Vec<String>, Failure> {
-    let keyring = host.live().register().keyring.clone();
+    let keyring = host.register().keyring.clone();
     let secret = host.cluster_secret(&keyring)?;
     let is_valid = |notice: &&TakeOverNotice| {
         notice.epoch > keyring.epoch() && proof(&secret, notice.epoch) == notice.proof[..]

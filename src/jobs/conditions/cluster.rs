@@ -14,6 +14,11 @@ pub trait HealthRules: Sync {
         observation: &Observation<'_>,
     ) -> Result<Vec<Finding>, StateError>;
 
+    /// The findings that do not depend on the state, which a node reports even if it has none.
+    fn findings_of_node(&self, _observation: &Observation<'_>) -> Vec<Finding> {
+        Vec::new()
+    }
+
     /// Whether an earlier finding may still be true, although `findings` no longer has it.
     fn is_undecided(
         &self,

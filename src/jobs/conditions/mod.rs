@@ -18,15 +18,14 @@ mod merge;
 mod node;
 mod tracker;
 
-use std::collections::BTreeMap;
-
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, HealthCondition};
-use ratoon_model::types::{CommitTime, ConditionCode, Failure, Now, Severity, ShownDuration};
+use ratoon_model::types::{CommitTime, ConditionCode, Now, Severity, ShownDuration};
 use slog::Logger;
 
 use self::tracker::{Change, Tracker};
+use crate::host::Notes;
 
 pub use cluster::HealthRules;
 pub use events::{Events, merge_events};
@@ -86,10 +85,7 @@ pub struct Observation<'a> {
     pub status: &'a v1::NodeStatus,
     /// The node's state; `None` if the node has no state that it may use.
     pub state: Option<&'a dyn View>,
-    /// The failing object stores, by URL.
-    pub failing_stores: BTreeMap<String, Failure>,
-    /// See `JobState::corrupt_files`.
-    pub corrupt_files: Option<BTreeMap<String, u64>>,
+    pub notes: &'a Notes,
     pub local_time: Now,
     pub now: CommitTime,
     /// See `ScrubOptions::every_ms`.
@@ -121,7 +117,7 @@ impl Conditions {
         let now_ms = observation.local_time.monotonic_ms;
         let status = observation.status;
         let mut of_node = node::findings(status, observation.local_time);
-        of_node.extend(node::stores(observation));
+        of_node.extend(rules.iter().flat_map(|rules| rules.findings_of_node(observation)));
 
         let state = if is_current(status) { observation.state } else { None };
         // A row that cannot be read is corruption, which the status reports.

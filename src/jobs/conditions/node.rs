@@ -8,7 +8,7 @@ use ratoon_model::proto::v1::peer_channel::{Kind, State};
 use ratoon_model::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
 use ratoon_model::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
 
-use super::{DATA_AGE_MS_MAX, Finding, Observation, advice, is_current, node_name, seconds};
+use super::{DATA_AGE_MS_MAX, Finding, advice, is_current, node_name, seconds};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const LOSS_MAX: f64 = 0.03;
@@ -36,14 +36,6 @@ pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     node.upgrade();
     node.jobs();
     node.found
-}
-
-pub(super) fn stores(observation: &Observation<'_>) -> impl Iterator<Item = Finding> {
-    let node = node_name(observation.status.id);
-    observation.failing_stores.iter().map(move |(url, failure)| {
-        let message = format!("{node} cannot use an object store: {}", failure.message);
-        Finding::new(Code::StoreUnreachable, url, message).advising(&failure.hint)
-    })
 }
 
 pub(super) fn no_leader(status: &NodeStatus) -> Finding {

@@ -14,13 +14,13 @@ use super::Host;
 pub const EPOCHS: &str = "epochs";
 
 pub fn own_take_over(host: &Arc<dyn Host>) -> TakeOver {
-    host.live().register().keyring.take_over.clone().unwrap_or_default()
+    host.register().keyring.take_over.clone().unwrap_or_default()
 }
 
 /// Returns what a successor of this cluster needs to know: the keyring, the cluster secret, and the
 /// API addresses.
 pub fn authority_of(host: &Arc<dyn Host>) -> Result<Authority, Failure> {
-    let keyring = host.live().register().keyring.clone();
+    let keyring = host.register().keyring.clone();
     let secret = host.cluster_secret(&keyring)?.to_vec().into();
     let endpoints = read::nodes(&*host.state()?)?.into_iter().map(|node| node.addresses.api);
     Ok(Authority { keyring: Some((*keyring).clone()), secret, endpoints: endpoints.collect() })

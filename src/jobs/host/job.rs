@@ -263,7 +263,7 @@ impl<J: Job> Supervised<J> {
             select(self.host.sleep(pause_ms), new_work).await;
         }
         let new_work = if self.kind.follows_entries {
-            self.host.jobs().started.next().boxed()
+            self.host.next_work().boxed()
         } else {
             pending().boxed()
         };

@@ -11,6 +11,7 @@ mod remote;
 mod shared;
 pub mod task;
 
+use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -24,7 +25,8 @@ use ratoon_model::types::{
     BackupTraffic, Code, CommitTime, Consistency, EncodedResponse, Failure, Index, Keyring, NodeId,
     Now, Request, Retry,
 };
-use ratoon_raft::{Answer, ClientRequest, Input, Route};
+use ratoon_model::types::{Register, Release};
+use ratoon_raft::{Answer, ClientRequest, Condition, Input, Route};
 use ratoon_replica::{LiveState, StateView, calls};
 use ratoon_snapshot::proto::receiver;
 use ratoon_store::Features;
@@ -36,7 +38,7 @@ pub use disk::{Disk, LostFile};
 pub use job::{Assignment, Job, JobBoard, JobKind, JobStep, Runs, Supervised};
 pub use options::{FileOptions, JobOptions, PackSizes, ReplicationOptions, ScrubOptions};
 pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
-pub use shared::{JobState, Signal, StoreHealth};
+pub use shared::{JobState, Notes, Signal};
 pub use task::{Priority, Task};
 
 const RETRY_PAUSE_MS_MAX: u64 = 1_000;
@@ -61,6 +63,11 @@ pub trait Service: Sync {
         &[]
     }
 
+    /// Creates what the feature keeps in memory while the node runs. `Host::notes` returns it.
+    fn new_notes(&self) -> Option<Box<dyn Any + Send + Sync>> {
+        None
+    }
+
     fn health_rules(&self) -> Option<&'static dyn HealthRules> {
         None
     }
@@ -82,7 +89,10 @@ pub trait Host: Clock {
 
     fn options(&self) -> &JobOptions;
     fn logger(&self) -> &Logger;
+    /// For the supervisor and the node, not for features.
     fn jobs(&self) -> &JobState;
+    /// The replica itself, only for the jobs that check or replace its state: pulls of key ranges,
+    /// and the feature `integrity`.
     fn live(&self) -> &dyn LiveState;
     fn disk(&self) -> &dyn Disk;
 
@@ -165,6 +175,47 @@ impl dyn Host {
         self.live().features()
     }
 
+    /// The release that this node runs.
+    pub fn release(&self) -> Release {
+        self.live().release()
+    }
+
+    /// The keys and clients that this node accepts. They are never older than its state.
+    pub fn register(&self) -> Arc<Register> {
+        self.live().register()
+    }
+
+    /// The number of the live state, which changes when a snapshot is installed; `None` if there is
+    /// no state.
+    pub fn generation(&self) -> Option<u64> {
+        self.live().generation()
+    }
+
+    /// Whether the state of this node is intact, as far as the node knows.
+    pub fn condition(&self) -> Condition {
+        self.live().health().condition()
+    }
+
+    /// Why the state of this node may be wrong, even if it still serves reads.
+    pub fn doubt(&self) -> Option<String> {
+        self.live().doubt()
+    }
+
+    /// The index of the last applied entry; `None` if the state is missing or corrupt.
+    pub fn applied(&self) -> Option<Index> {
+        self.live().health().mark().map(|mark| mark.index)
+    }
+
+    /// What a feature keeps in the memory of this node. See `Service::new_notes`.
+    pub fn notes<T: Any>(&self) -> &T {
+        self.jobs().notes.get()
+    }
+
+    /// Completes when an entry that is applied after this call gives the leader new work.
+    pub fn next_work(&self) -> impl Future<Output = ()> + Unpin + Send + use<> {
+        self.jobs().started.next()
+    }
+
     /// The state of this node, which may be stale. Fails while the node is quarantined.
     pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
         self.live().admitted_view()
@@ -199,12 +250,11 @@ impl dyn Host {
         request: impl Into<Request>,
     ) -> Result<(Index, EncodedResponse), Failure> {
         let (index, reply) = self.propose(request).await?;
-        let applied = || self.live().health().mark().map(|mark| mark.index);
         loop {
-            let before = applied();
+            let before = self.applied();
             match self.wait_until_applied(index).await {
                 Ok(()) => return Ok((index, reply)),
-                Err(_) if applied() == before => return Err(lags_behind(index)),
+                Err(_) if self.applied() == before => return Err(lags_behind(index)),
                 // The node is behind a slow link, but is catching up.
                 Err(_) => {}
             }
@@ -215,14 +265,10 @@ impl dyn Host {
     pub fn conditions(&self, status: &v1::NodeStatus) -> Vec<v1::HealthCondition> {
         // The error is not needed: the status already says why a node has no usable state.
         let state = self.state().ok();
-        let stores = self.jobs().stores.lock().clone().into_values();
-        let failing_stores =
-            stores.filter_map(|store| Some((store.url.clone(), store.failure()?.clone())));
         let observation = Observation {
             status,
             state: state.as_deref(),
-            failing_stores: failing_stores.collect(),
-            corrupt_files: self.jobs().corrupt_files.lock().clone(),
+            notes: &self.jobs().notes,
             local_time: self.local_time(),
             now: self.now(),
             scrub_every_ms: self.options().scrub.every_ms,
@@ -248,6 +294,11 @@ impl dyn Host {
             drop(result);
             self.sleep(backoff.next_ms()).await;
         }
+    }
+
+    /// Notes that a job proposes an entry, which `is_busy` must not count as the work of a client.
+    pub fn note_job_proposal(&self) {
+        self.jobs().load.lock().note_job_proposal();
     }
 
     /// Whether clients keep this cluster busy, so that bulk work should yield to them.

@@ -1,47 +1,44 @@
 //! What the jobs of one node share with each other, and with its status.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::any::Any;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use parking_lot::Mutex;
-use ratoon_model::pack::PackId;
-use ratoon_model::types::Failure;
-use ratoon_replica::{ApplyOutput, Collected, LoadMeter, PackProgress, Pipeline};
+use ratoon_replica::{ApplyOutput, Collected, LoadMeter};
 
-use super::{JobBoard, Place};
+use super::{JobBoard, Service};
 use crate::conditions::Conditions;
 
-#[derive(Default)]
+/// What the jobs of a node share. The node feeds it and reports it; features reach it only through
+/// the methods of `Host`.
 pub struct JobState {
     pub board: JobBoard,
     pub conditions: Conditions,
+    pub notes: Notes,
     /// Raised when an entry has given the leader new work.
     pub started: Signal,
-    pub load: Mutex<LoadMeter>,
+    pub(crate) load: Mutex<LoadMeter>,
     pub collected: Mutex<Collected>,
     /// Versions of records that entries of any kind have written since the start of this node.
     pub written_versions: AtomicU64,
-    pub pipeline: Pipeline,
-    /// Packs that this node could not read from its own disk, or from anywhere.
-    pub suspect_packs: Mutex<BTreeSet<PackId>>,
-    /// Whether a pack was found to have no intact copy, and the check of all other packs has not
-    /// begun yet.
-    pub has_met_loss: AtomicBool,
-    /// The number of files with lost content, by collection. It is `None` until the files have been
-    /// counted.
-    pub corrupt_files: Mutex<Option<BTreeMap<String, u64>>>,
-    pub stores: Mutex<BTreeMap<Place, StoreHealth>>,
-    /// The URLs of object stores that are known to have no packs.
-    pub emptied_stores: Mutex<BTreeSet<String>>,
-    /// Local copies of packs that were corrupt or missing, and were replaced.
-    pub repaired_packs: AtomicU64,
-    pub join: Mutex<PackProgress>,
 }
 
 impl JobState {
+    pub fn new(services: &[&dyn Service]) -> JobState {
+        JobState {
+            board: JobBoard::default(),
+            conditions: Conditions::default(),
+            notes: Notes(services.iter().filter_map(|service| service.new_notes()).collect()),
+            started: Signal::default(),
+            load: Mutex::default(),
+            collected: Mutex::default(),
+            written_versions: AtomicU64::default(),
+        }
+    }
+
     /// Updates the counters, and wakes the jobs that have new work. Call it with each output of the
     /// applier.
     pub fn note_applied<S>(&self, output: &ApplyOutput<S>) {
@@ -55,24 +52,13 @@ impl JobState {
     }
 }
 
-/// What a node knows about an object store with packs. See `files/stores.rs`.
-#[derive(Clone, Default)]
-pub struct StoreHealth {
-    /// The store's URL, as the operator has given it.
-    pub url: String,
-    /// Why the last probe has failed.
-    pub outage: Option<Failure>,
-    /// Why the last write has failed. A store that is full or read-only still serves reads.
-    pub write_failure: Option<Failure>,
-    /// The name of an object that the store has refused to read, and the reason.
-    pub read_failure: Option<(String, Failure)>,
-    pub wants_probe: bool,
-}
+/// What each feature keeps in the memory of a node, under a type of its own.
+pub struct Notes(Vec<Box<dyn Any + Send + Sync>>);
 
-impl StoreHealth {
-    pub fn failure(&self) -> Option<&Failure> {
-        let read_failure = self.read_failure.as_ref().map(|(_, failure)| failure);
-        self.outage.as_ref().or(self.write_failure.as_ref()).or(read_failure)
+impl Notes {
+    /// Panics unless `Service::new_notes` of a registered feature returns a `T`.
+    pub fn get<T: Any>(&self) -> &T {
+        self.0.iter().find_map(|notes| notes.downcast_ref()).expect("its feature is registered")
     }
 }
 

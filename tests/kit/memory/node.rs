@@ -201,7 +201,7 @@ impl Machine {
                 },
                 scrub: ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 4_096 },
             },
-            jobs: JobState::default(),
+            jobs: JobState::new(ratoon_core::SERVICES),
             logger: Logger::root(slog::Discard, slog::o!()),
         });
 

@@ -7,8 +7,6 @@ mod journal;
 mod losses;
 mod state;
 
-use std::sync::atomic::Ordering;
-
 use ratoon_files::*;
 use ratoon_integrity::Cause;
 use ratoon_jobs::host::Host;
@@ -145,7 +143,7 @@ fn a_corrupt_copy_is_never_served_and_is_replaced() {
     cluster.until(|| *cluster.nodes[0].packs.content() == intact);
     cluster.nodes[1].packs.content().clear();
     cluster.until(|| *cluster.nodes[1].packs.content() == intact);
-    assert_eq!(cluster.nodes[1].jobs().repaired_packs.load(Ordering::Relaxed), 1);
+    assert_eq!(cluster.nodes[1].host().notes::<ratoon_files::PackNotes>().repaired_count(), 1);
 }
 
 #[test]

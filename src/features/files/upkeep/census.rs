@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ratoon_jobs::host::Host;
 use ratoon_model::types::Failure;
 
+use crate::PackNotes;
 use crate::state;
 
 /// The interval between counts. The count is repeated, because files are copied and deleted even
@@ -31,7 +32,7 @@ impl Census {
         let corrupt_packs = state::storage(&*view)?.corrupt_packs;
         if corrupt_packs == 0 {
             *self = Census::default();
-            *host.jobs().corrupt_files.lock() = None;
+            *host.notes::<PackNotes>().corrupt_files.lock() = None;
             return Ok(());
         }
         if self.cursor.is_empty() {
@@ -50,7 +51,8 @@ impl Census {
         }
         self.cursor = page.cursor;
         if self.cursor.is_empty() {
-            *host.jobs().corrupt_files.lock() = Some(std::mem::take(&mut self.files_by_collection));
+            *host.notes::<PackNotes>().corrupt_files.lock() =
+                Some(std::mem::take(&mut self.files_by_collection));
             self.due_ms = host.elapsed_ms() + RECOUNT_MS;
         }
         Ok(())

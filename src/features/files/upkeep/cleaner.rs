@@ -64,7 +64,7 @@ impl Cleaner {
 /// latest writes, and with them the rows of their packs. These packs stay in their stores for a
 /// while, so that an operator can still read their files with the disk of an old node.
 fn keeps_lost_packs(packs: &Packs) -> bool {
-    let register = packs.host.live().register();
+    let register = packs.host.register();
     let now_unix_ms = packs.host.now().unix_ms;
     let take_over = register.keyring.take_over.as_ref();
     take_over.is_some_and(|take_over| now_unix_ms < take_over.unix_ms + LOST_PACKS_KEPT_MS)
@@ -75,11 +75,11 @@ fn keeps_lost_packs(packs: &Packs) -> bool {
 /// store. Each takeover therefore leaves a marker there.
 async fn claim_store(packs: &Packs, place: &Place) -> Result<(), Failure> {
     let objects = packs.objects(place)?;
-    let own = packs.host.live().register().keyring.epoch();
+    let own = packs.host.register().keyring.epoch();
     let epochs = marked_epochs(&*objects, EPOCHS).await?;
     // The packs of a rival have no rows here, and the operator may choose that side.
     record_rivals(&packs.host, &epochs).await?;
-    packs.host.live().register().keyring.require_no_rival()?;
+    packs.host.register().keyring.require_no_rival()?;
     match epochs.into_iter().max().unwrap_or(0) {
         newest if newest > own => {
             let message = format!("the cluster of epoch {newest} has taken over the packs");
@@ -121,7 +121,7 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
     }
 
     // If this node's state may be corrupt, a missing row proves nothing.
-    let is_trusted = || host.live().doubt().is_none();
+    let is_trusted = || host.doubt().is_none();
     let objects = packs.objects(place)?;
     for id in unused {
         if is_trusted() {

@@ -22,6 +22,7 @@ use ratoon_model::proto::internal::v1::HoldPacks;
 use ratoon_model::types::{Code, Failure, FileCommand};
 use ratoon_store::read;
 
+use crate::PackNotes;
 use crate::replica::Packs;
 use crate::state::messages::PackRow;
 use crate::state::{self, PackWalk};
@@ -186,7 +187,7 @@ impl Fetcher {
 
     fn note_repaired(&self, id: PackId) {
         let host = &self.packs.host;
-        host.jobs().repaired_packs.fetch_add(1, Ordering::Relaxed);
+        host.notes::<PackNotes>().repaired_packs.fetch_add(1, Ordering::Relaxed);
         slog::warn!(host.logger(), "replaced a corrupt or missing pack: check the disk";
             "pack" => %id);
     }
@@ -229,7 +230,7 @@ async fn fetch(packs: &Packs, id: PackId, row: PackRow) -> Fetched {
         let pack = packs.fetch(id, &row).await?;
         if row.store.is_empty() {
             packs.put(Place::Node(packs.host.id()), &pack).await?;
-            packs.host.jobs().join.lock().handle_stored(row.bytes);
+            packs.host.notes::<PackNotes>().join.lock().handle_stored(row.bytes);
         }
         Ok(())
     };

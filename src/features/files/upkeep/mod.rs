@@ -49,6 +49,7 @@ use self::repacker::Repacker;
 use super::Packs;
 use super::state::messages::PackRow;
 use super::state::{self, PackWalk};
+use crate::PackNotes;
 
 const PAUSE_MS: u64 = 1_000;
 /// Listings of an object store cost money, so they begin once in this many grace periods.
@@ -109,7 +110,7 @@ impl Job for Upkeep {
         self.update_join_progress()?;
         let result = self.do_what_is_due().await;
         if let Err(failure) = &result {
-            host.jobs().join.lock().handle_failure(failure.message.clone());
+            host.notes::<PackNotes>().join.lock().handle_failure(failure.message.clone());
         }
         self.update_join_progress()?;
         result?;
@@ -154,7 +155,7 @@ impl Upkeep {
     pub fn new(host: Arc<dyn Host>) -> Upkeep {
         let packs = Packs::new(host);
         Upkeep {
-            is_starting: packs.host.live().generation().is_some(),
+            is_starting: packs.host.generation().is_some(),
             fetcher: Fetcher::new(packs.clone()),
             repacker: Repacker::new(packs.clone()),
             packs,
@@ -179,7 +180,12 @@ impl Upkeep {
     fn update_join_progress(&self) -> Result<(), Failure> {
         let host = &self.packs.host;
         let view = host.state()?;
-        Ok(state::update_join(&mut host.jobs().join.lock(), &*view, host.id(), host.local_time())?)
+        Ok(state::update_join(
+            &mut host.notes::<PackNotes>().join.lock(),
+            &*view,
+            host.id(),
+            host.local_time(),
+        )?)
     }
 
     /// A failure of one task does not stop the others. Returns the first failure.
@@ -205,7 +211,7 @@ impl Upkeep {
 
     fn consider(&mut self, id: PackId, row: &PackRow) {
         self.unseen_stores.remove(&row.store);
-        self.packs.host.jobs().emptied_stores.lock().remove(&row.store);
+        self.packs.host.notes::<PackNotes>().emptied_stores.lock().remove(&row.store);
         self.fetcher.consider(id, row);
         self.repacker.consider(id, row);
     }
@@ -243,7 +249,7 @@ impl Upkeep {
         let mut page = self.inspection.next_page(&*host.state()?, options.packs.page)?;
         page.iter().for_each(|(id, row)| self.consider(*id, row));
         if self.inspection == PackWalk::Ended {
-            host.jobs().emptied_stores.lock().append(&mut self.unseen_stores);
+            host.notes::<PackNotes>().emptied_stores.lock().append(&mut self.unseen_stores);
         }
         page.retain(|(_, row)| row.holders.contains(&host.id().0));
         if page.is_empty() {
@@ -258,14 +264,19 @@ impl Upkeep {
     /// Begins an inventory if one is due, and continues it.
     async fn take_inventory(&mut self, now_ms: u64) -> Result<(), Failure> {
         let host = self.packs.host.clone();
-        let has_met_loss = &host.jobs().has_met_loss;
+        let has_met_loss = &host.notes::<PackNotes>().has_met_loss;
         let is_after_loss = self.inventory.as_ref().is_some_and(Inventory::is_after_loss);
         if !is_after_loss && has_met_loss.load(Ordering::Relaxed) {
             has_met_loss.store(false, Ordering::Relaxed);
             self.inventory = Some(Inventory::after_loss(&self.packs));
         }
-        let outages =
-            host.jobs().stores.lock().values().filter(|store| store.outage.is_some()).count();
+        let outages = host
+            .notes::<PackNotes>()
+            .stores
+            .lock()
+            .values()
+            .filter(|store| store.outage.is_some())
+            .count();
         if outages < self.outages {
             // A store may recover from an outage without some of its objects.
             self.inventory_due_ms = 0;
