@@ -5,10 +5,14 @@
 pub mod charges;
 mod cluster;
 pub mod feeds;
+mod locks;
 pub mod memory;
+mod merges;
 mod replica;
 pub mod replications;
 pub mod volumes;
 
 pub use cluster::*;
+pub use locks::*;
+pub use merges::*;
 pub use replica::*;

@@ -300,46 +300,6 @@ impl Replica {
         done
     }
 
-    /// Applies steps of the merge that began at an index. After its end, they do nothing.
-    pub fn advance_merge(&mut self, began_index: Index, steps: usize) {
-        for _ in 0..steps {
-            let step = internal::AdvanceMerge { began_index, is_disk_full: false };
-            self.run(step).unwrap();
-        }
-    }
-
-    /// Begins a merge or a restore that needs several entries, and returns its index.
-    #[track_caller]
-    pub fn begin_merge(&mut self, command: impl Into<Command>) -> Index {
-        let began = self.run(command);
-        assert!(is_running(&began), "{began:?}");
-        self.state.applied()
-    }
-
-    /// Applies the remaining steps of a merge in the namespace `default`. Returns its number of changes.
-    pub fn finish_merge(&mut self, began_index: Index) -> Result<u64, Failure> {
-        self.advance_merge(began_index, 40);
-        let status = ratoon_branches::describe_merge(&self.view(), &name("default"), began_index)?;
-        assert_ne!(status.index, 0, "the merge does not end");
-        status.failure.map_or(Ok(status.changed), |failure| Err(proto::failure_from_proto(failure)))
-    }
-
-    /// Puts one record into `default/c` by an atomic import, and returns the index of that import.
-    pub fn import(&mut self, key: &str, value: &str, note: Note) -> Result<Index, Failure> {
-        let collection = Some((&collection("c")).into());
-        let note = Some(note);
-        self.run(v1::BeginLoadRequest { collection, note, idle_ms: 1_000, ..Default::default() })?;
-        let began_index = self.state.applied();
-        let namespace = "default".to_owned();
-
-        let run = proto::loaded_to(vec![(key.to_owned().into(), put_action(value))]).unwrap();
-        self.run(v1::LoadRequest { namespace: namespace.clone(), began_index, ..run })?;
-        self.run(v1::EndLoadRequest { namespace, began_index, records: 1, ..Default::default() })?;
-        self.advance_merge(began_index, 1);
-        let status = ratoon_branches::describe_merge(&self.view(), &name("default"), began_index)?;
-        status.failure.map_or(Ok(status.index), |failure| Err(proto::failure_from_proto(failure)))
-    }
-
     /// Advances the clock, then applies steps until none is due.
     pub fn run_steps_after(&mut self, ms: u64) -> Vec<Done> {
         self.clock_ms += ms;
@@ -429,7 +389,12 @@ pub fn listed(
 
 /// The newest entries of the audit log, the oldest first.
 pub fn audit_log(replica: &Replica) -> Vec<v1::LogEntry> {
-    ratoon_branches::audit(&replica.view(), Index::MAX).unwrap().entries.into_iter().rev().collect()
+    ratoon_store::read::log::audit(&replica.view(), Index::MAX)
+        .unwrap()
+        .entries
+        .into_iter()
+        .rev()
+        .collect()
 }
 
 pub fn name(text: &str) -> Name {
@@ -545,10 +510,6 @@ pub fn restore_dropped(name: &str) -> Command {
     Command::restore_dropped(collection(name))
 }
 
-pub fn restore(scope: &str, index: Index) -> Command {
-    Command::restore(scope.parse::<Scope>().unwrap(), Revision::Index(index), 0)
-}
-
 pub fn truncate(name: &str) -> Command {
     Command::truncate_collection(collection(name))
 }
@@ -594,31 +555,10 @@ pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, impl Into<Failure>>,
     }
 }
 
-pub fn lock_name(of: &str, key: &str) -> LockName {
-    LockName::new(collection(of), key.to_owned().into()).unwrap()
-}
-
-/// The command that acquires a lock with a TTL of one second.
-impl Replica {
-    /// Acquires a lock as a node, and returns its fence.
-    pub fn acquire(&mut self, name: &LockName) -> Result<u64, Failure> {
-        Ok(self.run(acquire_lock(name))?.decode::<v1::AcquireLockResponse>()?.fence)
-    }
-}
-
-pub fn acquire_lock(name: &LockName) -> Command {
-    name.acquire_request(LockTtl::from_ms(1_000).unwrap()).into()
-}
-
 /// The response of a command that has succeeded.
 #[track_caller]
 pub fn decoded<M: prost::Message + Default>(result: Result<EncodedResponse, Failure>) -> M {
     result.unwrap().decode().unwrap()
-}
-
-/// Whether a merge, a restore or a revert continues in the background.
-pub fn is_running(result: &Result<EncodedResponse, Failure>) -> bool {
-    result.is_ok() && decoded::<v1::MergeResponse>(result.clone()).index == 0
 }
 
 /// Whether each key of a batch existed before it.

@@ -5,7 +5,7 @@ use prost::Message;
 use ratoon_api::files::Chunk;
 use ratoon_branches::merge::messages::merge::Phase;
 use ratoon_branches::tables::MERGES;
-use ratoon_branches::{Against, DiffOptions, log};
+use ratoon_branches::{Against, DiffOptions};
 use ratoon_core::FEATURES;
 use ratoon_mirrors::UploadPages;
 use ratoon_mirrors::messages::Page;
@@ -18,7 +18,7 @@ use ratoon_model::proto::v1;
 use ratoon_store::collections::RANGE_BOUNDS_BYTES_MAX;
 use ratoon_store::read::lookup::Lookup;
 use ratoon_store::read::read_view::resolve;
-use ratoon_store::read::{self, ScanBudget};
+use ratoon_store::read::{self, ScanBudget, log};
 use ratoon_testkit::charges::{
     content, list_of, put_file, sweep_after, two_namespaces, upload, upload_list,
 };

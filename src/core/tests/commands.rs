@@ -262,7 +262,7 @@ fn commands_that_may_change_nothing_are_audited_only_if_they_do() {
         replica.run(command).unwrap();
     }
 
-    let entries = ratoon_branches::audit(&replica.view(), Index::MAX).unwrap().entries;
+    let entries = ratoon_store::read::log::audit(&replica.view(), Index::MAX).unwrap().entries;
     let actions = Vec::from_iter(entries.iter().map(|entry| entry.action.as_str()));
     assert_eq!(
         actions,

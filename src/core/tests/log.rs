@@ -1,12 +1,12 @@
 //! The commit history of a collection, what it keeps readable, and tags of a whole namespace.
 
-use ratoon_branches::log::{self, LOG_PAGE_ENTRIES};
 use ratoon_model::kv::Family;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_store::collections::UNDO_MS_DEFAULT;
 use ratoon_store::history::log::LOG_ENTRIES_MAX;
 use ratoon_store::read;
+use ratoon_store::read::log::{self, LOG_PAGE_ENTRIES};
 use ratoon_store::tables::{DEADLINES, DUE, LAYERS, LOG, RETENTIONS};
 use ratoon_testkit::*;
 

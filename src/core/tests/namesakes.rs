@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use ratoon_api::files::Chunk;
-use ratoon_branches::log;
 use ratoon_model::pack::Pack;
 use ratoon_model::proto::internal::v1::{AddChunks, FeedCursor, NewPack};
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
-use ratoon_store::read::{self, ScanBudget};
+use ratoon_store::read::{self, ScanBudget, log};
 use ratoon_testkit::*;
 use ratoon_usage::{UsageOptions, usage};
 

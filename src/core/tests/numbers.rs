@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use ratoon_branches::{Against, DiffOptions, Direction, log};
+use ratoon_branches::{Against, DiffOptions, Direction};
 use ratoon_core::FEATURES;
 use ratoon_mirrors::messages::{PageRequest, WantedRange};
 use ratoon_model::kv::View;
@@ -12,7 +12,7 @@ use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 use ratoon_store::error::RequestError;
 use ratoon_store::read::page_cursor::PageCursor;
-use ratoon_store::read::{self, ScanBudget, describe};
+use ratoon_store::read::{self, ScanBudget, describe, log};
 use ratoon_testkit::*;
 use ratoon_watches::feed;
 
@@ -105,7 +105,7 @@ impl Walk<'_> {
         let scope = &self.scope.clone();
         for number in self.numbers.clone() {
             self.check("log", &number, || log::log(view, scope, number));
-            self.check("audit", &number, || Ok(ratoon_branches::audit(view, number)?));
+            self.check("audit", &number, || Ok(ratoon_store::read::log::audit(view, number)?));
             self.check("merge", &number, || {
                 ratoon_branches::describe_merge(view, &scope.namespace, number)
             });

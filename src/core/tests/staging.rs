@@ -1,7 +1,7 @@
 //! Large merges concurrently with the writers of their target.
 
-use ratoon_branches::log;
 use ratoon_model::kv::Family;
+use ratoon_store::read::log;
 use ratoon_testkit::*;
 
 const MERGED: &str = "a=2 b=2 c=2 d=2";

@@ -5,12 +5,10 @@
 pub mod commands;
 pub mod compare;
 pub mod hooks;
-pub mod log;
 pub mod merge;
 pub mod tables;
 
 pub use compare::branch::{Direction, source_of};
 pub use compare::diff_pages::{Against, DiffOptions, diff};
 pub use compare::restore::Restore;
-pub use log::{audit, log};
 pub use merge::{describe_merge, describe_merge_for, first_to_advance};

@@ -1,7 +1,8 @@
 //! Change feeds, diffs and merges.
 
 use futures::{StreamExt, stream};
-use ratoon_core::features::branches::{self, Against, DiffOptions, Direction, log};
+use ratoon_core::features::branches::{self, Against, DiffOptions, Direction};
+use ratoon_core::store::read::log;
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{
     bounds_from, cursor_from, invalid, namespace_from, revision_from, rules_from,
@@ -109,7 +110,7 @@ impl Changes for Services {
                 let before = if request.before == 0 { Index::MAX } else { request.before };
                 if request.scope.is_empty() {
                     client.require_admin()?;
-                    let page = branches::audit(&*state.view, before)?;
+                    let page = log::audit(&*state.view, before)?;
                     return Ok(LogResponse { index: state.index, ..page });
                 }
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use ratoon_core::FEATURES;
-use ratoon_core::features::branches::log;
+use ratoon_core::store::read::{self, log};
 use ratoon_core::store::stored::Applied;
-use ratoon_core::store::{Genesis, State, genesis, read};
+use ratoon_core::store::{Genesis, State, genesis};
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::{Batch, Family, StoreFault, View};
 use ratoon_model::storage::StateStorage;

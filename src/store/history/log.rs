@@ -1,5 +1,5 @@
 //! The log of a collection, which `ratoon log` shows: who has merged, imported, deleted, dropped or
-//! restored what, and why. `branches/log.rs` adds the tags.
+//! restored what, and why. `read/log.rs` adds the tags.
 //!
 //! A revert compares the content before an entry with the content after it. An entry that has
 //! replaced records retains both for the collection's `undo_ms`. A deletion or a drop retains nothing,

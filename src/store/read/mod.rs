@@ -5,7 +5,9 @@
 pub mod describe;
 mod freshness;
 mod history;
+pub mod log;
 pub mod lookup;
+pub mod members;
 pub mod merge_iterator;
 mod modified;
 pub mod page_cursor;

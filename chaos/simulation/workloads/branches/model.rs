@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use ratoon_core::features::branches::{self, log};
-use ratoon_core::store::read;
+use ratoon_core::features::branches;
+use ratoon_core::store::read::{self, log};
 use ratoon_model::kv::View;
 use ratoon_model::proto::{collection_from, v1};
 use ratoon_model::types::{Code, CollectionName, Command, Index, Revision, ScanOptions};

@@ -9,10 +9,10 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use ratoon_core::features::branches::{self, Against, DiffOptions, log};
+use ratoon_core::features::branches::{self, Against, DiffOptions};
 use ratoon_core::features::mirrors;
 use ratoon_core::features::mirrors::messages::Page;
-use ratoon_core::store::read;
+use ratoon_core::store::read::{self, log};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto;

@@ -201,7 +201,7 @@ fn the_audit_names_the_client_of_each_administrative_change() {
         ]
     );
     assert!(shown[5].starts_with(" join node 2 with token "), "{}", shown[5]);
-    let older = ratoon_branches::audit(&replica.view(), entries[2].index).unwrap().entries;
+    let older = ratoon_store::read::log::audit(&replica.view(), entries[2].index).unwrap().entries;
     assert!(older.iter().rev().eq(&entries[..2]));
 }
 

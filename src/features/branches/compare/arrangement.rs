@@ -25,9 +25,9 @@ use ratoon_model::kv::View;
 use ratoon_model::types::{CollectionId, CollectionName, Index, MergeRules, Name, OnConflict};
 use ratoon_store::catalog::is_tagged;
 use ratoon_store::error::{RequestError, StateError};
+use ratoon_store::read::members::Member;
 use ratoon_store::tables::{COLLECTIONS, NAMESPACES};
 
-use super::branch::Member;
 use super::diff::Choice;
 
 /// One collection on the three sides of a merge. None: that side does not have it.

@@ -16,6 +16,7 @@ use ratoon_model::types::{
 use ratoon_store::error::RequestError;
 use ratoon_store::read;
 use ratoon_store::read::lookup::Value;
+use ratoon_store::read::members::Member;
 use ratoon_store::read::merge_iterator::ScanBudget;
 use ratoon_store::read::page_cursor::{PageCursor, invalid};
 use ratoon_store::read::read_view::{
@@ -24,7 +25,7 @@ use ratoon_store::read::read_view::{
 use ratoon_store::tables::DESCRIPTORS;
 
 use super::arrangement::Decision;
-use super::branch::{Direction, Member, Pair, members_as_of, source_of};
+use super::branch::{Direction, Pair, members_as_of, source_of};
 use super::diff::{Comparison, Difference, Resolver};
 use super::pairing::Arrangement;
 use super::restore::Restore;

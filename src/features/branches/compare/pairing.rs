@@ -14,11 +14,11 @@ use ratoon_model::kv::View;
 use ratoon_model::types::{Code, CollectionId, Failure, Index, MergeRules, Scope};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
+use ratoon_store::read::members::{Member, members};
 
 use super::arrangement::{Decision, Side, Sides, decide};
 use super::branch::{
-    Direction, Member, Pair, is_changed_since, members, require_same_collections, source_id,
-    source_of,
+    Direction, Pair, is_changed_since, require_same_collections, source_id, source_of,
 };
 use crate::merge::messages::{BranchBase, Pairing, Partner};
 use crate::tables::BRANCH_BASES;

@@ -22,6 +22,7 @@ use ratoon_model::types::{
     Code, CollectionId, Failure, Index, KeyBounds, Name, Revision, RunningTime, Scope,
 };
 use ratoon_store::error::{RequestError, StateError};
+use ratoon_store::read::members::{Known, Member, known_members, members};
 use ratoon_store::read::read_view::{
     ReadView, index_of, read_view_at, readable_at, require_applied, resolve,
 };
@@ -29,7 +30,7 @@ use ratoon_store::tables::{COLLECTIONS, TAGS};
 use ratoon_store::{catalog, gaps, read};
 
 use super::arrangement::Decision;
-use super::branch::{Known, Member, is_changed_since, known_members, members};
+use super::branch::is_changed_since;
 use super::reversal::{Contents, Reversal};
 
 /// A valid request for a restore. `RestoreRequest` explains its fields.

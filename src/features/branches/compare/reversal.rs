@@ -14,11 +14,12 @@ use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::types::{Code, CollectionName, Failure, Index, MergeRules, OnConflict, Scope};
 use ratoon_store::catalog;
 use ratoon_store::error::RequestError;
+use ratoon_store::read::members::{Known, Member, known_members};
 use ratoon_store::read::read_view::{ReadView, read_view_at};
 use ratoon_store::tables::LOG;
 
 use super::arrangement::{Decision, Side, Sides, decide};
-use super::branch::{Known, Member, is_changed_since, known_members};
+use super::branch::is_changed_since;
 
 /// What a revert or a restore does to one collection.
 pub struct Reversal {

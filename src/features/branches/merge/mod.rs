@@ -53,6 +53,7 @@ use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::history::{log, retention};
 use ratoon_store::key::RetainedBy;
 use ratoon_store::read::lookup::Value;
+use ratoon_store::read::members::{Member, members};
 use ratoon_store::read::merge_iterator::ScanBudget;
 use ratoon_store::read::read_view::{ReadView, require_applied};
 use ratoon_store::sizes::with_overhead;
@@ -68,9 +69,7 @@ use self::messages::{Merge, MergeAddition, MergePart};
 use self::publish::publish_merge;
 use self::rearrange::{plan_branch, require_same_names};
 use self::steps::begin_attempt;
-use super::compare::branch::{
-    Branch, Direction, Member, Pair, is_changed_since, members, source_of,
-};
+use super::compare::branch::{Branch, Direction, Pair, is_changed_since, source_of};
 use super::compare::diff::{Choice, Comparison, Difference, Resolver};
 use super::tables::MERGE_OUTCOMES;
 use crate::tables::MERGES;

@@ -23,6 +23,7 @@ use ratoon_store::collections::{self, clones};
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::history::log::{self, count_all};
 use ratoon_store::key::Expiring;
+use ratoon_store::read::members::{Member, is_internal};
 use ratoon_store::read::read_view::ReadView;
 use ratoon_store::tables::{APPLIED, COLLECTIONS, DESCRIPTORS, DROPPED};
 use ratoon_store::transaction::Transaction;
@@ -33,7 +34,7 @@ use ratoon_store::{deadlines, namesakes, protection};
 use super::ROW_COST_BYTES;
 use super::messages::{BranchBase, Merge, Pairing, Partner, Rearrangement};
 use crate::compare::arrangement::Decision;
-use crate::compare::branch::{Branch, Direction, Member, Pair, is_changed_since, is_internal};
+use crate::compare::branch::{Branch, Direction, Pair, is_changed_since};
 use crate::compare::pairing::Arrangement;
 use crate::tables::{BRANCH_BASES, MERGES};
 

@@ -1,12 +1,11 @@
 //! Loads: what readers see of them, who may use them, and how they end.
 
 use bytes::Bytes;
-use ratoon_branches::log;
 use ratoon_model::kv::Family;
 use ratoon_model::limits::LOADS_OF_CLIENT_MAX;
 use ratoon_model::proto::{loaded_to, v1};
 use ratoon_store::catalog;
-use ratoon_store::read::describe;
+use ratoon_store::read::{describe, log};
 use ratoon_testkit::*;
 
 const IDLE_MS: u64 = 10_000;
@@ -129,7 +128,7 @@ fn a_load_into_a_collection_with_inexact_counts_can_be_undone() {
     let load = Load::begin(&mut replica, "d").unwrap();
     load.send(&mut replica, "a=2 c=2").unwrap();
     assert_eq!(load.publish(&mut replica, 2), Ok(2));
-    let log = log(&replica.view(), &(&collection("d")).into(), Index::MAX).unwrap();
+    let log = log::log(&replica.view(), &(&collection("d")).into(), Index::MAX).unwrap();
     let before = replica.shown_at("d", Revision::Index(log.entries[0].undo_index.unwrap()));
     assert_eq!(before.unwrap(), "a=1 b=1");
 }

@@ -1,9 +1,9 @@
 //! Reverts of merges, deletions, drops and restores.
 
 use ratoon_branches::compare::diff_pages::Against;
-use ratoon_branches::log;
 use ratoon_model::kv::Family;
 use ratoon_model::proto::v1;
+use ratoon_store::read::log;
 use ratoon_testkit::*;
 
 use super::rearrangements::{

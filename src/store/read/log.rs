@@ -7,21 +7,21 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::catalog;
+use crate::error::{RequestError, StateError};
+use crate::key::Expiring;
+use crate::read::{self, expires_unix_ms};
+use crate::stored::AuditEntry;
+use crate::tables::{LOG, TAGS};
+use crate::transaction::audit::AuditPart;
 use prost::Message;
 use ratoon_model::kv::View;
 use ratoon_model::limits::NOTES_ANSWER_BYTES_MAX;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::proto::v1::{LogEntry, LogResponse};
 use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
-use ratoon_store::catalog;
-use ratoon_store::error::{RequestError, StateError};
-use ratoon_store::key::Expiring;
-use ratoon_store::read::{self, expires_unix_ms};
-use ratoon_store::stored::AuditEntry;
-use ratoon_store::tables::{LOG, TAGS};
-use ratoon_store::transaction::audit::AuditPart;
 
-use super::compare::branch::{Known, Member, known_members};
+use super::members::{Known, Member, known_members};
 
 /// Entries in one page of the commit history. A page may exceed it so as not to split the entries
 /// of one index.
