@@ -6,24 +6,27 @@
 //! entries are batched: nothing here reads a clock, draws a random number or depends on the order of
 //! a hash map. It does not depend on Raft or the network, and its caller writes the batch.
 //!
+//! It names no feature, and calls them through hooks. Its own modules form no cycle either. From the
+//! top down:
+//!
 //! | to | see |
 //! |---|---|
-//! | apply an entry | `State::apply`, `apply.rs` |
+//! | apply an entry | [`State::apply`], `apply/`, `sessions.rs` |
 //! | find what a command needs and does | `commands/` |
-//! | see what a command can use | `transaction.rs` |
-//! | see where features take part | `hooks.rs` |
-//! | write records | `write/` |
-//! | find the keys that a version has written | `change_log.rs` |
-//! | find the records that expire at an index | `expiries/` |
-//! | read records, or what is known about collections | `read/` |
-//! | create, clone, materialize, retain and drop collections | `collections/` |
+//! | change nodes, keys and the feature level | `cluster/` |
+//! | create, clone, materialize and drop collections | `collections/` |
+//! | collect garbage | `planner.rs` chooses the steps, `gc/` executes them |
+//! | keep revisions by tags and for undo | `history/` |
 //! | let only merges change a namespace | `protection.rs` |
+//! | write records, at once or over many entries | `write/`, `staging/` |
+//! | find the records that expire at an index | `expiries/` |
+//! | read records, logs, or what is known about collections | `read/` |
+//! | know from which index a version is visible | `visibility/` |
+//! | find the keys that a version has written | `change_log.rs` |
 //! | expire what has a TTL | `deadlines.rs` |
-//! | publish the writes of many entries atomically | `visibility/` |
-//! | check permissions | `permissions.rs`, `namesakes.rs` |
-//! | collect garbage | `gc/` |
-//! | know which formats entries write | `feature_level.rs` |
-//! | find the rows of all this | `key/`, `rows.rs`, `catalog.rs` |
+//! | see what a command can use, and how it is permitted | `transaction/` |
+//! | see where features take part | `transaction/hooks.rs` |
+//! | find the rows of all this | `tables.rs`, `table.rs`, `stored/`, `key/`, `catalog.rs` |
 
 pub mod apply;
 pub mod catalog;

@@ -6,7 +6,7 @@ use bincode::BorrowDecode;
 use data_encoding::HEXLOWER;
 use ratoon_access::tables::Invitation;
 use ratoon_branches::tables::MergeBase;
-use ratoon_files::tables::Upload;
+use ratoon_files::tables::{Deleted, Upload};
 use ratoon_locks::tables::{Lock, LockCount};
 use ratoon_model::types::{Code, EncodedResponse, Failure};
 use ratoon_quotas::tables::{Account, PrefixLengths};
@@ -391,4 +391,12 @@ fn outcomes_round_trip() {
     for result in results {
         assert_eq!(Outcome::from(&result).into_result().unwrap(), result);
     }
+}
+
+#[test]
+fn the_encoding_of_upstreams_and_deleted_chunks_is_stable() {
+    let content = Some(Freshness { source_index: 2, at_ms: 3, age_ms: 4 });
+    let upstream = Upstream { is_read_only: true, is_updating: false, source_has_ended: true, content };
+    golden(&upstream, "0101000101020304", &mut Vec::new());
+    golden(&Deleted { bytes: 5, namespaces: vec!["a".into()] }, "0105010161", &mut Vec::new());
 }

@@ -1,4 +1,4 @@
-//! The registered clients. `store/permissions.rs` authorizes their commands.
+//! The registered clients. `store/transaction/permissions.rs` authorizes their commands.
 
 use std::sync::Arc;
 

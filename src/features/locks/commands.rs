@@ -1,4 +1,4 @@
-//! Commands on locks. `features/locks/mod.rs` explains them.
+//! Commands on locks. `lib.rs` explains them.
 
 use ratoon_model::proto::{DecodeError, collection_from, v1};
 use ratoon_model::types::{LockName, LockTtl, Permission};

@@ -8,7 +8,7 @@
 //! A takeover has a *lineage*: its own epoch, and the epochs of all takeovers that its operator has
 //! knowingly replaced. Any other takeover is a *rival*. Both sides have acknowledged writes, so no
 //! rule can choose between them. Each records the other in its log and refuses writes
-//! (`store/rivals.rs`), until an operator takes over once more from the side to keep.
+//! (`store/cluster/rivals.rs`), until an operator takes over once more from the side to keep.
 //!
 //! | they meet | by | which is trusted |
 //! |---|---|---|

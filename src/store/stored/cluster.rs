@@ -82,7 +82,7 @@ pub struct Counters {
     pub collections: u64,
     /// Id of the next collection or layer; never reused.
     pub next_layer: u64,
-    /// The highest fencing token so far. See `features/locks/mod.rs`.
+    /// The highest fencing token so far. See `features/locks/lib.rs`.
     pub last_fence: u64,
     /// The number of entries in each part of the audit log.
     pub audited: [u64; 3],

@@ -209,6 +209,7 @@ fn rows_of_the_state() {
             row::<RangeEnd>(input),
             row::<Publication>(input),
             row::<Arrival>(input),
+            row::<Upstream>(input),
             row::<Node>(input),
             row::<AtIndex>(input),
             row::<Priority>(input),
