@@ -62,6 +62,16 @@ pub enum RequestError {
     State(#[from] StateError),
 }
 
+impl RequestError {
+    /// The reply to the command. Fails if the error concerns only this node, and so is no reply.
+    pub fn into_refusal(self) -> Result<Failure, StateError> {
+        match self {
+            RequestError::State(error) => Err(error),
+            refusal => Ok(refusal.into()),
+        }
+    }
+}
+
 impl From<KvError> for RequestError {
     fn from(error: KvError) -> Self {
         RequestError::State(error.into())

@@ -54,20 +54,12 @@ pub fn set_protection(
 }
 
 /// Refuses a command that would change a protected namespace.
-pub fn check_protection(
-    tx: &Transaction<'_>,
-    plan: &Plan,
-) -> Result<Result<(), Failure>, StateError> {
+pub fn check_protection(tx: &Transaction<'_>, plan: &Plan) -> Result<(), RequestError> {
     // Without a protected namespace, writes pay nothing for the check.
     if tx.state.counters.protected_namespaces == 0 {
-        return Ok(Ok(()));
+        return Ok(());
     }
-    for namespace in plan.changed_namespaces() {
-        if is_protected(tx, &namespace)? {
-            return Ok(Err(refusal(&namespace)));
-        }
-    }
-    Ok(Ok(()))
+    plan.changed_namespaces().iter().try_for_each(|namespace| require_unprotected(tx, namespace))
 }
 
 pub fn require_unprotected(tx: &Transaction<'_>, namespace: &Name) -> Result<(), RequestError> {

@@ -71,7 +71,8 @@ pub fn end_sessions_of(tx: &mut Transaction<'_>, client: &Name) {
 /// evict the sessions of other clients by opening many of its own.
 fn take_oldest_session(tx: &mut Transaction<'_>) -> Option<u64> {
     let counts = tx.state.session_uses.iter().map(|(client, uses)| (uses.len(), client));
-    let client = counts.max()?.1.clone();
+    let (_, client) = counts.max()?;
+    let client = client.clone();
     let uses = tx.state.session_uses.get_mut(&client)?;
     let (_, oldest) = uses.pop_first()?;
     if uses.is_empty() {

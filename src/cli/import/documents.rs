@@ -3,18 +3,18 @@
 //! first bytes.
 
 use bytes::Bytes;
+use ratoon_api::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, RECORD_LINE_BYTES_MAX};
+use ratoon_api::types::Record;
 use serde::de::IgnoredAny;
 
 use super::duplicates::LineNumber;
 use super::elements::{Container, ElementReader};
 use super::lines::{KeyPath, Line, LineReader, NOT_UTF8};
-use super::rows::{RowReader, delimiter};
+use super::rows::{HeaderError, RowReader, delimiter};
 use super::source::{Input, Source, foreign_format};
 use crate::export_marks::Marks;
 use crate::failure::CliError;
 use crate::{record_json, text};
-use ratoon_api::limits::{CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, RECORD_LINE_BYTES_MAX};
-use ratoon_api::types::Record;
 
 /// MIME type of a value that is a JSON document.
 pub const JSON: &str = "application/json";
@@ -60,6 +60,8 @@ pub enum Document {
     Record(Record),
     /// Over the limits; the text describes it. The key is unknown if even the line was too long.
     TooLarge(Option<Bytes>, String),
+    /// Not a valid document; the text says what is wrong.
+    Bad(String),
     Blank,
 }
 
@@ -124,8 +126,12 @@ impl<'a> Documents<'a> {
                 "the first line of a CSV file has the names of its columns, in UTF-8; --key selects one",
             ));
         };
-        let rows = RowReader::new(input, delimiter).map_err(failed())?.map_err(|problem| {
-            unknown_format(format!("{source} {problem}"), "give each column its own name")
+        let rows = RowReader::new(input, delimiter).map_err(|error| match error {
+            HeaderError::Io(error) => failed()(error),
+            HeaderError::DuplicateColumn(name) => unknown_format(
+                format!("{source} has two columns {name:?}"),
+                "give each column its own name",
+            ),
         })?;
         let columns = Some(Keys::Fields(columns.iter().map(|name| KeyPath::field(name)).collect()));
         Ok(Documents { columns, ..Documents::new(source, mapping, Reader::Rows(rows)) })
@@ -158,8 +164,8 @@ impl<'a> Documents<'a> {
         LineNumber { file, line, document: self.count }
     }
 
-    /// Reads the next document; None at the end. The inner error describes what is wrong with it.
-    pub fn next_document(&mut self) -> Result<Option<Result<Document, String>>, CliError> {
+    /// Reads the next document; None at the end.
+    pub fn next_document(&mut self) -> Result<Option<Document>, CliError> {
         self.count += 1;
         let line = match &mut self.reader {
             Reader::Lines(lines) => lines.next_line(),
@@ -189,15 +195,13 @@ impl<'a> Documents<'a> {
         }
 
         Ok(line.map(|line| match line {
-            Line::Bad(problem) | Line::Broken(problem) => Err(problem),
-            Line::TooLong(bytes) => {
-                Ok(Document::TooLarge(None, format!("has {}", text::size(bytes))))
-            }
-            Line::Whole(line) if line.trim_ascii().is_empty() => Ok(Document::Blank),
+            Line::Bad(problem) | Line::Broken(problem) => Document::Bad(problem),
+            Line::TooLong(bytes) => Document::TooLarge(None, format!("has {}", text::size(bytes))),
+            Line::Whole(line) if line.trim_ascii().is_empty() => Document::Blank,
             Line::Whole(line) if is_export && crate::file_lines::is_content(line) => {
-                Ok(Document::Blank)
+                Document::Blank
             }
-            Line::Whole(line) => record_of(line, mapping),
+            Line::Whole(line) => record_of(line, mapping).unwrap_or_else(Document::Bad),
         }))
     }
 }

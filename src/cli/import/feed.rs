@@ -4,6 +4,7 @@ use ratoon_api::types::Failure;
 use ratoon_client::import::{Feed, Sorted};
 
 use super::files;
+use super::files::LocalFile;
 use super::input::{Input, Item, Plan, Skip};
 use crate::failure::CliError;
 use crate::text::Listing;
@@ -83,8 +84,8 @@ fn add(feed: &mut Feed, item: Item, unread: &mut Vec<String>) -> Result<(), Fail
         Item::Record(record) => feed.put((&record).into())?,
         Item::File(key, path) => {
             match feed.upload(async |upload| files::read(upload, key, &path).await)? {
-                Ok(record) => feed.put((&record).into())?,
-                Err(error) => unread.push(error.to_string()),
+                LocalFile::Uploaded(record) => feed.put((&record).into())?,
+                LocalFile::Unreadable(error) => unread.push(error.to_string()),
             }
         }
         Item::Skipped(key) => feed.keep(&key)?,

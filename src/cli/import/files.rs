@@ -14,25 +14,27 @@ use crate::failure::CliError;
 use ratoon_api::files::{FILE_TYPE, File, FileWriter, Upload};
 use ratoon_api::types::{Failure, Record};
 
-/// Uploads one local file, and returns its record. The outer error aborts the import; the inner
-/// error concerns only this file. The record has no timestamp, so that equal content makes an equal
-/// record.
-pub async fn read(
-    upload: &mut Upload,
-    key: Bytes,
-    path: &Path,
-) -> Result<Result<Record, CliError>, Failure> {
+pub enum LocalFile {
+    /// The record has no timestamp, so that equal content makes an equal record.
+    Uploaded(Record),
+    /// The import continues without this file.
+    Unreadable(CliError),
+}
+
+/// Uploads one local file. A failure aborts the import.
+pub async fn read(upload: &mut Upload, key: Bytes, path: &Path) -> Result<LocalFile, Failure> {
     let mut content = futures::stream::iter([content::local(path)]).try_flatten();
     let mut writer = FileWriter::default();
     loop {
         match content.try_next().await {
             Ok(Some(data)) => writer.write(upload, &data).await?,
             Ok(None) => break,
-            Err(error) => return Ok(Err(error)),
+            Err(error) => return Ok(LocalFile::Unreadable(error)),
         }
     }
     let value = writer.finish(upload, File::default()).await?.encode_to_vec().into();
-    Ok(Ok(Record { key, value, content_type: FILE_TYPE.to_owned(), ..Record::default() }))
+    let content_type = FILE_TYPE.to_owned();
+    Ok(LocalFile::Uploaded(Record { key, value, content_type, ..Record::default() }))
 }
 
 /// Uploads the content of the files in an export. Call it before their records are written.

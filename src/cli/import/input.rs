@@ -368,17 +368,19 @@ fn plan_documents(
         while let Some(document) = documents.next_document()? {
             let at = documents.position(number as u32);
             match document {
-                Ok(Document::Blank) => {}
-                Ok(Document::Record(record)) => {
+                Document::Blank => {}
+                Document::Record(record) => {
                     plan.records += 1;
                     plan.bytes += (record.key.len() + record.value.len()) as u64;
                     finder.add(&record.key, at).map_err(CliError::temporary)?;
                     seen(Seen { bytes: plan.bytes, record: Some(&record) });
                 }
-                Ok(Document::TooLarge(_, problem)) => {
+                Document::TooLarge(_, problem) => {
                     plan.too_large.push(|| format!("{} {problem}", shown(at)));
                 }
-                Err(problem) => plan.bad_lines.push(|| format!("{} {problem}", shown(at))),
+                Document::Bad(problem) => {
+                    plan.bad_lines.push(|| format!("{} {problem}", shown(at)))
+                }
             }
         }
 
@@ -423,13 +425,13 @@ fn read_documents(
     while let Some(document) = documents.next_document()? {
         let at = documents.position(file);
         let item = match document {
-            Ok(Document::Blank) => continue,
-            Ok(Document::Record(_)) if plan.duplicates.contains(&at) => continue,
-            Ok(Document::Record(record)) => Item::Record(record),
-            Ok(Document::TooLarge(Some(key), _)) if skip.too_large => Item::Skipped(key),
-            Ok(Document::TooLarge(None, _)) if skip.too_large => continue,
-            Err(_) if skip.bad_lines => continue,
-            Ok(Document::TooLarge(..)) | Err(_) => {
+            Document::Blank => continue,
+            Document::Record(_) if plan.duplicates.contains(&at) => continue,
+            Document::Record(record) => Item::Record(record),
+            Document::TooLarge(Some(key), _) if skip.too_large => Item::Skipped(key),
+            Document::TooLarge(None, _) if skip.too_large => continue,
+            Document::Bad(_) if skip.bad_lines => continue,
+            Document::TooLarge(..) | Document::Bad(_) => {
                 unread.push(|| changed(&format!("{source}:{}", at.line)).to_string());
                 continue;
             }

@@ -13,6 +13,13 @@ use ratoon_api::limits::RECORD_LINE_BYTES_MAX;
 /// Separators, in the order in which they are tried.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
+/// Why the header was not read. Reject the file.
+#[derive(Debug)]
+pub enum HeaderError {
+    Io(io::Error),
+    DuplicateColumn(String),
+}
+
 pub struct RowReader {
     rows: csv::Reader<Bounded>,
     /// Names of the columns as JSON strings.
@@ -32,9 +39,8 @@ pub fn delimiter(head: &[u8], column: &str) -> Option<u8> {
 }
 
 impl RowReader {
-    /// Creates a reader, and reads the header. The inner error describes what is wrong with the
-    /// header.
-    pub fn new(input: Input, delimiter: u8) -> io::Result<Result<Self, String>> {
+    /// Creates a reader, and reads the header.
+    pub fn new(input: Input, delimiter: u8) -> Result<Self, HeaderError> {
         let input = Bounded {
             input,
             left: RECORD_LINE_BYTES_MAX,
@@ -45,13 +51,14 @@ impl RowReader {
         };
         let mut rows =
             ReaderBuilder::new().delimiter(delimiter).trim(Trim::Headers).from_reader(input);
-        let names: Vec<&str> = rows.headers().map_err(io::Error::other)?.iter().collect();
+        let header = rows.headers().map_err(|error| HeaderError::Io(io::Error::other(error)))?;
+        let names: Vec<&str> = header.iter().collect();
         let twice = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name));
         if let Some((_, name)) = twice {
-            return Ok(Err(format!("has two columns {name:?}")));
+            return Err(HeaderError::DuplicateColumn((*name).to_owned()));
         }
         let columns = names.into_iter().map(json_text).collect();
-        Ok(Ok(RowReader { rows, columns, row: ByteRecord::new(), json: Vec::new(), number: 1 }))
+        Ok(RowReader { rows, columns, row: ByteRecord::new(), json: Vec::new(), number: 1 })
     }
 
     /// First line of the last row, starting at 1.
@@ -211,8 +218,8 @@ mod tests {
 
     use super::*;
 
-    fn reader(text: &str, delimiter: u8) -> Result<RowReader, String> {
-        RowReader::new(Box::new(Cursor::new(text.to_owned())), delimiter).unwrap()
+    fn reader(text: &str, delimiter: u8) -> Result<RowReader, HeaderError> {
+        RowReader::new(Box::new(Cursor::new(text.to_owned())), delimiter)
     }
 
     fn read(text: &str, delimiter: u8) -> Vec<(u64, String)> {
@@ -267,7 +274,9 @@ mod tests {
         assert!(rows[0].1.contains("1 columns, the header 2"), "{rows:?}");
         assert_eq!(rows[1].1, r#"{"a":"2","b":"3"}"#);
         assert_eq!(read("a,b\n,\n1,\n", b',')[0].1, "", "an empty row counts as a blank line");
-        assert!(reader("a,b,a\n", b',').err().unwrap().contains("two columns"));
+        assert!(
+            matches!(reader("a,b,a\n", b','), Err(HeaderError::DuplicateColumn(name)) if name == "a")
+        );
     }
 
     #[test]
@@ -300,7 +309,7 @@ mod tests {
     fn a_missing_quote_does_not_read_the_rest_into_memory() {
         let endless = io::Cursor::new("a,b\n1,\"").chain(io::repeat(b'x'));
         let input: Input = Box::new(BufReader::new(endless));
-        let mut reader = RowReader::new(input, b',').unwrap().unwrap();
+        let mut reader = RowReader::new(input, b',').unwrap();
         assert!(reader.next_row().unwrap_err().to_string().contains("closing quote"));
     }
 }

@@ -389,6 +389,6 @@ fn outcomes_round_trip() {
         Err(Failure::new(Code::ConditionFailed, "no").hint("read first")),
     ];
     for result in results {
-        assert_eq!(Outcome::from(&result).into_result().unwrap(), result);
+        assert_eq!(Outcome::from(&result).into_result(), result.map_err(Into::into));
     }
 }

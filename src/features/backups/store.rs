@@ -84,6 +84,14 @@ fn without_checksum(stored: &[u8]) -> Option<&[u8]> {
     is_intact.then_some(body)
 }
 
+/// Why the contents of a point were not read.
+enum ContentsError {
+    /// Continue without the point: this object is corrupt or missing.
+    Lost(ObjectRef),
+    /// Retry: the store has failed.
+    Failed(Failure),
+}
+
 impl ObjectRef {
     pub fn id(&self) -> (u64, u64) {
         (self.job, self.serial)
@@ -241,36 +249,23 @@ impl ObjectSnapshotStore {
         }
     }
 
-    /// Reads and decodes the contents of a point. If the object is lost, the inner `Err` returns
-    /// its reference.
-    async fn unless_lost(
-        &self,
-        object: ObjectRef,
-    ) -> Result<Result<PointContents, ObjectRef>, Failure> {
-        match self.decode(object.clone()).await {
-            Err(Failure { code: Code::Corrupt, .. }) => Ok(Err(object)),
-            decoded => decoded.map(Ok),
-        }
+    /// Reads and decodes the contents of a point.
+    async fn unless_lost(&self, object: ObjectRef) -> Result<PointContents, ContentsError> {
+        self.decode(object.clone()).await.map_err(|failure| match failure.code {
+            Code::Corrupt => ContentsError::Lost(object),
+            _ => ContentsError::Failed(failure),
+        })
     }
 
-    /// The contents of a point with all its packs, or the first of its objects that is lost.
-    async fn contents(
-        &self,
-        object: ObjectRef,
-    ) -> Result<Result<PointContents, ObjectRef>, Failure> {
-        let mut contents = match self.unless_lost(object).await? {
-            Ok(contents) => contents,
-            lost => return Ok(lost),
-        };
+    /// The contents of a point with all its packs.
+    async fn contents(&self, object: ObjectRef) -> Result<PointContents, ContentsError> {
+        let mut contents = self.unless_lost(object).await?;
         let lists = stream::iter(contents.pack_lists.clone()).map(|list| self.unless_lost(list));
         let mut lists = lists.buffered(SMALL_REQUESTS);
         while let Some(list) = lists.try_next().await? {
-            match list {
-                Ok(list) => contents.added_packs.extend(list.added_packs),
-                lost => return Ok(lost),
-            }
+            contents.added_packs.extend(list.added_packs);
         }
-        Ok(Ok(contents))
+        Ok(contents)
     }
 
     /// Reads the contents of the points that a manifest lists. Also returns the objects that are
@@ -281,10 +276,11 @@ impl ObjectSnapshotStore {
     ) -> Result<(Timeline, Vec<ObjectRef>), Failure> {
         let points = stream::iter(summaries).map(|summary| async move {
             let object = summary.contents.clone().unwrap_or_default();
-            Ok::<_, Failure>(match self.contents(object).await? {
-                Ok(contents) => (Point { summary, contents }, None),
-                Err(lost) => (Point::emptied(summary), Some(lost)),
-            })
+            match self.contents(object).await {
+                Ok(contents) => Ok((Point { summary, contents }, None)),
+                Err(ContentsError::Lost(lost)) => Ok((Point::emptied(summary), Some(lost))),
+                Err(ContentsError::Failed(failure)) => Err(failure),
+            }
         });
         let (points, lost): (Vec<_>, Vec<_>) =
             points.buffered(SMALL_REQUESTS).try_collect().await?;

@@ -6,7 +6,7 @@ use ratoon_model::types::{Code, ConfState, Failure, MembershipChange};
 use crate::cluster::keyring;
 use crate::cluster::membership::{add_learner, node_not_found, remove_node, take_conf_state};
 use crate::commands::PlannedRequest;
-use crate::error::StateError;
+use crate::error::RequestError;
 use crate::transaction::hooks::{self, Event};
 use crate::transaction::plan::Effect;
 use crate::transaction::{Transaction, audit};
@@ -18,42 +18,40 @@ pub fn change_membership(
     tx: &mut Transaction<'_>,
     context: &Bytes,
     conf_state: &ConfState,
-) -> Result<Result<(), Failure>, StateError> {
+) -> Result<(), RequestError> {
     let before = take_conf_state(tx, conf_state);
     if context.is_empty() {
-        return Ok(Ok(()));
+        return Ok(());
     }
-
-    let request = match super::open(tx, context)? {
-        Ok(Some((request, _))) => request,
-        Ok(None) => return Ok(Ok(())),
-        Err(failure) => return Ok(Err(failure)),
+    let Some(PlannedRequest { client, plan, .. }) = super::open(tx, context)? else {
+        return Ok(());
     };
 
-    let PlannedRequest { client, plan, .. } = request;
-    let changed = match plan.effect {
+    match plan.effect {
         Effect::Membership(MembershipChange::AddLearner(node)) => {
             hooks::announce(tx, Event::LearnerAdded(node))?;
-            add_learner(tx, node, &before)
+            add_learner(tx, node, &before)?;
         }
         Effect::Membership(MembershipChange::Promote(node)) => {
-            if tx.state.nodes.contains_key(&node) { Ok(()) } else { Err(node_not_found(node)) }
+            if !tx.state.nodes.contains_key(&node) {
+                return Err(node_not_found(node).into());
+            }
         }
         Effect::Membership(MembershipChange::Remove(node)) => {
             keyring::remove_node_keys(tx, node)?;
-            remove_node(tx, node)
+            remove_node(tx, node)?;
         }
-        _ => Err(Failure::new(
-            Code::InvalidArgument,
-            "a conf change contains a command that is not a membership change",
-        )),
-    };
+        _ => {
+            let message = "a conf change contains a command that is not a membership change";
+            return Err(Failure::new(Code::InvalidArgument, message).into());
+        }
+    }
 
-    if let (Ok(()), Some(audit)) = (&changed, plan.rules.audit) {
+    if let Some(audit) = plan.rules.audit {
         // The node that received the request has checked the permissions. Raft has made the
         // change anyway.
         tx.client = client.and_then(|it| tx.state.register.clients.get(&it.name).cloned());
         audit::audit(tx, audit)?;
     }
-    Ok(changed)
+    Ok(())
 }

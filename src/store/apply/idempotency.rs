@@ -6,16 +6,15 @@
 //! Each client has its own keys, and at most `IDEMPOTENCY_KEYS_MAX`, so that no client can make the
 //! cluster evict the keys of another client. A command whose key was evicted is executed again.
 
-use super as apply;
-use ratoon_model::kv::Family;
 use ratoon_model::types::{Code, Failure, Name, SessionSequence};
 
-use crate::apply::retries::{Executed, fingerprint, is_passing};
-use crate::error::StateError;
+use super::retries::{fingerprint, is_passing};
+use super::{Reply, execute_unless_protected};
+use crate::commands::PlannedRequest;
+use crate::error::{RequestError, StateError};
 use crate::stored::{Answer, Session, UsedKey};
 use crate::tables::{KEYED_ANSWERS, USED_KEYS};
 use crate::transaction::Transaction;
-use crate::transaction::plan::Plan;
 
 /// Idempotency keys of one client. A new key beyond this evicts the oldest.
 pub const IDEMPOTENCY_KEYS_MAX: u64 = 100_000;
@@ -30,35 +29,32 @@ pub(super) fn idempotency_key(
     Some((tx.client.as_ref()?.name.clone(), key))
 }
 
-/// Executes a command, or returns its earlier outcome. `bytes` is the request as encoded in the log.
-pub(super) fn run_keyed(
+/// Executes a request, or returns the earlier reply to its key.
+pub(super) fn execute_once(
     tx: &mut Transaction<'_>,
     client: Name,
     key: u64,
-    plan: Plan,
-    bytes: &[u8],
-) -> Result<Executed, StateError> {
+    request: PlannedRequest,
+) -> Result<Reply, RequestError> {
     let index = tx.index();
-    let command = fingerprint(bytes);
+    let command = fingerprint(&request.encoded);
     let row = (client.clone(), key);
-    match KEYED_ANSWERS.get(tx, &row)?.and_then(|session| session.outcome) {
-        Some(answer) if answer.command == command => {
-            let result = answer.outcome.into_result();
-            let result = result.map_err(|error| StateError::row(Family::Meta, error))?;
-            return Ok((answer.index, result));
+    if let Some(answer) = KEYED_ANSWERS.get(tx, &row)?.and_then(|session| session.outcome) {
+        if answer.command != command {
+            return Err(used_before(&answer).into());
         }
-        Some(answer) => return Ok((index, Err(used_before(&answer)))),
-        None => {}
+        return Ok(Reply::at(answer.index, answer.outcome.into_result())?);
     }
-    let result = apply::execute(tx, plan)?;
+
+    let reply = Reply::at(index, execute_unless_protected(tx, request.plan))?;
     let has_dropped_itself = !tx.state.register.clients.contains_key(&client);
-    if !has_dropped_itself && !result.as_ref().is_err_and(is_passing) {
-        let outcome = Some(Answer { index, command, outcome: (&result).into() });
+    if !has_dropped_itself && !reply.result.as_ref().is_err_and(is_passing) {
+        let outcome = Some(Answer { index, command, outcome: (&reply.result).into() });
         let session = Session { client: String::new(), last_use: index, sequence: key, outcome };
         crate::sessions::put_session(tx, &KEYED_ANSWERS, &row, &session);
         note_use(tx, client, key)?;
     }
-    Ok((index, result))
+    Ok(reply)
 }
 
 /// Appends a key to the keys of its client, and evicts the oldest key if there are too many.

@@ -29,9 +29,34 @@ use super::transaction::hooks::Features;
 use super::transaction::overlay::Overlay;
 use super::transaction::plan::{Effect, Plan};
 use super::transaction::state::State;
-use super::transaction::{Transaction, work};
+use super::transaction::{Transaction, permissions, work};
 use super::{protection, read, stored, write};
 use crate::transaction::hooks;
+
+/// What the client gets for its command.
+struct Reply {
+    /// See `Outcome::index`.
+    index: Index,
+    result: Result<EncodedResponse, Failure>,
+}
+
+impl Reply {
+    /// Fails if the error is not a refusal.
+    fn at(
+        index: Index,
+        result: Result<EncodedResponse, RequestError>,
+    ) -> Result<Reply, StateError> {
+        let result = match result {
+            Ok(response) => Ok(response),
+            Err(error) => Err(error.into_refusal()?),
+        };
+        Ok(Reply { index, result })
+    }
+
+    fn empty(tx: &Transaction<'_>) -> Reply {
+        Reply { index: tx.index(), result: Ok(EncodedResponse::default()) }
+    }
+}
 
 impl State {
     /// The state machine at the applied index of `view`, at any feature level. A node uses
@@ -97,79 +122,92 @@ fn apply(
     let counters = state.counters.clone();
     let tx = &mut Transaction::at(state, rows, committed.index);
 
-    let (index, reply) = match &committed.payload {
-        Payload::Empty => (committed.index, Ok(EncodedResponse::default())),
-        Payload::Command(entry) => match open(tx, entry)? {
-            Ok(Some((request, bytes))) => {
-                let executed = retries::admit_and_execute(tx, request, &bytes)?;
-                work::charge_work(tx, bytes.len());
-                executed
-            }
-            // The only purpose of an entry without a request is to expire records.
-            Ok(None) => (committed.index, Ok(EncodedResponse::default())),
-            Err(failure) => (committed.index, Err(failure)),
-        },
+    let result = match &committed.payload {
+        Payload::Empty => Ok(Reply::empty(tx)),
+        Payload::Command(entry) => apply_command(tx, entry),
         Payload::ConfChange { context, conf_state } => {
-            let result = conf_change::change_membership(tx, context, conf_state)?;
-            (committed.index, result.map(|()| EncodedResponse::default()))
+            conf_change::change_membership(tx, context, conf_state).map(|()| Reply::empty(tx))
         }
     };
+    let Reply { index, result: reply } =
+        result.or_else(|error| Reply::at(committed.index, Err(error)))?;
 
     close(tx, &counters);
     let Transaction { pins_changed, nodes_changed, digest_due, starts_work, purged, .. } = *tx;
     Ok(Outcome { index, reply, pins_changed, nodes_changed, digest_due, starts_work, purged })
 }
 
-/// Sets the commit time, and returns the entry's request, planned and encoded; None if the
-/// entry only advances the time.
-///
-/// Every replica refuses malformed bytes in the same way. If only a newer release can read the
-/// bytes, this node halts, because other nodes may have executed them.
-pub fn open(
-    tx: &mut Transaction<'_>,
-    entry: &Bytes,
-) -> Result<Result<Option<(PlannedRequest, Bytes)>, Failure>, StateError> {
-    let (monotonic_ms, request) = match decode_entry(entry.clone()) {
-        Ok(entry) => entry,
-        Err(error) => return refuse(tx, error),
-    };
+fn apply_command(tx: &mut Transaction<'_>, entry: &Bytes) -> Result<Reply, RequestError> {
+    // The only purpose of an entry without a request is to expire records.
+    let Some(request) = open(tx, entry)? else { return Ok(Reply::empty(tx)) };
+
+    let request_bytes = request.encoded.len();
+    let reply = admit(tx, &request).and_then(|()| retries::execute_once(tx, request));
+    work::charge_work(tx, request_bytes);
+    reply
+}
+
+/// Sets the commit time, and returns the entry's request; None if the entry only advances the time.
+fn open(tx: &mut Transaction<'_>, entry: &Bytes) -> Result<Option<PlannedRequest>, RequestError> {
+    let (monotonic_ms, request) =
+        decode_entry(entry.clone()).map_err(|error| undecodable(tx, error))?;
     tx.state.applied.pass_time(monotonic_ms);
     if request.is_empty() {
-        return Ok(Ok(None));
+        return Ok(None);
     }
-    match tx.state.features.plan_request(request.clone()) {
-        Ok(planned) => Ok(Ok(Some((planned, request)))),
-        Err(error) => refuse(tx, error),
-    }
+    tx.state.features.plan_request(request).map(Some).map_err(|error| undecodable(tx, error))
 }
 
-fn refuse<T>(tx: &Transaction<'_>, error: DecodeError) -> Result<Result<T, Failure>, StateError> {
+/// Every replica refuses malformed bytes in the same way. If only a newer release can read the
+/// bytes, this node halts, because other nodes may have executed them.
+fn undecodable(tx: &Transaction<'_>, error: DecodeError) -> RequestError {
     match error {
         DecodeError::Unknown { .. } => {
-            Err(StateError::TooOld { problem: format!("entry {}: {error}", tx.index()) })
+            StateError::TooOld { problem: format!("entry {}: {error}", tx.index()) }.into()
         }
-        DecodeError::Malformed { .. } | DecodeError::Refused(_) => Ok(Err(error.into())),
+        DecodeError::Malformed { .. } | DecodeError::Refused(_) => Failure::from(error).into(),
     }
 }
 
-/// Executes a command, regardless of its session.
-pub fn execute(
+/// Checks the permissions of the client, that the cluster has no rival, and the client's rate limit.
+/// No session stores these refusals: the client may retry the command once their cause is gone.
+fn admit(tx: &mut Transaction<'_>, request: &PlannedRequest) -> Result<(), RequestError> {
+    if let Some(client) = &request.client {
+        permissions::authorize(tx, client, &request.plan)?;
+    }
+
+    if !request.runs_despite_rivals
+        && let Err(failure) = tx.state.register.keyring.require_no_rival()
+        && !retries::is_repeated(tx, request)?
+    {
+        return Err(failure.into());
+    }
+    if let Err(failure) = work::require_work_left(tx, &request.plan)
+        && !retries::is_repeated(tx, request)?
+    {
+        return Err(failure.into());
+    }
+    Ok(())
+}
+
+/// Executes a command, regardless of its session, unless it would change a protected namespace.
+fn execute_unless_protected(
     tx: &mut Transaction<'_>,
     plan: Plan,
-) -> Result<Result<EncodedResponse, Failure>, StateError> {
-    if let Err(refusal) = protection::check_protection(tx, &plan)? {
-        return Ok(Err(refusal));
-    }
+) -> Result<EncodedResponse, RequestError> {
+    protection::check_protection(tx, &plan)?;
+
     let Plan { rules, effect, .. } = plan;
     let audit = rules.audit.map(|audit| classify(tx, audit)).transpose()?;
-    let result = tx.attempt(|tx| {
-        let reply = perform(tx, effect)?;
-        hooks::settle(tx, rules.may_overdraw_quota).map(|()| reply)
+    let response = tx.attempt(|tx| {
+        let response = perform(tx, effect)?;
+        hooks::settle(tx, rules.may_overdraw_quota).map(|()| response)
     })?;
-    if let (Ok(_), Some(audit)) = (&result, audit) {
+
+    if let Some(audit) = audit {
         audit::audit(tx, audit)?;
     }
-    Ok(result)
+    Ok(response)
 }
 
 fn perform(tx: &mut Transaction<'_>, effect: Effect) -> Result<EncodedResponse, RequestError> {

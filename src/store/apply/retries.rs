@@ -1,54 +1,28 @@
 //! Executes a command once, however often its session sends it. See `sessions.rs`.
 
-use ratoon_model::kv::Family;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, EncodedResponse, Failure, Index, SessionSequence};
 use twox_hash::XxHash3_128;
 
-use super::{execute, idempotency};
+use super::{Reply, execute_unless_protected, idempotency};
 use crate::commands::PlannedRequest;
-use crate::error::StateError;
+use crate::error::{RequestError, StateError};
 use crate::sessions::{put_session, touch};
 use crate::stored::{self, Answer};
 use crate::tables::{KEYED_ANSWERS, SESSIONS};
-use crate::transaction::{Transaction, permissions, work};
+use crate::transaction::Transaction;
 
-/// The index at which a command was executed, and its outcome.
-pub type Executed = (Index, Result<EncodedResponse, Failure>);
-
-/// Executes a request, or returns its earlier outcome. `bytes` is the request as encoded in the
-/// log.
-pub fn admit_and_execute(
+/// Executes a request, or returns its earlier reply.
+pub(super) fn execute_once(
     tx: &mut Transaction<'_>,
     request: PlannedRequest,
-    bytes: &[u8],
-) -> Result<Executed, StateError> {
+) -> Result<Reply, RequestError> {
     let index = tx.index();
-    // A refusal is not the outcome of a command: with more permissions, the client may retry
-    // it.
-    if let Some(client) = &request.client
-        && let Err(failure) = permissions::authorize(tx, client, &request.plan)
-    {
-        return Ok((index, Err(failure)));
-    }
-
-    if !request.runs_despite_rivals
-        && let Err(failure) = tx.state.register.keyring.require_no_rival()
-        && !is_repeated(tx, &request)?
-    {
-        return Ok((index, Err(failure)));
-    }
-    if let Err(failure) = work::require_work_left(tx, &request.plan)
-        && !is_repeated(tx, &request)?
-    {
-        return Ok((index, Err(failure)));
-    }
-
     let Some(position) = request.session else {
-        return Ok((index, execute(tx, request.plan)?));
+        return Ok(Reply::at(index, execute_unless_protected(tx, request.plan))?);
     };
     if let Some((client, key)) = idempotency::idempotency_key(tx, position) {
-        return idempotency::run_keyed(tx, client, key, request.plan, bytes);
+        return idempotency::execute_once(tx, client, key, request);
     }
 
     let session = SESSIONS.get(tx, &position.session)?;
@@ -56,42 +30,46 @@ pub fn admit_and_execute(
         let message = format!("session {} was never opened, or was evicted", position.session);
         let failure = Failure::new(Code::SessionExpired, message)
             .hint("check what the command did, then open a new session");
-        return Ok((index, Err(failure)));
+        return Err(failure.into());
     };
 
     touch(tx, position.session, &mut session);
-    let executed = if position.sequence > session.sequence {
+    let reply = if position.sequence > session.sequence {
         let result = if request.opens_session {
             // It only uses up its sequence number; see `OpenSessionRequest`.
             Ok(EncodedResponse::of(&v1::OpenSessionResponse { session: position.session }))
         } else {
-            execute(tx, request.plan)?
+            execute_unless_protected(tx, request.plan)
         };
-        if !result.as_ref().is_err_and(is_passing) {
+        let reply = Reply::at(index, result)?;
+        if !reply.result.as_ref().is_err_and(is_passing) {
             session.sequence = position.sequence;
-            let command = fingerprint(bytes);
-            session.outcome = Some(Answer { index, command, outcome: (&result).into() });
+            let command = fingerprint(&request.encoded);
+            session.outcome = Some(Answer { index, command, outcome: (&reply.result).into() });
         }
-        (index, result)
+        reply
     } else if position.sequence == session.sequence {
-        repeat(index, position, &session, bytes)?
+        repeat(index, position, &session, &request.encoded)?
     } else {
         let message = format!(
             "session {} is at sequence {}, the command has {}",
             position.session, session.sequence, position.sequence
         );
-        (index, Err(Failure::new(Code::SequenceStale, message)))
+        Reply { index, result: Err(Failure::new(Code::SequenceStale, message)) }
     };
 
     // A client that has dropped itself has no sessions any more.
     if tx.state.session_uses.contains_key(&session.client) {
         put_session(tx, &SESSIONS, &position.session, &session);
     }
-    Ok(executed)
+    Ok(reply)
 }
 
 /// Whether the session has already used this sequence number. Such a request is not executed.
-fn is_repeated(tx: &Transaction<'_>, request: &PlannedRequest) -> Result<bool, StateError> {
+pub(super) fn is_repeated(
+    tx: &Transaction<'_>,
+    request: &PlannedRequest,
+) -> Result<bool, StateError> {
     let Some(position) = request.session else { return Ok(false) };
     let session = match idempotency::idempotency_key(tx, position) {
         Some(key) => KEYED_ANSWERS.get(tx, &key)?,
@@ -105,7 +83,7 @@ fn repeat(
     position: SessionSequence,
     session: &stored::Session,
     bytes: &[u8],
-) -> Result<Executed, StateError> {
+) -> Result<Reply, StateError> {
     let SessionSequence { session: id, sequence } = position;
     let answer = session.outcome.clone().ok_or_else(|| {
         StateError::corrupt(format!("session {id} has no outcome of its last command"))
@@ -117,10 +95,9 @@ fn repeat(
         );
         let failure = Failure::new(Code::InvalidArgument, message)
             .hint("give each command of a session its own sequence number");
-        return Ok((index, Err(failure)));
+        return Ok(Reply { index, result: Err(failure) });
     }
-    let result = answer.outcome.into_result();
-    Ok((answer.index, result.map_err(|error| StateError::row(Family::Meta, error))?))
+    Reply::at(answer.index, answer.outcome.into_result())
 }
 
 /// Whether a refusal is transient. It is not cached, because the client retries the same request

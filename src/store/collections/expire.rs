@@ -25,8 +25,9 @@ pub fn expire(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), Request
         if deadline_of(tx, &owner)?.is_none() {
             continue;
         }
-        match tx.attempt(|tx| end(tx, &owner))? {
+        match tx.attempt(|tx| end(tx, &owner)) {
             Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
+            Err(error @ RequestError::State(_)) => return Err(error),
             Err(_refusal) => set_deadline(tx, owner, Some(RETRY_MS))?,
         }
     }

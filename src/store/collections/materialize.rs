@@ -120,8 +120,9 @@ pub fn copy_below(tx: &mut Transaction<'_>, step: &CopyBelow) -> Result<(), Requ
     let copied = tx.attempt(|tx| {
         copy_range(tx, step, layer)?;
         hooks::check(tx, Proposal::KeepWrites)
-    })?;
-    if copied.is_err() {
+    });
+    if let Err(error) = copied {
+        let _refusal = error.into_refusal()?;
         want_copies(tx, step.layer, false)?;
     }
     Ok(())

@@ -28,6 +28,8 @@ pub struct PlannedRequest {
     pub session: Option<SessionSequence>,
     pub client: Option<Principal>,
     pub plan: Plan,
+    /// The request as the log contains it.
+    pub(super) encoded: Bytes,
     pub(super) runs_despite_rivals: bool,
     pub(super) opens_session: bool,
 }
@@ -35,12 +37,12 @@ pub struct PlannedRequest {
 impl Features {
     /// Decodes and validates a request. A leader also calls this before it proposes the request of
     /// another node, so that it never commits an entry that it cannot apply.
-    pub fn plan_request(&self, bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
-        let Request { session, client, command } = decode_request(bytes)?;
+    pub fn plan_request(&self, encoded: Bytes) -> Result<PlannedRequest, DecodeError> {
+        let Request { session, client, command } = decode_request(encoded.clone())?;
         let runs_despite_rivals = super::cluster::rivals::runs_despite_rivals(&command);
         let opens_session = matches!(command, Command::OpenSession(_));
         let plan = (self.plan)(command)?;
-        Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })
+        Ok(PlannedRequest { session, client, plan, encoded, runs_despite_rivals, opens_session })
     }
 
     /// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats

@@ -1,9 +1,11 @@
 //! The result of a command as its session stores it.
 
+use ratoon_model::kv::Family;
 use ratoon_model::types::{Code, EncodedResponse, Failure, Retry};
 
 use super::DecodeError;
 use super::clients::Outcome;
+use crate::error::{RequestError, StateError};
 
 impl From<&Result<EncodedResponse, Failure>> for Outcome {
     fn from(result: &Result<EncodedResponse, Failure>) -> Self {
@@ -25,19 +27,22 @@ impl From<&Result<EncodedResponse, Failure>> for Outcome {
 
 impl Outcome {
     /// Returns the result of the first execution, which a retry also gets.
-    pub fn into_result(self) -> Result<Result<EncodedResponse, Failure>, DecodeError> {
+    pub fn into_result(self) -> Result<EncodedResponse, RequestError> {
         match self {
-            Outcome::Succeeded(bytes) => Ok(Ok(EncodedResponse(bytes.into()))),
+            Outcome::Succeeded(bytes) => Ok(EncodedResponse(bytes.into())),
             Outcome::Failed { code, retry, message, hint } => {
-                let code =
-                    Code::parse(&code).ok_or_else(|| DecodeError::unknown("failure code", code))?;
+                let unreadable = |error| StateError::row(Family::Meta, error);
+                let code = Code::parse(&code)
+                    .ok_or_else(|| unreadable(DecodeError::unknown("failure code", code)))?;
                 let retry = match retry {
                     0 => Retry::Never,
                     1 => Retry::Later,
                     2 => Retry::Unknown,
-                    other => return Err(DecodeError::unknown("retry advice", other)),
+                    other => {
+                        return Err(unreadable(DecodeError::unknown("retry advice", other)).into());
+                    }
                 };
-                Ok(Err(Failure { code, message, hint, retry }))
+                Err(Failure { code, message, hint, retry }.into())
             }
         }
     }

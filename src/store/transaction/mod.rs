@@ -14,8 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 use ratoon_model::types::{
-    CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Purged, RegisteredClient,
-    Revision,
+    CollectionId, CollectionName, CommitTime, Index, LayerId, Purged, RegisteredClient, Revision,
 };
 
 use super::catalog;
@@ -104,21 +103,19 @@ impl<'a> Transaction<'a> {
     pub fn attempt<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, RequestError>,
-    ) -> Result<Result<T, Failure>, StateError> {
+    ) -> Result<T, RequestError> {
         let savepoint = self.rows.savepoint();
         let counters = self.state.counters.clone();
         let register = self.state.register.clone();
-        match work(self) {
-            Ok(done) => Ok(Ok(done)),
-            Err(RequestError::State(error)) => Err(error),
-            Err(refusal) => {
-                self.rows.roll_back(savepoint);
-                self.state.counters = counters;
-                self.state.register = register;
-                self.ledger = Ledger::default();
-                Ok(Err(refusal.into()))
-            }
+
+        let result = work(self);
+        if let Err(RequestError::Refused(_) | RequestError::NotReached { .. }) = result {
+            self.rows.roll_back(savepoint);
+            self.state.counters = counters;
+            self.state.register = register;
+            self.ledger = Ledger::default();
         }
+        result
     }
 
     pub fn collection(&self, name: &CollectionName) -> Result<CollectionEntry, RequestError> {

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
+use ratoon_store::RequestError;
 use ratoon_store::stored::*;
 
 fn row<T: OwnedRow + PartialEq + Debug>(input: &[u8]) -> Verdict {
@@ -225,9 +226,11 @@ fn rows_of_the_state() {
             decode_stamped(bytes).map(|(record, stamp)| encode_record(record, stamp))
         };
         if let Ok(Session { outcome: Some(answer), .. }) = decode(input)
-            && let Ok(result) = bounded(input, || answer.outcome.into_result())
+            && let result = bounded(input, || answer.outcome.into_result())
+            && !matches!(result, Err(RequestError::State(_)))
         {
-            assert_eq!(Outcome::from(&result).into_result().unwrap(), result);
+            let reply = result.clone().map_err(Into::into);
+            assert_eq!(Outcome::from(&reply).into_result(), result);
         }
         verdicts.into_iter().fold(round_trips(input, record, Vec::clone), Verdict::or)
     });

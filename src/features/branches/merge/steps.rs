@@ -143,17 +143,17 @@ fn stage_or_fail(
     let mut next = merge.clone();
     let staged = if is_disk_full {
         // The merge fails instead of waiting, because its target cannot free space while it runs.
-        Err(Failure::new(Code::DiskFull, "a disk became full during the merge"))
+        Err(Failure::new(Code::DiskFull, "a disk became full during the merge").into())
     } else {
-        tx.attempt(|tx| stage_step(tx, &mut next))?
+        tx.attempt(|tx| stage_step(tx, &mut next))
     };
     match staged {
         Ok(progress) => {
             *merge = next;
             Ok(progress)
         }
-        Err(failure) => {
-            merge.fail(&failure);
+        Err(error) => {
+            merge.fail(&error.into_refusal()?);
             Ok(Progress::Continues)
         }
     }

@@ -104,18 +104,17 @@ impl Fetcher {
         };
         let is_last_of_join = is_joining && !self.is_searching();
         let reporting = self.report_fetched(fetched, suspects, is_last_of_join);
-        let ((), result_of_fetches) = try_join(fetching, reporting).await?;
-        result_of_fetches
+        try_join(fetching, reporting).await.map(drop)
     }
 
-    /// Commits the results of the fetches as they arrive. The outer error aborts all fetches. The
-    /// inner error belongs to a single pack, and the other fetches have continued after it.
+    /// Commits the results of the fetches as they arrive. The failure of a single pack is returned
+    /// only after the last fetch, so that it does not abort the others.
     async fn report_fetched(
         &mut self,
         fetched: mpsc::UnboundedReceiver<Fetched>,
         mut suspects: BTreeSet<PackId>,
         is_last_of_join: bool,
-    ) -> Result<Result<(), Failure>, Failure> {
+    ) -> Result<(), Failure> {
         let packs = self.packs.clone();
         let node = packs.host.id();
         let mut fetched = fetched.ready_chunks(REPORTED_MAX);
@@ -181,7 +180,7 @@ impl Fetcher {
             let completion = HoldPacks { node: node.0, is_complete, ..HoldPacks::default() };
             packs.commit(FileCommand::Hold(completion)).await?;
         }
-        Ok(result)
+        result
     }
 
     fn note_repaired(&self, id: PackId) {
