@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -14,14 +14,12 @@ use ratoon_model::proto::internal::v1::{
     peer_response,
 };
 use ratoon_model::proto::v1;
-use ratoon_model::types::{Code, Failure, Index, NodeId, Role, Term};
-use ratoon_raft::{Answer, ClientRequest, Input, Route};
+use ratoon_model::types::{Code, Failure, Index, NodeId, Term};
+use ratoon_raft::ClientRequest;
 
 use super::peers::CallError;
-use super::pending::{Origin, Outcome};
 use super::shared::Shared;
 use super::{Handle, addresses, shared_directory, status};
-use crate::meters::trace::{self, Stage};
 
 /// Timeout for a peer's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -138,40 +136,6 @@ pub(super) async fn find_object_on(
     ask(shared, peer, peer_request::Body::FindObject(call), FIND_OBJECT_TIMEOUT).await.map(drop)
 }
 
-/// Submits a request to the core and waits for its answer.
-pub(super) async fn ask_core(
-    shared: &Shared,
-    request: ClientRequest,
-    route: Route,
-) -> Result<Answer, Failure> {
-    let began = Instant::now();
-    let is_write = matches!(request, ClientRequest::Propose(_) | ClientRequest::ProposeData(_));
-    let origin = if route == Route::AnyLeader { Origin::Client } else { Origin::Node };
-    let _waiting = trace::note_waiting_for_raft();
-    match shared.submit(origin, |request_id| Input::Client { request_id, request, route }).await? {
-        Outcome::Answer(result) => {
-            if is_write {
-                measure_write(shared, &result, began);
-            }
-            result.map_err(|failure| shared.channels.explain(failure))
-        }
-        Outcome::ReadReady => unreachable!("a request is not answered like a read"),
-    }
-}
-
-fn measure_write(shared: &Shared, result: &Result<Answer, Failure>, began: Instant) {
-    let leads = shared.published.borrow().raft_status.role == Role::Leader;
-    match result {
-        _ if !leads => shared.timeline.note_wait(Stage::Forward, began),
-        Ok(Answer::Applied(index, _)) => shared.timeline.note_write(*index, began),
-        Err(failure) if failure.code == Code::OutcomeUnknown => {
-            shared.timeline.note_wait(Stage::Replication, began)
-        }
-        // A refusal has no index.
-        _ => {}
-    }
-}
-
 /// Handles a call of the node `from`, which calls from the address `caller`.
 pub(super) async fn answer(
     shared: &Arc<Shared>,
@@ -182,12 +146,12 @@ pub(super) async fn answer(
     let call = shared.refuse_removed(from).and_then(|()| calls::decode(FEATURES, from, request));
     let body = match call {
         Ok(Call::Client(request, route)) => {
-            return calls::encode_result(ask_core(shared, request, route).await);
+            return calls::encode_result(shared.submit(request, route).await);
         }
         Ok(Call::Commands(commands)) => {
             let results = commands.into_iter().map(|command| async {
                 let (request, route) = command?;
-                ask_core(shared, request, route).await
+                shared.submit(request, route).await
             });
             return calls::encode_results(join_all(results).await);
         }

@@ -4,7 +4,7 @@
 //! already proposed may still be applied.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::features::{backups, files, mirrors, watches};
@@ -17,18 +17,15 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::{LogStorage, StateStorage};
 use ratoon_model::types::{
-    ClusterId, Code, Command, CommitTime, Consistency, EncodedResponse, Failure, Index,
-    MembershipChange, Name, NodeId, RegisteredClient, Request,
+    ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, Name, NodeId,
+    RegisteredClient,
 };
 use ratoon_net::ServedCertificate;
-use ratoon_raft::{Answer, ClientRequest, Input, Route};
+use ratoon_raft::{Answer, ClientRequest, Route};
 
-use super::calls::{self, ask_core};
-use super::pending::{Origin, Outcome};
 use super::shared::{Shared, not_ready};
-use super::{metrics, status};
+use super::{calls, metrics, status};
 use crate::meters::Requests;
-use crate::meters::trace::{self, Stage};
 
 #[derive(Clone)]
 pub struct Handle {
@@ -82,23 +79,6 @@ impl Handle {
         .await
     }
 
-    /// Executes a command through the Raft log, wherever the leader is, and returns once the leader
-    /// has applied it. This node may apply it later.
-    ///
-    /// Also returns the index at which the command was executed. If a session retries a command,
-    /// this is the index of the first execution.
-    pub async fn execute(&self, request: Request) -> Result<(Index, EncodedResponse), Failure> {
-        self.host().propose(request).await
-    }
-
-    /// Like `execute`, but also waits until this node has applied the command.
-    pub async fn execute_here(
-        &self,
-        request: Request,
-    ) -> Result<(Index, EncodedResponse), Failure> {
-        self.host().commit(request).await
-    }
-
     /// Returns a view with the requested consistency.
     pub async fn view(&self, consistency: Consistency) -> Result<StateView, Failure> {
         self.wait_for(consistency).await?;
@@ -109,7 +89,7 @@ impl Handle {
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Failure> {
         self.shared.live.health.condition().admit_client()?;
         match consistency {
-            Consistency::Linearizable => self.await_read_index().await,
+            Consistency::Linearizable => self.shared.await_read_index().await,
             Consistency::Stale { min_index } => self.await_applied(min_index).await,
         }
     }
@@ -126,19 +106,6 @@ impl Handle {
         StateView::new(state.cached_view(), FEATURES, self.now(), consistency)
     }
 
-    async fn await_read_index(&self) -> Result<(), Failure> {
-        let began = Instant::now();
-        let _waiting = trace::note_waiting_for_raft();
-        let outcome =
-            self.shared.submit(Origin::Client, |request_id| Input::Read { request_id }).await?;
-        self.shared.timeline.note_wait(Stage::ReadIndex, began);
-        match outcome {
-            Outcome::ReadReady => Ok(()),
-            Outcome::Answer(Err(failure)) => Err(self.shared.channels.explain(failure)),
-            Outcome::Answer(Ok(_)) => unreachable!("a read is not answered like a request"),
-        }
-    }
-
     pub(super) async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
         let mut published = self.shared.published.subscribe();
         let reached = published.wait_for(|published| published.applied_index >= min_index);
@@ -150,15 +117,6 @@ impl Handle {
                 Err(Failure::new(Code::Unavailable, message).hint("try again, or ask another node"))
             }
         }
-    }
-
-    /// Changes the membership; returns the index at which the change was applied.
-    pub async fn change_membership(
-        &self,
-        client: &RegisteredClient,
-        change: MembershipChange,
-    ) -> Result<Index, Failure> {
-        admin::change_membership(&self.host(), client, change).await
     }
 
     /// See `admin::remove_node`, which reads all packs, and so must not run on the threads of the API.
@@ -175,11 +133,6 @@ impl Handle {
                 admin::remove_node(&host, &client, node, force).await
             })
             .await
-    }
-
-    /// Transfers leadership to a voter; returns the new leader once it leads.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<NodeId, Failure> {
-        admin::transfer_leader(&self.host(), to).await
     }
 
     /// Status of this node, or of all reachable nodes.
@@ -205,7 +158,8 @@ impl Handle {
 
     /// Returns the status of the scrub; `None` if this node cannot read it.
     fn scrub_status(&self) -> Option<v1::ScrubStatus> {
-        integrity::scrub_status(&*self.shared.live.current()?.1.view()).ok()
+        let (_, state) = self.shared.live.current()?;
+        integrity::scrub_status(&*state.view()).ok()
     }
 
     /// Returns the status of file storage and of the backups. Both are empty on a node without a
@@ -240,8 +194,7 @@ impl Handle {
     }
 
     async fn compare_nodes(&self) -> Result<v1::DigestResponse, Failure> {
-        let request = Request::from(Command::COMPUTE_DIGEST);
-        let (index, _) = self.execute(request).await?;
+        let index = self.host().propose(Command::COMPUTE_DIGEST).await?.index;
         let nodes = self.shared.nodes.borrow().clone();
         let digests = nodes.iter().map(|node| async {
             if node.id == self.shared.id() {
@@ -260,15 +213,15 @@ impl Handle {
         self.shared.identity.cluster()
     }
 
-    pub async fn snapshots(&self) -> Result<Vec<v1::Snapshot>, Failure> {
-        Ok(self.shared.snapshots.list())
+    pub fn snapshots(&self) -> Vec<v1::Snapshot> {
+        self.shared.snapshots.list()
     }
 
     pub async fn create_snapshot(&self) -> Result<v1::Snapshot, Failure> {
         if self.shared.live.current().is_none() {
             return Err(not_ready());
         }
-        match ask_core(&self.shared, ClientRequest::BuildSnapshot, Route::AnyLeader).await? {
+        match self.shared.submit(ClientRequest::BuildSnapshot, Route::AnyLeader).await? {
             Answer::Snapshot(index) => self
                 .shared
                 .snapshots
@@ -287,7 +240,7 @@ impl Handle {
 
     /// Compacts this node's Raft log as far as safety and pins allow.
     pub async fn compact_log(&self) -> Result<v1::CompactLogResponse, Failure> {
-        match ask_core(&self.shared, ClientRequest::CompactLog, Route::AnyLeader).await? {
+        match self.shared.submit(ClientRequest::CompactLog, Route::AnyLeader).await? {
             Answer::Compacted(start) => Ok(v1::CompactLogResponse {
                 first_index: start + 1,
                 log_bytes: self.shared.storage.log.bytes(),

@@ -133,7 +133,7 @@ impl Host for Handle {
     }
 
     async fn request(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
-        calls::ask_core(&self.shared, request, route).await
+        self.shared.submit(request, route).await
     }
 
     async fn catch_up(&self) -> Result<(), Failure> {

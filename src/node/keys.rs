@@ -6,9 +6,7 @@ use std::sync::Arc;
 use ratoon_core::admin::{self, Credentials};
 use ratoon_core::features::access;
 use ratoon_model::proto::v1;
-use ratoon_model::types::{
-    BearerToken, Failure, Keyring, Name, RegisteredClient, SessionSequence, Validity,
-};
+use ratoon_model::types::{Failure, Keyring, Name, RegisteredClient, SessionSequence, Validity};
 use ratoon_net::{ApiCertificate, CertificateAuthority, ClientCertificate, PublicKey};
 
 use super::Handle;
@@ -29,11 +27,6 @@ impl Handle {
         Ok((admin::authenticate(&self.host(), credentials, has_new).await?, validity))
     }
 
-    /// The enabled client that has this access token.
-    pub async fn bearer(&self, token: &BearerToken) -> Result<RegisteredClient, Failure> {
-        admin::authenticate_bearer(&self.host(), token).await
-    }
-
     /// The enabled client with this name, and the secret that must have signed its S3 request.
     pub fn s3_client(&self, name: &Name) -> Result<Option<(RegisteredClient, String)>, Failure> {
         Ok(access::s3_client(&*self.state()?, &self.shared.live.register(), name)?)
@@ -43,11 +36,6 @@ impl Handle {
     /// a permission. It reads only memory. Call it after a request has waited.
     pub fn confirm_client(&self, client: &RegisteredClient) -> Result<(), Failure> {
         self.shared.live.register().confirm(client, self.now())
-    }
-
-    /// Fails with an error that permits a retry if a request was denied only because this node lags.
-    pub async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure> {
-        admin::confirm_denial(&self.host(), client).await
     }
 
     pub fn issue_client(&self, name: &Name, key: &PublicKey) -> Result<v1::Certificates, Failure> {

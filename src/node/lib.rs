@@ -46,6 +46,7 @@ mod usage;
 mod worker;
 
 pub use ratoon_core::replica::StateView;
+pub use ratoon_raft::Executed;
 
 pub use enroll::Joining;
 pub use files::Chunks;

@@ -1,12 +1,19 @@
-//! Pending requests of this node's clients.
+//! Passes requests to the Raft core, and keeps them until it has answered.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_model::types::{Code, Failure};
-use ratoon_raft::{Answer, RequestId};
+use ratoon_core::replica::shutting_down;
+use ratoon_model::codec::encode_request;
+use ratoon_model::types::{Code, Failure, Request, Role};
+use ratoon_raft::{Answer, ClientRequest, Executed, Input, RequestId, Route};
 use tokio::sync::oneshot;
+
+use super::Handle;
+use super::shared::Shared;
+use crate::meters::trace::{self, Stage};
 
 pub(super) enum Outcome {
     Answer(Result<Answer, Failure>),
@@ -36,17 +43,103 @@ pub(super) struct PendingRequests {
     waiting: Mutex<HashMap<RequestId, oneshot::Sender<Outcome>>>,
 }
 
+/// Tells the core that the caller of a request has gone, for example because it has disconnected.
+struct CancelOnDrop<'a> {
+    shared: &'a Shared,
+    request_id: RequestId,
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        // The core never answers a request that has not reached its inbox.
+        self.shared.pending.lock().remove(&self.request_id);
+        self.shared.inbox.report(Input::Cancelled { request_id: self.request_id });
+    }
+}
+
+impl Handle {
+    /// Like `Host::propose`, for a command that `Features::admit` has already planned.
+    pub async fn propose(&self, request: Request, stores_data: bool) -> Result<Executed, Failure> {
+        let proposal = ClientRequest::proposal(encode_request(&request), stores_data);
+        self.shared.submit(proposal, Route::AnyLeader).await?.into_executed()
+    }
+}
+
+impl Shared {
+    /// Passes a request to the core, and waits for its answer.
+    pub async fn submit(&self, request: ClientRequest, route: Route) -> Result<Answer, Failure> {
+        let began = Instant::now();
+        let is_write = request.command().is_some();
+        let origin = if route == Route::AnyLeader { Origin::Client } else { Origin::Node };
+        let input = |request_id| Input::Client { request_id, request, route };
+        let Outcome::Answer(result) = self.await_outcome(origin, input).await? else {
+            unreachable!("a request is not answered like a read")
+        };
+
+        if is_write {
+            self.measure_write(&result, began);
+        }
+        result.map_err(|failure| self.channels.explain(failure))
+    }
+
+    /// Waits until this node has applied everything that was committed before the call.
+    pub async fn await_read_index(&self) -> Result<(), Failure> {
+        let began = Instant::now();
+        let input = |request_id| Input::Read { request_id };
+        let outcome = self.await_outcome(Origin::Client, input).await?;
+
+        self.timeline.note_wait(Stage::ReadIndex, began);
+        match outcome {
+            Outcome::ReadReady => Ok(()),
+            Outcome::Answer(Err(failure)) => Err(self.channels.explain(failure)),
+            Outcome::Answer(Ok(_)) => unreachable!("a read is not answered like a request"),
+        }
+    }
+
+    async fn await_outcome(
+        &self,
+        origin: Origin,
+        input: impl FnOnce(RequestId) -> Input,
+    ) -> Result<Outcome, Failure> {
+        let _waiting = trace::note_waiting_for_raft();
+        let (request_id, outcome) = self.pending.add(origin);
+        let unless_answered = CancelOnDrop { shared: self, request_id };
+
+        let is_queued = if self.pending.are_several() {
+            self.inbox.put_with_others(input(request_id)).await
+        } else {
+            self.inbox.put(input(request_id)).await
+        };
+        if !is_queued {
+            return Err(shutting_down());
+        }
+
+        let outcome = outcome.await;
+        std::mem::forget(unless_answered);
+        outcome.map_err(|_| Failure::new(Code::OutcomeUnknown, "the node is shutting down"))
+    }
+
+    fn measure_write(&self, result: &Result<Answer, Failure>, began: Instant) {
+        let leads = self.published.borrow().raft_status.role == Role::Leader;
+        match result {
+            _ if !leads => self.timeline.note_wait(Stage::Forward, began),
+            Ok(Answer::Applied(index, _)) => self.timeline.note_write(*index, began),
+            Err(failure) if failure.code == Code::OutcomeUnknown => {
+                self.timeline.note_wait(Stage::Replication, began)
+            }
+            // A refusal has no index.
+            _ => {}
+        }
+    }
+}
+
 impl PendingRequests {
     /// Registers a request; returns its id and the channel for its outcome.
-    pub fn add(&self, origin: Origin) -> (RequestId, oneshot::Receiver<Outcome>) {
+    fn add(&self, origin: Origin) -> (RequestId, oneshot::Receiver<Outcome>) {
         let request_id = 2 * self.next.fetch_add(1, Ordering::Relaxed) + origin as u64;
         let (sender, receiver) = oneshot::channel();
         self.lock().insert(request_id, sender);
         (request_id, receiver)
-    }
-
-    pub fn remove(&self, request_id: RequestId) {
-        self.lock().remove(&request_id);
     }
 
     /// Requests since the start.
@@ -55,7 +148,7 @@ impl PendingRequests {
     }
 
     /// Whether more than one request waits.
-    pub fn are_several(&self) -> bool {
+    fn are_several(&self) -> bool {
         self.lock().len() > 1
     }
 

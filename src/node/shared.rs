@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use ratoon_core::admin::CertificateCache;
 use ratoon_core::host::JobState;
-use ratoon_core::replica::{
-    AddressBook, CommitClock, Live, Probes, SeenTransfers, Task, shutting_down,
-};
-use ratoon_model::types::{Code, Failure, Index, Instant, Keyring, Node, NodeId, Term};
+use ratoon_core::replica::{AddressBook, CommitClock, Live, Probes, SeenTransfers, Task};
+use ratoon_model::types::{Failure, Index, Instant, Keyring, Node, NodeId, Term};
 use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
-use ratoon_raft::{Core, Input, RaftStatus, RequestId};
+use ratoon_raft::{Core, RaftStatus};
 use ratoon_storage::StateDb;
 use slog::Logger;
 use tokio::sync::{mpsc, watch};
@@ -20,7 +18,7 @@ use super::channels::Channels;
 use super::digests::Digests;
 use super::inbox::{Clock, Inbox};
 use super::peers::Peers;
-use super::pending::{Origin, Outcome, PendingRequests};
+use super::pending::PendingRequests;
 use super::storage::NodeStorage;
 use super::{NodeError, Options};
 use crate::bulk::Transport;
@@ -117,20 +115,6 @@ impl Published {
     }
 }
 
-/// Tells the core that the caller of a request has gone, for example because it has disconnected.
-struct CancelOnDrop<'a> {
-    shared: &'a Shared,
-    request_id: RequestId,
-}
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        // The core never answers a request that has not reached its inbox.
-        self.shared.pending.remove(self.request_id);
-        self.shared.inbox.report(Input::Cancelled { request_id: self.request_id });
-    }
-}
-
 impl Shared {
     pub fn id(&self) -> NodeId {
         self.identity.node()
@@ -139,28 +123,6 @@ impl Shared {
     /// Fails if a peer was removed. Its connections are closed, but its messages may still be queued.
     pub fn refuse_removed(&self, peer: NodeId) -> Result<(), Failure> {
         self.keyring.borrow().refuse_removed(peer)
-    }
-
-    /// Passes a request to the core, and waits for its outcome.
-    pub async fn submit(
-        &self,
-        origin: Origin,
-        input: impl FnOnce(RequestId) -> Input,
-    ) -> Result<Outcome, Failure> {
-        let (request_id, outcome) = self.pending.add(origin);
-        let unless_answered = CancelOnDrop { shared: self, request_id };
-        let is_queued = if self.pending.are_several() {
-            self.inbox.put_with_others(input(request_id)).await
-        } else {
-            self.inbox.put(input(request_id)).await
-        };
-        if !is_queued {
-            return Err(shutting_down());
-        }
-
-        let outcome = outcome.await;
-        std::mem::forget(unless_answered);
-        outcome.map_err(|_| Failure::new(Code::OutcomeUnknown, "the node is shutting down"))
     }
 
     /// Runs a task for the core and reports its result. Blocks.

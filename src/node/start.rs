@@ -781,7 +781,7 @@ async fn watch_membership(shared: Arc<Shared>) {
                 Some(calls::send(&shared, node, &request).await.map(|_| ()))
             }
             Some(Question::Request(None, request)) => {
-                Some(calls::ask_core(&shared, request, Route::AnyLeader).await.map(|_| ()))
+                Some(shared.submit(request, Route::AnyLeader).await.map(|_| ()))
             }
         };
         if let Some(Err(failure)) = &answer

@@ -281,6 +281,14 @@ pub enum ClientRequest {
 }
 
 impl ClientRequest {
+    pub fn proposal(encoded: Bytes, stores_data: bool) -> ClientRequest {
+        if stores_data {
+            ClientRequest::ProposeData(encoded)
+        } else {
+            ClientRequest::Propose(encoded)
+        }
+    }
+
     /// The encoded request, if this request proposes a command.
     pub fn command(&self) -> Option<&Bytes> {
         match self {
@@ -305,7 +313,23 @@ pub enum Answer {
     Declined,
 }
 
+/// A command that the leader has applied.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Executed {
+    /// If a session has retried the command, this is the index of its first execution.
+    pub index: Index,
+    pub response: EncodedResponse,
+}
+
 impl Answer {
+    /// The answer to a proposal.
+    pub fn into_executed(self) -> Result<Executed, Failure> {
+        match self {
+            Answer::Applied(index, response) => Ok(Executed { index, response }),
+            other => Err(other.unexpected()),
+        }
+    }
+
     /// The error for a response that does not fit its request, which is a bug.
     pub fn unexpected(&self) -> Failure {
         Failure::new(Code::Internal, format!("the core answered with {self:?}"))

@@ -46,7 +46,7 @@ mod tests;
 pub use self::core::Core;
 pub use config::{Boot, Config, Halt};
 pub use io::{
-    Answer, AppliedReply, AttemptId, CheckedClient, ClientRequest, Condition, Input,
+    Answer, AppliedReply, AttemptId, CheckedClient, ClientRequest, Condition, Executed, Input,
     InstalledState, Offer, Output, PeerReport, RaftStatus, RequestId, Route, SnapshotMeta,
 };
 pub use refill::can_be_refilled;

@@ -80,7 +80,7 @@ impl Core {
             } else if let Some(leader) = leader {
                 Proposals::forward(&mut self.cx, leader, admitted);
             } else {
-                commands.extend(self.execute(admitted));
+                commands.extend(self.accept_as_leader(admitted));
             }
         }
 
@@ -90,8 +90,9 @@ impl Core {
         }
     }
 
-    /// Executes a request as leader. A command is returned instead, to be appended with others.
-    fn execute(&mut self, admitted: Admitted) -> Option<(AttemptId, Bytes)> {
+    /// Returns a command, to be appended with others, unless the disks lack space for it. Executes
+    /// any other request.
+    fn accept_as_leader(&mut self, admitted: Admitted) -> Option<(AttemptId, Bytes)> {
         let Admitted { attempt, request, .. } = admitted;
         let cx = &mut self.cx;
 

@@ -39,13 +39,9 @@ pub enum Call {
     Addresses(Known),
 }
 
-/// The request that proposes a command.
+/// The request that proposes a command for which the caller has no plan.
 pub fn proposal(features: &Features, request: &Request) -> ClientRequest {
-    proposal_of(codec::encode_request(request), features.stores_data(&request.command))
-}
-
-fn proposal_of(encoded: Bytes, stores_data: bool) -> ClientRequest {
-    if stores_data { ClientRequest::ProposeData(encoded) } else { ClientRequest::Propose(encoded) }
+    ClientRequest::proposal(codec::encode_request(request), features.stores_data(&request.command))
 }
 
 /// Encodes a client's request for another node.
@@ -134,7 +130,7 @@ pub fn decode(features: &Features, from: NodeId, bytes: Bytes) -> Result<Call, F
 /// release could decode it, this node would halt.
 fn decode_command(features: &Features, request: Bytes) -> Result<ClientRequest, Failure> {
     let stores_data = features.plan_request(request.clone())?.plan.stores_data();
-    Ok(proposal_of(request, stores_data))
+    Ok(ClientRequest::proposal(request, stores_data))
 }
 
 /// What nodes without a leader report to each other.

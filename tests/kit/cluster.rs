@@ -133,7 +133,7 @@ impl Cluster {
 
     /// Commits a command, and returns the index of its entry.
     pub fn run(&self, command: impl Into<Command>) -> Result<Index, Failure> {
-        Ok(self.machine.run(self.host().commit(command.into()))?.0)
+        Ok(self.machine.run(self.host().commit(command.into()))?.index)
     }
 
     /// Writes to `default/c`: `key=value` puts, `key-` deletes.

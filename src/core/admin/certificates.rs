@@ -77,7 +77,7 @@ pub async fn rotate_authority(
     let command = Command::rotate_authority(next);
     let request = Request { session, client: Some(client.principal()), command };
     let mut revoked_s3_keys = clients_with_s3_keys(host);
-    let (index, _) = host.commit(request).await?;
+    let index = host.commit(request).await?.index;
     let kept_s3_keys = clients_with_s3_keys(host);
     revoked_s3_keys.retain(|client| kept_s3_keys.binary_search(client).is_err());
     Ok(v1::RotateAuthorityResponse { ca_fingerprint, index, revoked_s3_keys, kept_s3_keys })

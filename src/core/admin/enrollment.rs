@@ -151,7 +151,7 @@ pub async fn enroll(
         keys: Some(join_keys(&*issuing_keyring(host)?)?),
         levels: Some(levels),
     };
-    let (_, response) = host.commit(Command::from(redeem)).await?;
+    let response = host.commit(Command::from(redeem)).await?.response;
     let RedeemTokenResponse { node } = response.decode()?;
     Ok(Enrolled { node: NodeId(node), is_repeated: false })
 }

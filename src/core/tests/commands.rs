@@ -285,7 +285,8 @@ fn every_request_is_encoded_like_the_generated_message() {
 
 #[test]
 fn equivalent_requests_are_admitted_as_the_same_command() {
-    let admitted = |command| FEATURES.admit(command, &RegisteredClient::first([0; 32])).unwrap();
+    let admitted =
+        |command| FEATURES.admit(command, &RegisteredClient::first([0; 32])).unwrap().command;
     let without_settings = v1::CreateCollectionRequest {
         collection: Some((&named("a/c")).into()),
         ..Default::default()

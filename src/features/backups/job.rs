@@ -317,7 +317,7 @@ impl Destination {
 
     async fn commit(&self, command: BackupCommand) -> Result<Index, BackupError> {
         match self.host.commit(Command::from(command)).await {
-            Ok((index, _)) => Ok(index),
+            Ok(executed) => Ok(executed.index),
             // The only condition of these commands is that no other session has begun.
             Err(Failure { code: Code::ConditionFailed, .. }) => Err(BackupError::Superseded),
             Err(failure) => Err(failure.into()),

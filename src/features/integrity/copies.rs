@@ -108,7 +108,7 @@ impl<'a> Copies<'a> {
         refreshes: bool,
         patience_ms: u64,
     ) -> Result<Self, Failure> {
-        let (index, _) = host.propose(Command::COMPUTE_DIGEST).await?;
+        let index = host.propose(Command::COMPUTE_DIGEST).await?.index;
         let mut copies = Self::new(host, index, nodes, patience_ms);
         let answers = copies.ask(&copies.nodes, CallKind::Open(refreshes)).await;
         let views: Vec<_> = answers.into_values().filter_map(|answer| answer.opened).collect();

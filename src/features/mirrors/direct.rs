@@ -164,7 +164,7 @@ impl Remote for Direct {
 
     async fn start_replication(&self, options: v1::StartReplicationRequest) -> Result<(), Failure> {
         let options = v1::StartReplicationRequest { session: None, ..options };
-        let command = self.own.features().admit(options.clone().into(), &administrator())?;
+        let command = self.own.features().admit(options.clone().into(), &administrator())?.command;
         let request = Request { session: None, client: Some(administrator().principal()), command };
         let starting = self.call(move |host| async move {
             let started = host.propose(request).await;

@@ -73,8 +73,8 @@ pub(super) async fn apply_pages(
 
         let command = Command::ReceivePage(receive);
         host.jobs().load.lock().note_job_proposal();
-        let (index, _) =
-            host.commit(Request { session: None, client: client.clone(), command }).await?;
+        let index =
+            host.commit(Request { session: None, client: client.clone(), command }).await?.index;
         *step = index;
         last_took_ms = (host.elapsed_ms() - began_ms).max(1);
     }
@@ -91,7 +91,7 @@ pub(super) async fn record_failure(
 ) -> Option<Index> {
     let command = Command::report_replication_failure(scope, step, &failure);
     // If this fails, the next round runs into the failure again.
-    host.commit(command).await.ok().map(|(step, _)| step)
+    host.commit(command).await.ok().map(|executed| executed.index)
 }
 
 /// The response to the sender of a push: the status of the replication, and the next request, which

@@ -106,7 +106,7 @@ impl SinglePush {
             ..Default::default()
         };
         let request = Request { session: None, client: Some(principal), command: start.into() };
-        let (started_index, _) = host.commit(request).await?;
+        let started_index = host.commit(request).await?.index;
         let reporter = Reporter::new(&host, &target, started_index, &push);
         Ok(SinglePush { host, target, push, reporter })
     }

@@ -40,7 +40,7 @@ pub(super) async fn prepare_as(
     for Preparation { command, is_required } in commands.map_err(for_receiver)? {
         let executing = async {
             let Some(client) = client else { return host.commit(command).await };
-            let command = host.features().admit(command, client)?;
+            let command = host.features().admit(command, client)?.command;
             let client = Some(client.principal());
             host.commit(Request { session: None, client, command }).await
         };

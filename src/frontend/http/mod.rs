@@ -39,6 +39,7 @@ use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
+use ratoon_core::admin;
 use ratoon_model::limits::MIB;
 use ratoon_model::types::{BearerToken, Code, Failure, RegisteredClient};
 use ratoon_node::Handle;
@@ -204,7 +205,7 @@ impl Api {
             return Err(Failure::new(Code::Unauthenticated, message).hint(hint));
         }
         let token = token_of(head, may_be_in_query)?;
-        self.handle.bearer(&token).await
+        admin::authenticate_bearer(&self.handle.host(), &token).await
     }
 }
 

@@ -38,6 +38,7 @@ use futures::future::BoxFuture;
 use hyper::Request;
 use ratoon_api::limits::ANONYMOUS_REQUEST_TIMEOUT;
 use ratoon_api::panics;
+use ratoon_core::admin;
 use ratoon_model::limits;
 use ratoon_model::types::{ClusterId, Failure, RegisteredClient};
 use ratoon_net::{ClientCertificate, Slots, Validity};
@@ -66,7 +67,7 @@ pub(crate) trait Protocol: Send + Sync {
     async fn respond(&self, exchange: &Arc<Exchange>, request: Request<RequestBody>) -> Response;
 }
 
-/// The clients of the cluster. `Handle` documents the methods.
+/// The clients of the cluster. `Handle` and `admin` document the methods.
 #[tonic::async_trait]
 pub(crate) trait Registry: Send + Sync {
     fn cluster(&self) -> ClusterId;
@@ -143,7 +144,7 @@ impl Registry for Handle {
     }
 
     async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure> {
-        Handle::confirm_denial(self, client).await
+        admin::confirm_denial(&self.host(), client).await
     }
 }
 

@@ -216,7 +216,7 @@ impl Bucket {
         let created = match reserved {
             // The node creates the reserved collections in its own name, so that the write
             // permission is enough.
-            Some(_) => self.handle.execute_here(create.into()).await.map(drop),
+            Some(_) => self.handle.host().commit(create).await.map(drop),
             None => self.execute(create).await.map_err(while_creating(name)),
         };
         accept_existing(created)
@@ -315,7 +315,7 @@ impl Bucket {
     async fn execute(&self, command: impl Into<Command>) -> Result<(), Failure> {
         let client = Some(self.client.principal());
         let request = Request { session: None, client, command: command.into() };
-        match self.handle.execute_here(request).await {
+        match self.handle.host().commit(request).await {
             // All names were validated, so a concurrent request has just changed which collection
             // holds a prefix.
             Err(failure) if failure.code == Code::InvalidName => {

@@ -73,7 +73,7 @@ impl Clients for Services {
         let client = own_or_named(&caller, &request.client)?;
         let token = BearerToken { client, secret: rand::random() };
         let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
-        let (_, response) = self.propose(&caller, caller.session, command).await?;
+        let response = self.admit_and_propose(&caller, caller.session, command).await?.response;
         Ok(CreateAccessTokenResponse { token: token.to_string(), ..response.decode()? })
     }
 

@@ -85,10 +85,10 @@ impl Cluster for Services {
         let mut index = None;
         if request.promote {
             let change = MembershipChange::Promote(node);
-            index = Some(self.handle.change_membership(&client, change).await?);
+            index = Some(admin::change_membership(&self.handle.host(), &client, change).await?);
         }
-        if let Some(command) = priority {
-            index = Some(self.commit(&client, command).await?);
+        if let Some(admitted) = priority {
+            index = Some(self.commit(&client, admitted.command).await?);
         }
 
         let index = index.ok_or_else(|| invalid("the request has no settings to change"))?;
@@ -124,7 +124,7 @@ impl Cluster for Services {
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderResponse, Failure> {
         let to = node(request.to)?;
-        let leader = self.handle.transfer_leader(to).await?;
+        let leader = admin::transfer_leader(&self.handle.host(), to).await?;
         Ok(TransferLeaderResponse { leader: leader.0 })
     }
 

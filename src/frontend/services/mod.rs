@@ -21,10 +21,11 @@ mod watch;
 
 use ratoon_api::rpc::WriteRequest;
 use ratoon_core::FEATURES;
+use ratoon_core::store::commands::Admitted;
 use ratoon_model::proto::v1::SessionSequence;
 use ratoon_model::proto::{invalid, session_from};
-use ratoon_model::types::{Code, Command, EncodedResponse, Failure, Index, Request};
-use ratoon_node::{Handle, MemoryPlan};
+use ratoon_model::types::{Code, Command, Failure, Index, Request};
+use ratoon_node::{Executed, Handle, MemoryPlan};
 use tokio_util::sync::CancellationToken;
 
 use self::pieces::NodePartials;
@@ -57,28 +58,22 @@ impl Services {
         caller: &Caller,
         mut request: R,
     ) -> Result<R::Response, Failure> {
-        let session = match (request.session_mut().take(), caller.session) {
-            (Some(_), Some(_)) => {
-                return Err(invalid("the request has a session, and another in a header"));
-            }
-            (own, of_header) => own.or(of_header),
-        };
-        let (_, response) = self.propose(caller, session, request.into()).await?;
-        response.decode()
+        let session = only_session(request.session_mut().take(), caller.session)?;
+        self.admit_and_propose(caller, session, request.into()).await?.response.decode()
     }
 
     /// Executes a command that this node has built for the caller. Returns its log index.
     async fn commit(&self, caller: &Caller, command: Command) -> Result<Index, Failure> {
-        let (index, _) = self.propose(caller, caller.session, command).await?;
-        Ok(index)
+        Ok(self.admit_and_propose(caller, caller.session, command).await?.index)
     }
 
-    async fn propose(
+    /// Proposes a command if it is valid, and the caller may send it in this session.
+    async fn admit_and_propose(
         &self,
         caller: &Caller,
         session: Option<SessionSequence>,
         command: Command,
-    ) -> Result<(Index, EncodedResponse), Failure> {
+    ) -> Result<Executed, Failure> {
         let session = session_from(session)?;
         // Sessions belong to the client. By using up their numbers, an access token for one
         // namespace could fail the writes to another.
@@ -90,8 +85,9 @@ impl Services {
             );
         }
 
-        let command = FEATURES.admit(command, caller)?;
-        self.handle.execute(Request { session, client: Some(caller.principal()), command }).await
+        let Admitted { command, stores_data } = FEATURES.admit(command, caller)?;
+        let request = Request { session, client: Some(caller.principal()), command };
+        self.handle.propose(request, stores_data).await
     }
 }
 
@@ -99,4 +95,14 @@ impl AsRef<Services> for Services {
     fn as_ref(&self) -> &Services {
         self
     }
+}
+
+fn only_session(
+    of_request: Option<SessionSequence>,
+    of_header: Option<SessionSequence>,
+) -> Result<Option<SessionSequence>, Failure> {
+    if of_request.is_some() && of_header.is_some() {
+        return Err(invalid("the request has a session, and another in a header"));
+    }
+    Ok(of_request.or(of_header))
 }

@@ -110,8 +110,8 @@ impl Upload {
 
     async fn run(&mut self, command: Command) -> Result<(), Failure> {
         let client = Some(self.client.principal());
-        (self.step, _) =
-            self.handle.execute_here(types::Request { session: None, client, command }).await?;
+        let request = types::Request { session: None, client, command };
+        self.step = self.handle.host().commit(request).await?.index;
         Ok(())
     }
 }
@@ -122,9 +122,9 @@ impl Drop for Upload {
             let scope = self.scope.to_string();
             let end_step = Some(self.step);
             let command = Command::Upload(internal::Upload { scope, end_step });
-            let handle = self.handle.clone();
+            let host = self.handle.host();
             // If this fails, the next upload with this name replaces the replication.
-            tokio::spawn(async move { handle.execute(command.into()).await });
+            tokio::spawn(async move { host.propose(command).await });
         }
     }
 }

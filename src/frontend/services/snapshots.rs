@@ -24,8 +24,7 @@ impl Snapshots for Services {
         _: Caller,
         _: ListSnapshotsRequest,
     ) -> Result<ListSnapshotsResponse, Failure> {
-        let snapshots = self.handle.snapshots().await?;
-        Ok(ListSnapshotsResponse { snapshots })
+        Ok(ListSnapshotsResponse { snapshots: self.handle.snapshots() })
     }
 
     async fn create_snapshot(

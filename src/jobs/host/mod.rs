@@ -21,10 +21,10 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    BackupTraffic, Code, CommitTime, Consistency, EncodedResponse, Failure, Index, Keyring, NodeId,
-    Now, Request, Retry,
+    BackupTraffic, Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Request,
+    Retry,
 };
-use ratoon_raft::{Answer, ClientRequest, Input, Route};
+use ratoon_raft::{Answer, ClientRequest, Executed, Input, Route};
 use ratoon_replica::{LiveState, StateView, calls};
 use ratoon_snapshot::proto::receiver;
 use ratoon_store::Features;
@@ -180,31 +180,21 @@ impl dyn Host {
         StateView::new(self.state()?, self.features(), self.now(), consistency)
     }
 
-    /// Returns once the leader has applied the request, with the index at which it was executed.
-    pub async fn propose(
-        &self,
-        request: impl Into<Request>,
-    ) -> Result<(Index, EncodedResponse), Failure> {
-        let request = request.into();
-        let proposal = calls::proposal(self.features(), &request);
-        match self.request(proposal, Route::AnyLeader).await? {
-            Answer::Applied(index, reply) => Ok((index, reply)),
-            other => Err(other.unexpected()),
-        }
+    /// Returns once the leader has applied the request. This node may apply it later.
+    pub async fn propose(&self, request: impl Into<Request>) -> Result<Executed, Failure> {
+        let proposal = calls::proposal(self.features(), &request.into());
+        self.request(proposal, Route::AnyLeader).await?.into_executed()
     }
 
     /// Like `propose`, but also waits until this node has applied the request.
-    pub async fn commit(
-        &self,
-        request: impl Into<Request>,
-    ) -> Result<(Index, EncodedResponse), Failure> {
-        let (index, reply) = self.propose(request).await?;
+    pub async fn commit(&self, request: impl Into<Request>) -> Result<Executed, Failure> {
+        let executed = self.propose(request).await?;
         let applied = || self.live().health().mark().map(|mark| mark.index);
         loop {
             let before = applied();
-            match self.wait_until_applied(index).await {
-                Ok(()) => return Ok((index, reply)),
-                Err(_) if applied() == before => return Err(lags_behind(index)),
+            match self.wait_until_applied(executed.index).await {
+                Ok(()) => return Ok(executed),
+                Err(_) if applied() == before => return Err(lags_behind(executed.index)),
                 // The node is behind a slow link, but is catching up.
                 Err(_) => {}
             }

@@ -34,6 +34,15 @@ pub struct PlannedRequest {
     pub(super) opens_session: bool,
 }
 
+/// A client's command that may be proposed.
+#[derive(Debug)]
+pub struct Admitted {
+    /// The command as it goes into the Raft log.
+    pub command: Command,
+    /// See [`Plan::stores_data`].
+    pub stores_data: bool,
+}
+
 impl Features {
     /// Decodes and validates a request. A leader also calls this before it proposes the request of
     /// another node, so that it never commits an entry that it cannot apply.
@@ -45,15 +54,15 @@ impl Features {
         Ok(PlannedRequest { session, client, plan, encoded, runs_despite_rivals, opens_session })
     }
 
-    /// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats
-    /// these checks, but a refusal here costs no log entry.
-    pub fn admit(&self, command: Command, client: &RegisteredClient) -> Result<Command, Failure> {
+    /// Checks that the command of a client is valid and permitted. The state repeats these checks,
+    /// but a refusal here costs no log entry.
+    pub fn admit(&self, command: Command, client: &RegisteredClient) -> Result<Admitted, Failure> {
         let plan = (self.plan)(command.clone())?;
         plan.permit(client)?;
         if let Effect::Write(batch) = &plan.effect {
             validate_writes(batch)?;
         }
-        Ok(normalized(command))
+        Ok(Admitted { command: normalized(command), stores_data: plan.stores_data() })
     }
 
     /// [`Plan::stores_data`], for a caller that has no plan. An invalid command stores nothing.

@@ -127,7 +127,7 @@ impl Job for Upkeep {
 
 impl Packs {
     pub(super) async fn commit(&self, command: FileCommand) -> Result<EncodedResponse, Failure> {
-        Ok(self.host.commit(Command::from(command)).await?.1)
+        Ok(self.host.commit(Command::from(command)).await?.response)
     }
 
     /// Commits entries that delete unreferenced chunks, until none is old enough.
