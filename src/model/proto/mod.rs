@@ -7,8 +7,8 @@ mod builders;
 mod commands;
 pub mod fields;
 pub mod keyring;
-mod membership;
 mod names;
+mod node_messages;
 
 #[cfg(test)]
 mod tests;
@@ -17,5 +17,5 @@ pub use ratoon_api::proto::*;
 
 pub use crate::messages::internal;
 pub use bounded::decode_bounded;
-pub use membership::addresses_from;
 pub use names::{client_from, namespace_from};
+pub use node_messages::addresses_from;

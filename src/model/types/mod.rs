@@ -8,7 +8,7 @@ mod command;
 mod guests;
 mod keyring;
 mod lost_time;
-mod membership;
+mod nodes;
 mod register;
 mod slot;
 mod takeover;
@@ -28,7 +28,7 @@ pub use command::{
 pub use guests::{GuestPermissions, Invitations};
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
 pub use lost_time::{LostTime, Risk};
-pub use membership::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
+pub use nodes::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
 pub use register::Register;
 pub use slot::SetSlot;
 pub use takeover::add_new;

@@ -17,8 +17,8 @@ use crate::limits::{REQUESTS_PER_RECEIVER_MAX, SENDER_FRAMES_AHEAD_MAX};
 use crate::proto::{ByteRange, PullRequest, PullResponse, RefusalReason, Throttle};
 use crate::{Instant, NodeId, SnapshotId};
 
+use super::open_snapshots::Snapshots;
 use super::sessions::Sessions;
-use super::snapshots::Snapshots;
 use super::{Input, OpenFailure, OpenSnapshot, Output, SenderOptions};
 
 /// Interval at which the source sends a waiting receiver its position in the queue.

@@ -6,8 +6,8 @@
 
 mod frame;
 mod machine;
+mod open_snapshots;
 mod sessions;
-mod snapshots;
 #[cfg(test)]
 mod tests;
 
