@@ -5,6 +5,7 @@
 //! a message goes from the socket to the core and back without waking another thread.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ratoon_core::replica::Dispatcher;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::dispatch::ServerRuntime;
 use super::inbox::{Clock, InboxReceiver, Item};
+use super::shared::Shared;
 use super::storage::NodeStorage;
 
 pub(super) struct RaftThread {
@@ -26,7 +28,15 @@ pub(super) struct RaftThread {
 
 impl RaftThread {
     /// Runs until it is told to stop, or until the node must halt.
-    pub async fn run(mut self, inbox: InboxReceiver) -> Result<(), Halt> {
+    pub async fn run(self, shared: Arc<Shared>, inbox: InboxReceiver) {
+        let Err(halt) = self.run_cycles(inbox).await else { return };
+        if matches!(halt, Halt::LogLost { .. }) {
+            remember_loss(&shared, &halt);
+        }
+        shared.fail(halt);
+    }
+
+    async fn run_cycles(mut self, inbox: InboxReceiver) -> Result<(), Halt> {
         let mut next_tick = Instant::now() + self.tick;
         let mut timer = pin!(sleep_until(next_tick));
         let mut cycle = Vec::new();
@@ -83,5 +93,15 @@ impl RaftThread {
         while let Some(output) = self.core.poll_output() {
             let Ok(()) = self.dispatcher.dispatch(now, output, &mut self.runtime);
         }
+    }
+}
+
+/// Records on disk that this node has lost acknowledged entries, and so may not vote. Otherwise a
+/// restarted node could vote before the leader's next heartbeat detects the loss again.
+fn remember_loss(shared: &Shared, halt: &Halt) {
+    if let Err(error) = shared.storage.data.mark_lost(&halt.to_string()) {
+        // The node halts anyway, but nothing prevents the next start.
+        slog::error!(shared.logger, "the loss of entries could not be recorded on disk: \
+            do not start this node again"; "error" => %error);
     }
 }
