@@ -520,12 +520,18 @@ async fn await_answer<T>(
 
 fn timed_out(kind: Kind, choice: &Choice, limit: Duration) -> Attempt {
     let message = format!("{} did not answer within {limit:.1?}", choice.address);
-    Attempt { source: Source::Timeout, ..lost(unanswered(kind, message), true, true) }
+    Attempt { source: Source::Timeout, ..lost(kind, message) }
+}
+
+/// An attempt whose request has not reached the node.
+fn undelivered(failure: Failure) -> Attempt {
+    Attempt { failure, may_have_run: false, try_next: true, source: Source::Transport }
 }
 
 /// An attempt that got no response from the node.
-fn lost(failure: Failure, may_have_run: bool, try_next: bool) -> Attempt {
-    Attempt { failure, may_have_run, try_next, source: Source::Transport }
+fn lost(kind: Kind, message: String) -> Attempt {
+    let failure = unanswered(kind, message);
+    Attempt { failure, may_have_run: true, try_next: true, source: Source::Transport }
 }
 
 /// The failure of a request that may have been executed.
@@ -563,13 +569,17 @@ fn classify_transport(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
         None => status.message().to_owned(),
     };
     let message = format!("{}: {text}", choice.address);
-    let definite =
-        |code: Code, hint: &str| lost(Failure::new(code, message.clone()).hint(hint), false, false);
+    let definite = |code: Code, hint: &str| Attempt {
+        failure: Failure::new(code, message.clone()).hint(hint),
+        may_have_run: false,
+        try_next: false,
+        source: Source::Transport,
+    };
 
     if text.contains(OTHER_AUTHORITY) {
         let failure =
             Failure::new(Code::Unavailable, format!("{}: {OTHER_AUTHORITY}", choice.address));
-        return Attempt { source: Source::Untrusted, ..lost(failure, false, true) };
+        return Attempt { source: Source::Untrusted, ..undelivered(failure) };
     }
     if let Some(attempt) = refused_by_tls(&message) {
         return attempt;
@@ -588,15 +598,15 @@ fn classify_transport(kind: Kind, choice: &Choice, status: &Status) -> Attempt {
         tonic::Code::OutOfRange => definite(Code::Internal, "request less data per call"),
         _ if is_refused(status) => {
             let message = format!("nothing listens at {}", choice.address);
-            let attempt = lost(Failure::new(Code::Unavailable, message), false, true);
+            let attempt = undelivered(Failure::new(Code::Unavailable, message));
             Attempt { source: Source::Refused, ..attempt }
         }
         _ if has_cause::<ConnectError>(status, |_| true) => {
             // There was no connection, so the request was never sent.
             let failure = Failure::new(Code::Unavailable, message).hint(CHECK_ENDPOINT);
-            lost(failure, false, true)
+            undelivered(failure)
         }
-        _ => lost(unanswered(kind, message), true, true),
+        _ => lost(kind, message),
     }
 }
 
@@ -617,7 +627,7 @@ fn refused_by_tls(message: &str) -> Option<Attempt> {
     };
     let failure = Failure::new(code, message).hint(hint);
     let try_next = code == Code::WrongCluster;
-    Some(lost(failure, false, try_next))
+    Some(Attempt { try_next, ..undelivered(failure) })
 }
 
 fn is_refused(status: &Status) -> bool {
@@ -679,13 +689,13 @@ mod tests {
     fn the_failure_that_explains_most_is_returned_whatever_failed_last() {
         let answer = |code, message: &str| Attempt {
             source: Source::Node,
-            ..lost(Failure::new(code, message), false, true)
+            ..undelivered(Failure::new(code, message))
         };
         let no_quorum = answer(Code::NoQuorum, "no leader: 1 of 2 voters is reachable");
         let busy = answer(Code::Overloaded, "too many requests");
         let of = |source, message: &str| Attempt {
             source,
-            ..lost(Failure::new(Code::Unavailable, message), false, true)
+            ..undelivered(Failure::new(Code::Unavailable, message))
         };
         let refused = of(Source::Refused, "nothing listens at b:1");
         let silent = of(Source::Timeout, "a:1 did not answer within 5.0s");

@@ -69,7 +69,7 @@ impl<F: Fn(&HeaderMap) -> bool + Send + Sync> Protocol for Gateway<F> {
             let Ok(response) = self.routes.clone().oneshot(request).await;
             Ok(response)
         };
-        exchange.run(serve).await.unwrap_or_else(|failure: Failure| {
+        exchange.serve_within_deadline(serve).await.unwrap_or_else(|failure: Failure| {
             let status = StatusCode::from_u16(http_status(failure.code));
             (status.expect("the table has valid numbers"), failure.message).into_response()
         })

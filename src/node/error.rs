@@ -1,7 +1,7 @@
 //! The error that ends a node.
 
 use ratoon_core::replica::ReplicaError;
-use ratoon_core::store::{State, StateError};
+use ratoon_core::store::StateError;
 use ratoon_model::kv::KvError;
 use ratoon_model::storage::StorageError;
 use ratoon_model::types::Failure;
@@ -9,8 +9,6 @@ use ratoon_net::NetError;
 use ratoon_raft::Halt;
 use ratoon_snapshot::store::StoreError;
 use thiserror::Error;
-
-use crate::snapshot_io::Snapshots;
 
 /// Why a node failed to start, or had to stop.
 #[derive(Debug, Error)]

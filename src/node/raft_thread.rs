@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ratoon_core::replica::Dispatcher;
+use ratoon_model::storage::Generations;
 use ratoon_raft::{Core, Halt, Input};
 use ratoon_snapshot::store::DiskSnapshotStore;
 use tokio::time::{Instant, sleep_until};

@@ -16,7 +16,7 @@ use ratoon_core::store::State;
 use ratoon_core::{FEATURES, jobs};
 use ratoon_model::limits::APPEND_WINDOW_BYTES;
 use ratoon_model::log::LogStore;
-use ratoon_model::storage::{Generations, StateStorage};
+use ratoon_model::storage::Generations;
 use ratoon_model::types::{Keyring, Register, Release, ShownDuration};
 use ratoon_net::{CertificateAuthority, Channel, Endpoint, Identity};
 use ratoon_raft::{Config, Core, Offer};

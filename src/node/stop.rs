@@ -8,7 +8,7 @@ use ratoon_core::admin;
 use ratoon_core::replica::flush;
 use ratoon_core::store::StateError;
 use ratoon_model::kv::StoreFault;
-use ratoon_model::storage::{Generations, StorageError};
+use ratoon_model::storage::StorageError;
 
 use super::handle::Handle;
 use super::shared::{Published, Shared};

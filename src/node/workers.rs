@@ -10,7 +10,7 @@ use ratoon_core::replica::{
 };
 use ratoon_core::store::State;
 use ratoon_model::log::LogStore;
-use ratoon_model::storage::{Generations, StateStorage, StorageError};
+use ratoon_model::storage::{Generations, StorageError};
 use ratoon_raft::Input;
 use ratoon_storage::{RaftLog, StateDb};
 

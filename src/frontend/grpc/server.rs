@@ -56,7 +56,7 @@ impl Protocol for Grpc {
             self.call(exchange, method, Some(caller), request).await
         };
 
-        let result = exchange.run(serve).await;
+        let result = exchange.serve_within_deadline(serve).await;
         let mut response = result.unwrap_or_else(|failure| failure_to_status(&failure).into_http());
 
         let headers = response.headers_mut();

@@ -106,7 +106,7 @@ impl Protocol for Http {
                 let call = api.admit(&admission, connection, head, false).await?;
                 connect::serve(method, call, body).await
             };
-            let serving = Box::pin(exchange.run(serve));
+            let serving = Box::pin(exchange.serve_within_deadline(serve));
             return serving.await.unwrap_or_else(|problem| encoding.refusal(problem));
         }
 
@@ -119,7 +119,7 @@ impl Protocol for Http {
             let call = api.admit(&admission, connection, head, is_event_stream).await?;
             route.run(Call { parameters, ..call }, body).await
         };
-        match exchange.run(serve).await {
+        match exchange.serve_within_deadline(serve).await {
             Ok(response) => response,
             Err(problem) if expects_events => events::refusal(problem),
             Err(problem) => problem.into_response(),

@@ -79,7 +79,7 @@ impl AccessLog {
         }
     }
 
-    /// Logs a panic that happened outside of `Exchange::run`.
+    /// Logs a panic that happened outside of `Exchange::serve_within_deadline`.
     pub fn panicked(&self, from: SocketAddr, failure: &Failure) {
         if let Some(logger) = self.clients.admit("panics") {
             error!(logger, "a connection has failed"; "from" => %from, "reason" => &failure.message);

@@ -120,7 +120,7 @@ impl Exchange {
     }
 
     /// Does the work of the request within its deadline, contains its panics, and logs and counts its result.
-    pub async fn run<T, E, Work>(
+    pub async fn serve_within_deadline<T, E, Work>(
         self: &Arc<Self>,
         work: impl FnOnce(Admission) -> Work,
     ) -> Result<T, E>

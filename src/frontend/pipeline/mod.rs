@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The types enforce this order. `listen` is the only way to a socket, every service needs a
-//! `Caller`, and only the `Admission` that `Exchange::run` hands out can make one.
+//! `Caller`, and only the `Admission` that an `Exchange` hands out can make one.
 
 mod access_log;
 mod body;

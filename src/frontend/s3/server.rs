@@ -54,7 +54,9 @@ impl NameValidation for NamespaceNames {
 impl Protocol for Server {
     async fn respond(&self, exchange: &Arc<Exchange>, request: Request<RequestBody>) -> Response {
         let amendments = Amendments::for_request(&request);
-        let result = exchange.run(|admission| self.serve(exchange, admission, request)).await;
+        let result = exchange
+            .serve_within_deadline(|admission| self.serve(exchange, admission, request))
+            .await;
         let response = result.unwrap_or_else(|refused| *refused.response);
         amendments.apply(response, rand::random()).map(axum::body::Body::new)
     }

@@ -180,7 +180,7 @@ impl Cluster for Services {
         _: ConfirmClockRequest,
     ) -> Result<ConfirmClockResponse, Failure> {
         let command = Command::step_clock(0, true);
-        let (_, response) = self.propose(&client, client.session, command).await?;
+        let response = self.admit_and_propose(&client, client.session, command).await?.response;
         response.decode()
     }
 }

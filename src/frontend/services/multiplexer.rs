@@ -118,7 +118,7 @@ impl Services {
             }
         };
         let exchange = Exchange::multiplexed(client, bytes);
-        let result = exchange.run(work).await;
+        let result = exchange.serve_within_deadline(work).await;
         let result = result.unwrap_or_else(|failure| {
             Outcome::Failure(failure_to_proto(&with_usual_hint(failure)))
         });
