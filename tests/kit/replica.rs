@@ -9,7 +9,7 @@ use ratoon_integrity::content_digest;
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::proto::internal::v1 as internal;
-use ratoon_model::proto::{self, v1};
+use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_store::read::{self, describe};
