@@ -39,6 +39,7 @@ use hyper::header::{self, AUTHORIZATION, CONTENT_TYPE, HeaderName};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
+use ratoon_core::admin;
 use ratoon_model::limits::MIB;
 use ratoon_model::types::{BearerToken, Code, Failure, RegisteredClient};
 use ratoon_node::Handle;
@@ -105,7 +106,7 @@ impl Protocol for Http {
                 let call = api.admit(&admission, connection, head, false).await?;
                 connect::serve(method, call, body).await
             };
-            let serving = Box::pin(exchange.run(serve));
+            let serving = Box::pin(exchange.serve_within_deadline(serve));
             return serving.await.unwrap_or_else(|problem| encoding.refusal(problem));
         }
 
@@ -118,7 +119,7 @@ impl Protocol for Http {
             let call = api.admit(&admission, connection, head, is_event_stream).await?;
             route.run(Call { parameters, ..call }, body).await
         };
-        match exchange.run(serve).await {
+        match exchange.serve_within_deadline(serve).await {
             Ok(response) => response,
             Err(problem) if expects_events => events::refusal(problem),
             Err(problem) => problem.into_response(),
@@ -204,7 +205,7 @@ impl Api {
             return Err(Failure::new(Code::Unauthenticated, message).hint(hint));
         }
         let token = token_of(head, may_be_in_query)?;
-        self.handle.bearer(&token).await
+        admin::authenticate_bearer(&self.handle.host(), &token).await
     }
 }
 

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The types enforce this order. `listen` is the only way to a socket, every service needs a
-//! `Caller`, and only the `Admission` that `Exchange::run` hands out can make one.
+//! `Caller`, and only the `Admission` that an `Exchange` hands out can make one.
 
 mod access_log;
 mod body;
@@ -38,6 +38,7 @@ use futures::future::BoxFuture;
 use hyper::Request;
 use ratoon_api::limits::ANONYMOUS_REQUEST_TIMEOUT;
 use ratoon_api::panics;
+use ratoon_core::admin;
 use ratoon_model::limits;
 use ratoon_model::types::{ClusterId, Failure, RegisteredClient};
 use ratoon_net::{ClientCertificate, Slots, Validity};
@@ -66,7 +67,7 @@ pub(crate) trait Protocol: Send + Sync {
     async fn respond(&self, exchange: &Arc<Exchange>, request: Request<RequestBody>) -> Response;
 }
 
-/// The clients of the cluster. `Handle` documents the methods.
+/// The clients of the cluster. `Handle` and `admin` document the methods.
 #[tonic::async_trait]
 pub(crate) trait Registry: Send + Sync {
     fn cluster(&self) -> ClusterId;
@@ -143,7 +144,7 @@ impl Registry for Handle {
     }
 
     async fn confirm_denial(&self, client: &RegisteredClient) -> Result<(), Failure> {
-        Handle::confirm_denial(self, client).await
+        admin::confirm_denial(&self.host(), client).await
     }
 }
 

@@ -28,30 +28,41 @@ pub struct PlannedRequest {
     pub session: Option<SessionSequence>,
     pub client: Option<Principal>,
     pub plan: Plan,
+    /// The request as the log contains it.
+    pub(super) encoded: Bytes,
     pub(super) runs_despite_rivals: bool,
     pub(super) opens_session: bool,
+}
+
+/// A client's command that may be proposed.
+#[derive(Debug)]
+pub struct Admitted {
+    /// The command as it goes into the Raft log.
+    pub command: Command,
+    /// See [`Plan::stores_data`].
+    pub stores_data: bool,
 }
 
 impl Features {
     /// Decodes and validates a request. A leader also calls this before it proposes the request of
     /// another node, so that it never commits an entry that it cannot apply.
-    pub fn plan_request(&self, bytes: Bytes) -> Result<PlannedRequest, DecodeError> {
-        let Request { session, client, command } = decode_request(bytes)?;
+    pub fn plan_request(&self, encoded: Bytes) -> Result<PlannedRequest, DecodeError> {
+        let Request { session, client, command } = decode_request(encoded.clone())?;
         let runs_despite_rivals = super::cluster::rivals::runs_despite_rivals(&command);
         let opens_session = matches!(command, Command::OpenSession(_));
         let plan = (self.plan)(command)?;
-        Ok(PlannedRequest { session, client, plan, runs_despite_rivals, opens_session })
+        Ok(PlannedRequest { session, client, plan, encoded, runs_despite_rivals, opens_session })
     }
 
-    /// Checks the command of a client, and returns it as it goes into the Raft log. The state repeats
-    /// these checks, but a refusal here costs no log entry.
-    pub fn admit(&self, command: Command, client: &RegisteredClient) -> Result<Command, Failure> {
+    /// Checks that the command of a client is valid and permitted. The state repeats these checks,
+    /// but a refusal here costs no log entry.
+    pub fn admit(&self, command: Command, client: &RegisteredClient) -> Result<Admitted, Failure> {
         let plan = (self.plan)(command.clone())?;
         plan.permit(client)?;
         if let Effect::Write(batch) = &plan.effect {
             validate_writes(batch)?;
         }
-        Ok(normalized(command))
+        Ok(Admitted { command: normalized(command), stores_data: plan.stores_data() })
     }
 
     /// [`Plan::stores_data`], for a caller that has no plan. An invalid command stores nothing.
