@@ -396,7 +396,8 @@ fn outcomes_round_trip() {
 #[test]
 fn the_encoding_of_upstreams_and_deleted_chunks_is_stable() {
     let content = Some(Freshness { source_index: 2, at_ms: 3, age_ms: 4 });
-    let upstream = Upstream { is_read_only: true, is_updating: false, source_has_ended: true, content };
+    let upstream =
+        Upstream { is_read_only: true, is_updating: false, source_has_ended: true, content };
     golden(&upstream, "0101000101020304", &mut Vec::new());
     golden(&Deleted { bytes: 5, namespaces: vec!["a".into()] }, "0105010161", &mut Vec::new());
 }

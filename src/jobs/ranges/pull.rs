@@ -21,7 +21,7 @@ use ratoon_model::proto::internal::v1::{
 };
 use ratoon_model::proto::v1::ScrubRequest;
 use ratoon_model::storage::StagedState;
-use ratoon_model::types::{Code, Failure, NodeId, ScrubCommand};
+use ratoon_model::types::{Code, Command, Failure, NodeId, ScrubCommand};
 use ratoon_raft::Input;
 use ratoon_replica::health::VIEW_IDLE_MS;
 use slog::error;
@@ -222,7 +222,7 @@ impl Pull<'_> {
         outvoted.into_iter().for_each(|node| self.plan.lock().note_wrong(node));
         let scrub = ScrubCommand::Start(ScrubRequest { collection: String::new(), now: true });
         // If the scrub cannot be started, the next cycle of scrubs finds the difference.
-        let _started = views::propose(self.host, scrub.into()).await;
+        let _started = self.host.propose(Command::from(scrub)).await;
         let is_only_wrong_source = outvoted.is_some() && self.plan.lock().wrong_sources.len() == 1;
         if !is_only_wrong_source {
             return Err(Stop::GiveUp(Failure::new(Code::Diverged, message)));

@@ -11,8 +11,6 @@ use futures::stream::FuturesUnordered;
 use ratoon_model::proto::internal::v1::scrub_call::Kind as CallKind;
 use ratoon_model::proto::internal::v1::{ScrubCall, SourceView};
 use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Retry};
-use ratoon_raft::{Answer, Route};
-use ratoon_replica::calls;
 use ratoon_snapshot::SnapshotOffer;
 
 use super::Stop;
@@ -25,19 +23,10 @@ pub fn others(host: &Arc<dyn Host>) -> Vec<NodeId> {
     host.nodes().into_iter().filter(|node| *node != host.id()).collect()
 }
 
-/// Proposes a command, and returns its index. Unlike `Host::propose`, this works without a state,
-/// which a new node lacks.
-pub async fn propose(host: &Arc<dyn Host>, command: Command) -> Result<Index, Failure> {
-    match host.request(calls::proposal(host.features(), &command.into()), Route::AnyLeader).await? {
-        Answer::Applied(index, _) => Ok(index),
-        other => Err(other.unexpected()),
-    }
-}
-
 /// Commits an entry at which all members keep a view. Returns once `sources_min` members have that
 /// view.
 pub async fn open_shared(host: &Arc<dyn Host>, sources_min: usize) -> Result<SourceView, Stop> {
-    let index = propose(host, Command::COMPUTE_DIGEST).await.map_err(Stop::Retry)?;
+    let index = host.propose(Command::COMPUTE_DIGEST).await.map_err(Stop::Retry)?.index;
     let view = SourceView { index, stale_name: 0 };
     confirm(host, view, &others(host), sources_min).await.map(|()| view)
 }

@@ -109,7 +109,7 @@ impl<'a> Transaction<'a> {
         let register = self.state.register.clone();
 
         let result = work(self);
-        if let Err(RequestError::Refused(_) | RequestError::NotReached { .. }) = result {
+        if result.is_err() {
             self.rows.roll_back(savepoint);
             self.state.counters = counters;
             self.state.register = register;
