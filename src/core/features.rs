@@ -50,6 +50,7 @@ use crate::commands::*;
 
 include!(concat!(env!("OUT_DIR"), "/commands.rs"));
 
+/// The features that take part in commands and in garbage collection, in the order of their calls.
 pub static FEATURES: &Features = &Features {
     all: &[
         &access::hooks::Hooks,
@@ -65,6 +66,7 @@ pub static FEATURES: &Features = &Features {
     plan,
 };
 
+/// The features that have jobs, health rules or notes in memory.
 pub static SERVICES: &[&dyn Service] = &[
     &backups::hooks::Hooks,
     &files::hooks::Hooks,

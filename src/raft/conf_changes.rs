@@ -1,7 +1,7 @@
 //! Membership changes, promotion of learners, and leadership transfers.
 //!
 //! ```text
-//! enrolled ──► learner ──(caught up)──► voter
+//! enrolled ──► learner ──(has caught up, has all packs and disk space)──► voter
 //! ```
 //!
 //! raft-rs keeps a change safe, but does not protect availability: it would promote a node that is
@@ -304,7 +304,7 @@ impl Membership {
         if !self.conf_state.contains(node) {
             self.check_enrolled(cx, node, kind == ConfChangeType::AddLearnerNode)?;
         }
-        if !self.is_needed(cx, change)? {
+        if !self.check_change(cx, change)? {
             return Ok(None);
         }
         if cx.raw.raft.has_pending_conf() {
@@ -353,8 +353,8 @@ impl Membership {
             .hint("`ratoon node list` shows the nodes"))
     }
 
-    /// Whether the change has any effect; an error if it is refused.
-    fn is_needed(&self, cx: &Context, change: MembershipChange) -> Result<bool, Failure> {
+    /// Fails if the change is refused. Returns whether it has any effect.
+    fn check_change(&self, cx: &Context, change: MembershipChange) -> Result<bool, Failure> {
         let refused = |message: String, hint: &str| {
             Err(Failure::new(Code::MembershipRefused, message).hint(hint))
         };

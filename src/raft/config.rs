@@ -46,7 +46,7 @@ pub struct Config {
     /// The flow-control window: the leader sends a follower no more entries while this many bytes
     /// are unacknowledged.
     pub append_window_bytes: u64,
-    /// A learner this close to the commit index is promoted.
+    /// A learner must be this close to the commit index to be promoted.
     pub promotion_lag_max: u64,
     /// Whether learners are promoted automatically, unless they joined to stay learners.
     pub promote: bool,

@@ -1,5 +1,6 @@
 //! The table of all health conditions. The status, its check, the metrics, the server log and the
-//! console show conditions only through this table, so a new row appears in all of them.
+//! console show conditions only through this table, so a new row appears in all of them once a rule
+//! reports it.
 
 pub use crate::v1::health_condition::Severity;
 

@@ -1,4 +1,5 @@
-//! Counts the references of versions to chunks, and keeps each S3 prefix in one place.
+//! Counts the references of versions to chunks, keeps each S3 prefix in one place, marks a new
+//! learner as lacking packs, and registers the jobs and health rules of packs.
 
 use std::any::Any;
 

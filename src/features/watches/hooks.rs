@@ -1,4 +1,5 @@
-//! Ends named watches with their client or namespace, and holds writes back for late mirrors.
+//! Ends named watches with their client or namespace, keeps their unread changes from garbage
+//! collection, holds writes back for late mirrors, and reports watches that lag.
 
 use ratoon_jobs::conditions::HealthRules;
 use ratoon_jobs::host::Service;
